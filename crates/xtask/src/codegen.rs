@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::{Mode, settle};
+use crate::{Mode, write_or_check};
 
 /// Folders of `.proto` files, and of the code that is made of them.
 pub(crate) const TARGETS: [(&str, &str); 2] = [
@@ -17,17 +17,15 @@ pub(crate) const TARGETS: [(&str, &str); 2] = [
 ];
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    TARGETS
-        .iter()
-        .try_for_each(|(protos, folder)| write(&root.join(protos), &root.join(folder), mode))
+    TARGETS.iter().try_for_each(|(protos, dir)| write(&root.join(protos), &root.join(dir), mode))
 }
 
-fn write(protos: &Path, folder: &Path, mode: Mode) -> Result<()> {
+fn write(protos: &Path, dir: &Path, mode: Mode) -> Result<()> {
     let files = generate(protos)?;
     for (name, text) in &files {
-        settle(&folder.join(name), text, mode)?;
+        write_or_check(&dir.join(name), text, mode)?;
     }
-    for stale in stale(folder, &files)? {
+    for stale in stale(dir, &files)? {
         if mode == Mode::Check {
             bail!("{} belongs to no .proto file", stale.display());
         }
@@ -46,7 +44,7 @@ fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
     }
     let descriptors = protox::compile(&sources, [protos])
         .map_err(|error| anyhow::anyhow!("proto does not compile: {error:?}"))?;
-    let scratch = Scratch::new()?;
+    let scratch = ScratchDir::new()?;
     tonic_prost_build::configure()
         .out_dir(&scratch.0)
         .emit_rerun_if_changed(false)
@@ -67,8 +65,8 @@ fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
 }
 
 /// Generated files that no `.proto` file stands for any more.
-fn stale(folder: &Path, files: &BTreeMap<String, String>) -> Result<Vec<PathBuf>> {
-    let mut found = with_extension(folder, "rs")?;
+fn stale(dir: &Path, files: &BTreeMap<String, String>) -> Result<Vec<PathBuf>> {
+    let mut found = with_extension(dir, "rs")?;
     found.retain(|path| {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         name.is_some_and(|name| name != "mod.rs" && !files.contains_key(&name))
@@ -76,13 +74,13 @@ fn stale(folder: &Path, files: &BTreeMap<String, String>) -> Result<Vec<PathBuf>
     Ok(found)
 }
 
-fn with_extension(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+fn with_extension(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    if !folder.exists() {
+    if !dir.exists() {
         return Ok(found);
     }
     let entries =
-        std::fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+        std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.extension().is_some_and(|found| found == extension) {
@@ -94,9 +92,9 @@ fn with_extension(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
 }
 
 /// A temporary directory that is removed when dropped.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     fn new() -> Result<Self> {
         let path = std::env::temp_dir().join(format!("shoal-codegen-{}", std::process::id()));
         std::fs::create_dir_all(&path)
@@ -105,7 +103,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Nothing depends on it being gone: the system clears its temporary folder.
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]

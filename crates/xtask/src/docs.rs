@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{Mode, cargo, settle};
+use crate::{Mode, cargo, write_or_check};
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
     // Without `--package`: other features would have most dependencies compiled anew.
@@ -21,5 +21,5 @@ pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
         );
     }
     let page = String::from_utf8(output.stdout).context("the reference is not UTF-8")?;
-    settle(&root.join("docs/reference/cli.md"), &page, mode)
+    write_or_check(&root.join("docs/reference/cli.md"), &page, mode)
 }

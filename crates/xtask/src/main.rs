@@ -7,8 +7,8 @@ mod codegen;
 mod docs;
 mod mutants;
 mod package;
-mod passed;
-mod programs;
+mod pass_cache;
+mod test_runner;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ enum Chore {
         check: bool,
     },
     /// Builds all tests and runs their programs side by side.
-    Test(programs::Options),
+    Test(test_runner::TestOptions),
     /// Puts known faults into the deciders, one at a time, and counts which ones the tests find.
     Mutants {
         /// Takes out the fixes for lost volume data, and runs the simulation of volumes
@@ -77,7 +77,7 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Tidy => tidy::run(&root),
         Chore::Codegen { check } => codegen::run(&root, Mode::of(*check)),
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
-        Chore::Test(options) => programs::run(&root, options),
+        Chore::Test(options) => test_runner::run(&root, options),
         Chore::Mutants { only, volumes } => {
             mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
         }
@@ -100,7 +100,7 @@ impl Mode {
 }
 
 /// Writes `text` to `path`, or in check mode fails unless the file already has it.
-fn settle(path: &Path, text: &str, mode: Mode) -> Result<()> {
+fn write_or_check(path: &Path, text: &str, mode: Mode) -> Result<()> {
     let old = std::fs::read_to_string(path).unwrap_or_default();
     if old == text {
         return Ok(());
@@ -108,9 +108,8 @@ fn settle(path: &Path, text: &str, mode: Mode) -> Result<()> {
     if mode == Mode::Check {
         bail!("{} is out of date: run the same command without --check", path.display());
     }
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     println!("wrote {}", path.display());

@@ -15,8 +15,8 @@ const CHECKS: &[&[&str]] = &[
 ];
 const VOLUME_CHECKS: &[&[&str]] = &[&["run", "--bin", "sim", "--", "--volumes", "--count", "100"]];
 /// Some mutations cause endless loops.
-const LIMIT_SECONDS: &str = "600";
-const FOUND_MIN: usize = 95;
+const TIMEOUT_SECONDS: &str = "600";
+const CAUGHT_PERCENT_MIN: usize = 95;
 
 struct Mutant {
     file: PathBuf,
@@ -45,7 +45,7 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
             mutant.old
         );
         fs::write(&path, good.replace(&mutant.old, &mutant.new))?;
-        let found = finds(root, &tree, checks);
+        let found = failing_check(root, &tree, checks);
         fs::write(&path, good)?;
         let (file, new) = (mutant.file.display(), &mutant.new);
         match found? {
@@ -57,10 +57,10 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
         }
     }
     // Last, because the build directory is shared and must not keep a fault.
-    ensure!(finds(root, &tree, checks)?.is_none(), "the tests fail without any fault");
+    ensure!(failing_check(root, &tree, checks)?.is_none(), "the tests fail without any fault");
     println!("{} faults, {survivors} not found", chosen.len());
-    if survivors * 100 > chosen.len() * (100 - FOUND_MIN) {
-        bail!("the tests find less than {FOUND_MIN} % of them");
+    if survivors * 100 > chosen.len() * (100 - CAUGHT_PERCENT_MIN) {
+        bail!("the tests find less than {CAUGHT_PERCENT_MIN} % of them");
     }
     Ok(())
 }
@@ -82,10 +82,10 @@ fn parse(text: &str) -> Result<Vec<Mutant>> {
 }
 
 /// Returns the name of the first check that fails.
-fn finds(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<String>> {
+fn failing_check(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<String>> {
     for check in checks {
         let status = Command::new("timeout")
-            .arg(LIMIT_SECONDS)
+            .arg(TIMEOUT_SECONDS)
             .arg(env!("CARGO"))
             .args(*check)
             .current_dir(tree)

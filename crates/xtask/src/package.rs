@@ -20,7 +20,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     }
     let tree = work.join("shoal");
     lay_out(root, &program, &tree)?;
-    let architecture = said_by(Command::new("dpkg").arg("--print-architecture"))?;
+    let architecture = output_of(Command::new("dpkg").arg("--print-architecture"))?;
     let architecture = architecture.trim();
     let control = control(architecture, &library_version(&fs::read(&program)?)?);
     put(&tree, "DEBIAN/control", 0o644, control.as_bytes())?;
@@ -31,7 +31,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let package = work.join(format!("shoal_{VERSION}_{architecture}.deb"));
     // gzip: every dpkg reads it, and the one of Debian 11 no zstd.
     let build = ["--root-owner-group", "-Zgzip", "--build"];
-    said_by(Command::new("dpkg-deb").args(build).arg(&tree).arg(&package))?;
+    output_of(Command::new("dpkg-deb").args(build).arg(&tree).arg(&package))?;
     println!("{}", package.display());
     Ok(())
 }
@@ -65,7 +65,7 @@ fn lay_out(root: &Path, program: &Path, tree: &Path) -> Result<()> {
         ("zsh", "usr/share/zsh/vendor-completions/_shoal"),
         ("fish", "usr/share/fish/vendor_completions.d/shoal.fish"),
     ] {
-        let script = said_by(Command::new(program).args(["completion", shell]))?;
+        let script = output_of(Command::new(program).args(["completion", shell]))?;
         put(tree, path, 0o644, script.as_bytes())?;
     }
     Ok(())
@@ -74,11 +74,11 @@ fn lay_out(root: &Path, program: &Path, tree: &Path) -> Result<()> {
 /// Writes a file of the package, and the folders above it.
 fn put(tree: &Path, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
     let path = tree.join(path);
-    let folder = path.parent().context("a file of the package has no folder")?;
-    fs::create_dir_all(folder)?;
-    for folder in folder.ancestors().take_while(|folder| folder.starts_with(tree)) {
+    let dir = path.parent().context("a file of the package has no folder")?;
+    fs::create_dir_all(dir)?;
+    for dir in dir.ancestors().take_while(|dir| dir.starts_with(tree)) {
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
     }
     fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
@@ -115,7 +115,7 @@ fn library_version(program: &[u8]) -> Result<String> {
 }
 
 /// Runs a command and returns its output.
-fn said_by(command: &mut Command) -> Result<String> {
+fn output_of(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot start {name}"))?;
     if !output.status.success() {
@@ -139,11 +139,11 @@ mod tests {
 
     #[test]
     fn dpkg_reads_the_control_file() {
-        let folder = tempfile::tempdir().unwrap();
-        put(folder.path(), "x/DEBIAN/control", 0o644, control("amd64", "2.34").as_bytes()).unwrap();
-        let (tree, package) = (folder.path().join("x"), folder.path().join("x.deb"));
-        said_by(Command::new("dpkg-deb").arg("--build").arg(&tree).arg(&package)).unwrap();
-        let field = |name| said_by(Command::new("dpkg-deb").arg("-f").arg(&package).arg(name));
+        let dir = tempfile::tempdir().unwrap();
+        put(dir.path(), "x/DEBIAN/control", 0o644, control("amd64", "2.34").as_bytes()).unwrap();
+        let (tree, package) = (dir.path().join("x"), dir.path().join("x.deb"));
+        output_of(Command::new("dpkg-deb").arg("--build").arg(&tree).arg(&package)).unwrap();
+        let field = |name| output_of(Command::new("dpkg-deb").arg("-f").arg(&package).arg(name));
         assert_eq!(field("Depends").unwrap(), "libc6 (>= 2.34), libgcc-s1, passwd\n");
         let text = field("Description").unwrap();
         assert_eq!(text.lines().count(), 3, "{text}");

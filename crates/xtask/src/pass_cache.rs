@@ -16,23 +16,23 @@ use anyhow::Result;
 const LONG: Duration = Duration::from_secs(5);
 
 /// The current fingerprint of one test program.
-pub(crate) struct Mark {
+pub(crate) struct PassMarker {
     file: PathBuf,
     now: String,
 }
 
-impl Mark {
-    pub(crate) fn of(root: &Path, name: &str, program: &Path, folder: &Path) -> Result<Self> {
+impl PassMarker {
+    pub(crate) fn of(root: &Path, name: &str, program: &Path, dir: &Path) -> Result<Self> {
         let mut now = String::new();
         describe(program, &mut now)?;
-        describe(folder, &mut now)?;
+        describe(dir, &mut now)?;
         describe(&root.join("proto"), &mut now)?;
         let file = crate::target(root).join("test-passed").join(name.replace(' ', "-"));
         Ok(Self { file, now })
     }
 
     /// `true` if the program has passed and nothing of it has changed since.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         fs::read_to_string(&self.file).is_ok_and(|before| before == self.now)
     }
 
@@ -68,7 +68,7 @@ fn describe(path: &Path, into: &mut String) -> Result<()> {
         return Ok(());
     }
     let mut inside: Vec<PathBuf> =
-        fs::read_dir(path)?.map(|entry| entry.map(|one| one.path())).collect::<Result<_, _>>()?;
+        fs::read_dir(path)?.map(|entry| entry.map(|item| item.path())).collect::<Result<_, _>>()?;
     inside.sort();
     inside.iter().filter(|path| path.exists()).try_for_each(|path| describe(path, into))
 }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_counts_as_passed_until_a_file_of_it_is_another() {
+    fn a_program_counts_as_passed_until_one_of_its_files_changes() {
         let dir = std::env::temp_dir().join(format!("shoal-passed-{}", std::process::id()));
         let folder = dir.join("crate");
         fs::create_dir_all(folder.join("tests")).unwrap();
@@ -87,20 +87,20 @@ mod tests {
             fs::write(dir.join(name), name).unwrap();
         }
         let mark = || {
-            let mut mark = Mark::of(&dir, "a b", &dir.join("program"), &folder).unwrap();
+            let mut mark = PassMarker::of(&dir, "a b", &dir.join("program"), &folder).unwrap();
             mark.file = dir.join("marks/a-b");
             mark
         };
-        assert!(!mark().is_there());
+        assert!(!mark().is_current());
         mark().set(true, LONG).unwrap();
-        assert!(mark().is_there());
+        assert!(mark().is_current());
         fs::write(folder.join("tests/data"), "longer than before").unwrap();
-        assert!(!mark().is_there());
+        assert!(!mark().is_current());
         mark().set(true, LONG).unwrap();
         mark().set(false, LONG).unwrap();
-        assert!(!mark().is_there());
+        assert!(!mark().is_current());
         mark().set(true, Duration::ZERO).unwrap();
-        assert!(!mark().is_there(), "a short one runs each time");
+        assert!(!mark().is_current(), "a short one runs each time");
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::remove_dir_all(&dir).unwrap();
     }

@@ -16,11 +16,11 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde_json::Value;
 
-use crate::passed::Mark;
+use crate::pass_cache::PassMarker;
 
 /// Which programs run, and how.
 #[derive(Args)]
-pub(crate) struct Options {
+pub(crate) struct TestOptions {
     /// Only the tests of these packages; without it, of all
     #[arg(long, short)]
     package: Vec<String>,
@@ -54,7 +54,7 @@ struct Outcome {
     took: Duration,
 }
 
-pub(crate) fn run(root: &Path, options: &Options) -> Result<()> {
+pub(crate) fn run(root: &Path, options: &TestOptions) -> Result<()> {
     let mut programs = build(root)?;
     programs.retain(|program| {
         let package = program.name.split(' ').next().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<()> {
         for _ in 0..options.at_once.unwrap_or(2 * cores).max(1) {
             scope.spawn(|| {
                 while let Some(program) = take(&waiting) {
-                    let outcome = perform(root, &program, options);
+                    let outcome = run_program(root, &program, options);
                     outcomes.lock().expect("no thread panics").push(outcome);
                 }
             });
@@ -116,26 +116,26 @@ fn program(message: &Value) -> Option<Program> {
     if message["profile"]["test"] != true {
         return None;
     }
-    let folder = Path::new(message["manifest_path"].as_str()?).parent()?;
+    let dir = Path::new(message["manifest_path"].as_str()?).parent()?;
     let target = message["target"]["name"].as_str()?;
-    let package = folder.file_name()?.to_str()?;
+    let package = dir.file_name()?.to_str()?;
     let name = if target == package { package.to_owned() } else { format!("{package} {target}") };
-    Some(Program { name, folder: folder.to_path_buf(), path: path.into() })
+    Some(Program { name, folder: dir.to_path_buf(), path: path.into() })
 }
 
-fn perform(root: &Path, program: &Program, options: &Options) -> Outcome {
-    let begun = Instant::now();
+fn run_program(root: &Path, program: &Program, options: &TestOptions) -> Outcome {
+    let started = Instant::now();
     // Before it runs: whatever changes meanwhile was not tested.
-    let mark = Mark::of(root, &program.name, &program.path, &program.folder);
+    let mark = PassMarker::of(root, &program.name, &program.path, &program.folder);
     let mark = mark.ok().filter(|_| options.args.is_empty());
-    if let Some(mark) = mark.as_ref().filter(|mark| options.changed && mark.is_there()) {
+    if let Some(mark) = mark.as_ref().filter(|mark| options.changed && mark.is_current()) {
         println!("{:<24} unchanged since it passed", program.name);
         report_skipped(root, &mark.skipped());
         let (name, counts) = (program.name.clone(), String::new());
         return Outcome { name, passed: true, counts, took: Duration::ZERO };
     }
     let log = crate::target(root).join("test-logs").join(program.name.replace(' ', "-"));
-    let (passed, output) = match perform_under_limit(program, &options.args, &log) {
+    let (passed, output) = match run_with_timeout(program, &options.args, &log) {
         Ok(ended) => ended,
         Err(error) => (false, format!("{error:#}\n")),
     };
@@ -143,11 +143,12 @@ fn perform(root: &Path, program: &Program, options: &Options) -> Outcome {
         name: program.name.clone(),
         passed,
         counts: counts(&output),
-        took: begun.elapsed(),
+        took: started.elapsed(),
     };
     let line = |(test, reason)| format!("skipped: {} {test}: {reason}\n", program.name);
     let skipped: String = skipped_tests(&output).into_iter().map(line).collect();
-    let remember = |mark: Mark| mark.set(passed, outcome.took).and(mark.set_skipped(&skipped));
+    let remember =
+        |mark: PassMarker| mark.set(passed, outcome.took).and(mark.set_skipped(&skipped));
     if let Some(error) = mark.and_then(|mark| remember(mark).err()) {
         println!("{}: it will run again: {error:#}", outcome.name);
     }
@@ -214,7 +215,7 @@ fn reasons(output: &str) -> String {
 }
 
 /// Runs the program with its output in a file. Returns whether it passed, and the output.
-fn perform_under_limit(program: &Program, args: &[String], log: &Path) -> Result<(bool, String)> {
+fn run_with_timeout(program: &Program, args: &[String], log: &Path) -> Result<(bool, String)> {
     fs::create_dir_all(log.parent().context("the log has no folder")?)?;
     let mut output =
         File::options().read(true).write(true).create(true).truncate(true).open(log)?;
@@ -228,12 +229,12 @@ fn perform_under_limit(program: &Program, args: &[String], log: &Path) -> Result
         .process_group(0)
         .spawn()
         .with_context(|| format!("cannot start {}", program.path.display()))?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break Some(status);
         }
-        if begun.elapsed() > LIMIT {
+        if started.elapsed() > TIMEOUT {
             child.kill()?;
             child.wait()?;
             break None;
@@ -245,7 +246,7 @@ fn perform_under_limit(program: &Program, args: &[String], log: &Path) -> Result
     output.read_to_end(&mut bytes)?;
     let mut text = String::from_utf8_lossy(&bytes).into_owned();
     if status.is_none() {
-        text.push_str(&format!("\nended after {} s\n", LIMIT.as_secs()));
+        text.push_str(&format!("\nended after {} s\n", TIMEOUT.as_secs()));
     }
     Ok((status.is_some_and(|status| status.success()), text))
 }
@@ -264,18 +265,18 @@ fn counts(output: &str) -> String {
         parts[0] = format!("{} passed", passed.saturating_sub(skipped));
         parts.insert(1, format!("{skipped} skipped"));
     }
-    let told =
+    let reported =
         parts.into_iter().filter(|part| !part.starts_with("0 ") && !part.starts_with("finished"));
-    told.collect::<Vec<_>>().join(", ")
+    reported.collect::<Vec<_>>().join(", ")
 }
 
 fn summarize(mut outcomes: Vec<Outcome>) -> Result<()> {
     outcomes.sort_by_key(|outcome| std::cmp::Reverse(outcome.took));
     let slowest = outcomes.iter().take(5);
-    let slowest = slowest.map(|one| format!("{} {:.0} s", one.name, one.took.as_secs_f64()));
+    let slowest = slowest.map(|item| format!("{} {:.0} s", item.name, item.took.as_secs_f64()));
     println!("slowest: {}", slowest.collect::<Vec<_>>().join(", "));
     let failed: Vec<&str> =
-        outcomes.iter().filter(|one| !one.passed).map(|one| one.name.as_str()).collect();
+        outcomes.iter().filter(|item| !item.passed).map(|item| item.name.as_str()).collect();
     if !failed.is_empty() {
         bail!("{} of {} test programs failed: {}", failed.len(), outcomes.len(), failed.join(", "));
     }
@@ -286,7 +287,7 @@ fn summarize(mut outcomes: Vec<Outcome>) -> Result<()> {
 const LONGEST: [&str; 5] =
     ["sim seeds", "runtime containers", "datapath", "netd process", "store managers"];
 /// More than any of them needs on two busy cores.
-const LIMIT: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 const PERIOD: Duration = Duration::from_millis(20);
 /// Of each failed test.
 const REASON_LINES: usize = 8;

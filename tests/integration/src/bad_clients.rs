@@ -24,7 +24,7 @@ use crate::host::Host;
 
 /// Where the clients connect to.
 #[derive(Debug, Clone)]
-pub enum Target {
+pub enum ClientTarget {
     /// A port, reached from inside the network namespace at this path.
     Port {
         namespace: PathBuf,
@@ -33,7 +33,7 @@ pub enum Target {
     Socket(PathBuf),
 }
 
-impl Target {
+impl ClientTarget {
     /// The managers' port of `host`, called from `caller`.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Target {
         })
     }
 
-    fn connect(&self) -> io::Result<Box<dyn Line>> {
+    fn connect(&self) -> io::Result<Box<dyn Connection>> {
         Ok(match self {
             Self::Port { address, .. } => {
                 Box::new(TcpStream::connect_timeout(address, CONNECT_MAX)?)
@@ -74,21 +74,21 @@ impl Target {
 }
 
 /// A TCP or Unix connection.
-trait Line: Read + Write + Send {}
-impl<T: Read + Write + Send> Line for T {}
+trait Connection: Read + Write + Send {}
+impl<T: Read + Write + Send> Connection for T {}
 
 /// A group of clients that run until this is dropped.
-pub struct Callers {
+pub struct BadClients {
     end: Arc<AtomicBool>,
     work: Option<JoinHandle<Result<()>>>,
 }
 
-impl Callers {
+impl BadClients {
     /// They say `words` at once and are silent from then on; without words they are idle.
     ///
     /// # Errors
     /// When the target takes no connections.
-    pub fn silent(target: &Target, count: usize, words: &[u8]) -> Result<Self> {
+    pub fn silent(target: &ClientTarget, count: usize, words: &[u8]) -> Result<Self> {
         raise_open_files()?;
         let (of, words) = (target.clone(), words.to_vec());
         let opened = target.spawn(move || {
@@ -113,19 +113,19 @@ impl Callers {
 
     /// They send `words` at one byte per second, and reconnect when they are disconnected.
     #[must_use]
-    pub fn slow(target: &Target, count: usize, words: &[u8]) -> Self {
+    pub fn slow(target: &ClientTarget, count: usize, words: &[u8]) -> Self {
         let (of, words, ended) = (target.clone(), words.to_vec(), Arc::new(AtomicBool::new(false)));
         let end = Arc::clone(&ended);
         let work = target.spawn(move || {
-            let mut lines: Vec<Option<(Box<dyn Line>, usize)>> =
+            let mut lines: Vec<Option<(Box<dyn Connection>, usize)>> =
                 (0..count).map(|_| of.connect().ok().map(|line| (line, 0))).collect();
             while !end.load(Ordering::Relaxed) {
                 for place in &mut lines {
-                    let said = place.as_mut().is_some_and(|(line, at)| {
+                    let output = place.as_mut().is_some_and(|(line, at)| {
                         *at += 1;
                         words.get(*at - 1).is_some_and(|byte| line.write_all(&[*byte]).is_ok())
                     });
-                    if !said {
+                    if !output {
                         *place = of.connect().ok().map(|line| (line, 0));
                     }
                 }
@@ -144,12 +144,14 @@ impl Callers {
     ///
     /// # Errors
     /// When the target is no port or refuses them.
-    pub fn strangers(target: &Target, count: usize, token: &str) -> Result<Self> {
-        let Target::Port { address, .. } = target else { bail!("there is no TLS on a socket") };
+    pub fn unauthenticated(target: &ClientTarget, count: usize, token: &str) -> Result<Self> {
+        let ClientTarget::Port { address, .. } = target else {
+            bail!("there is no TLS on a socket")
+        };
         let uri: http::Uri = format!("http://{address}").parse()?;
         let pinned = pinned(token)?;
         let ended = Arc::new(AtomicBool::new(false));
-        let (end, (tell, told)) = (Arc::clone(&ended), std::sync::mpsc::sync_channel(1));
+        let (end, (tell, reported)) = (Arc::clone(&ended), std::sync::mpsc::sync_channel(1));
         let work = target.spawn(move || {
             runtime()?.block_on(async move {
                 let mut lines = Vec::new();
@@ -164,7 +166,7 @@ impl Callers {
                 Ok(())
             })
         });
-        match told.recv() {
+        match reported.recv() {
             Ok(()) => Ok(Self { end: ended, work: Some(work) }),
             Err(_) => joined(work).and_then(|()| bail!("the strangers ended early")),
         }
@@ -172,11 +174,11 @@ impl Callers {
 
     /// They send random bytes, wait until the connection closes, and connect again.
     #[must_use]
-    pub fn noisy(target: &Target, count: usize, head: &[u8]) -> Vec<Self> {
+    pub fn noisy(target: &ClientTarget, count: usize, head: &[u8]) -> Vec<Self> {
         (0..count).map(|seed| Self::noise(target, head, seed as u64 + 1)).collect()
     }
 
-    fn noise(target: &Target, head: &[u8], seed: u64) -> Self {
+    fn noise(target: &ClientTarget, head: &[u8], seed: u64) -> Self {
         let (of, head, ended) = (target.clone(), head.to_vec(), Arc::new(AtomicBool::new(false)));
         let end = Arc::clone(&ended);
         let work = target.spawn(move || {
@@ -202,7 +204,7 @@ impl Callers {
     }
 }
 
-impl Drop for Callers {
+impl Drop for BadClients {
     fn drop(&mut self) {
         self.end.store(true, Ordering::Relaxed);
         if let Some(Err(error)) = self.work.take().map(joined) {

@@ -32,13 +32,13 @@ pub struct Capture {
 
 #[derive(Default)]
 struct State {
-    heard: Heard,
+    counts: FrameCounts,
     failure: Option<String>,
 }
 
 /// Counts of captured frames. A frame counts once for each port that it passes.
 #[derive(Clone, Debug, Default)]
-pub struct Heard {
+pub struct FrameCounts {
     pub frames: usize,
     /// Datagrams from and to the ports of encrypted networks.
     pub encrypted: usize,
@@ -53,12 +53,12 @@ impl Capture {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn begin(lab: &Lab, words: &[&str]) -> Result<Self> {
+    pub fn start(lab: &Lab, words: &[&str]) -> Result<Self> {
         let socket = in_namespace(&lab.switch_netns(), open)?;
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
         let state = Arc::new(Mutex::new(State::default()));
         let stop = Arc::new(AtomicBool::new(false));
-        lock(&state).heard.with_word = vec![0; words.len()];
+        lock(&state).counts.with_word = vec![0; words.len()];
         let (into, stopped, sought) = (Arc::clone(&state), Arc::clone(&stop), words.clone());
         let thread = std::thread::spawn(move || {
             if let Err(error) = listen(&socket, &sought, &into, &stopped) {
@@ -73,19 +73,19 @@ impl Capture {
     ///
     /// # Errors
     /// When some frames may not have been captured.
-    pub fn heard(&self) -> Result<Heard> {
-        let look = || -> Result<Heard> {
+    pub fn counts(&self) -> Result<FrameCounts> {
+        let look = || -> Result<FrameCounts> {
             let state = lock(&self.state);
             let failure = state.failure.as_deref();
             ensure!(failure.is_none(), "the capture ended: {}", failure.unwrap_or_default());
-            Ok(state.heard.clone())
+            Ok(state.counts.clone())
         };
         // Its own thread may be behind; a wire on which something is always said is never quiet.
-        let (begun, mut before) = (Instant::now(), look()?);
+        let (started, mut before) = (Instant::now(), look()?);
         loop {
             std::thread::sleep(POLL * 2);
             let now = look()?;
-            if now.frames == before.frames || begun.elapsed() > SETTLE_MAX {
+            if now.frames == before.frames || started.elapsed() > SETTLE_MAX {
                 return Ok(now);
             }
             before = now;
@@ -95,10 +95,10 @@ impl Capture {
     /// How often a word was heard.
     ///
     /// # Errors
-    /// As [`Capture::heard`], or when it is none of those that are listened for.
-    pub fn says(&self, word: &str) -> Result<usize> {
+    /// As [`Capture::counts`], or when it is none of those that are listened for.
+    pub fn occurrences(&self, word: &str) -> Result<usize> {
         let place = self.words.iter().position(|known| known == word.as_bytes());
-        Ok(self.heard()?.with_word[place.context("a word that is listened for")?])
+        Ok(self.counts()?.with_word[place.context("a word that is listened for")?])
     }
 }
 
@@ -109,10 +109,10 @@ impl Drop for Capture {
     }
 }
 
-impl Heard {
+impl FrameCounts {
     fn take(&mut self, frame: &[u8], words: &[Vec<u8>]) {
         self.frames += 1;
-        if frame.len() <= QUESTION_MAX {
+        if frame.len() <= SEARCHED_BYTES_MAX {
             for (count, word) in self.with_word.iter_mut().zip(words) {
                 *count += usize::from(frame.windows(word.len()).any(|part| part == word));
             }
@@ -166,7 +166,7 @@ fn listen(
             Err(error) => return Err(error).context("the packet socket"),
         };
         ensure!(lost == 0, "{lost} frames were not heard");
-        lock(into).heard.take(&buffer[..count], words);
+        lock(into).counts.take(&buffer[..count], words);
     }
     Ok(())
 }
@@ -193,4 +193,4 @@ const POLL: Duration = Duration::from_millis(20);
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// Only frames up to this size are searched for words, because searching all of them would be too
 /// slow.
-const QUESTION_MAX: usize = 500;
+const SEARCHED_BYTES_MAX: usize = 500;

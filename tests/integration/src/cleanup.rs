@@ -16,10 +16,10 @@ use crate::wait::{SHORT, wait_until};
 
 /// Kills the processes and unmounts the mounts that belong to the directory. It continues after
 /// errors.
-pub(crate) fn everything_below(folder: &Path) {
+pub(crate) fn remove_all_below(dir: &Path) {
     let mut cgroups = BTreeSet::new();
     let ended = wait_until("the end of all processes", SHORT, || {
-        let pids = processes_of(folder);
+        let pids = processes_of(dir);
         for pid in &pids {
             cgroups.extend(cgroups_of(*pid));
             // It may have ended meanwhile.
@@ -36,7 +36,7 @@ pub(crate) fn everything_below(folder: &Path) {
     if let Err(error) = ended {
         eprintln!("cleanup: {error:#}");
     }
-    for mount in mounts_below(folder) {
+    for mount in mounts_below(dir) {
         if let Err(error) = umount2(&mount, MntFlags::MNT_DETACH) {
             eprintln!("cleanup: cannot unmount {}: {error}", mount.display());
         }
@@ -44,7 +44,7 @@ pub(crate) fn everything_below(folder: &Path) {
     for cgroup in cgroups {
         remove_cgroup(&cgroup);
     }
-    for id in instances(folder) {
+    for id in instances(dir) {
         // The stopped trace instance of a daemon that was killed while it copied a volume.
         let remove = "mount -t tracefs none $0 && rmdir $0/instances/shoal-writes-$1-*";
         drop(tool("unshare", &["-m", "sh", "-c", remove, "/sys/kernel/tracing", &id]));
@@ -56,10 +56,10 @@ pub(crate) fn everything_below(folder: &Path) {
 }
 
 /// Ids of the daemons that kept their data below `folder`: their cgroups carry them.
-fn instances(folder: &Path) -> Vec<String> {
-    let hosts = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+fn instances(dir: &Path) -> Vec<String> {
+    let hosts = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     hosts
-        .chain([folder.to_path_buf()])
+        .chain([dir.to_path_buf()])
         .filter_map(|host| fs::read_to_string(host.join("data/instance")).ok())
         .map(|id| id.trim().to_owned())
         .filter(|id| id.len() >= 6 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
@@ -67,8 +67,8 @@ fn instances(folder: &Path) -> Vec<String> {
 }
 
 /// Processes whose command line names `folder`, and all that descend from them.
-pub(crate) fn processes_of(folder: &Path) -> Vec<i32> {
-    let needle = folder.to_string_lossy().into_owned();
+pub(crate) fn processes_of(dir: &Path) -> Vec<i32> {
+    let needle = dir.to_string_lossy().into_owned();
     let mut parents = Vec::new();
     let mut found = BTreeSet::new();
     for pid in pids() {
@@ -129,17 +129,17 @@ fn remove_cgroup(path: &Path) {
 }
 
 /// Mount points below `folder`, the innermost first.
-pub(crate) fn mounts_below(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn mounts_below(dir: &Path) -> Vec<PathBuf> {
     let text = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let points = text.lines().filter_map(|line| line.split(' ').nth(1)).map(PathBuf::from);
     let mut found: Vec<PathBuf> =
-        points.filter(|point| point.starts_with(folder) && point != folder).collect();
+        points.filter(|point| point.starts_with(dir) && point != dir).collect();
     found.sort();
     found.reverse();
     found
 }
 
-pub(crate) fn namespace(name: &str) {
+pub(crate) fn remove_namespace(name: &str) {
     if let Err(error) = tool("ip", &["netns", "del", name]) {
         eprintln!("cleanup: {error:#}");
     }

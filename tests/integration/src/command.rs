@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// The exit code and the output of a program.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct CommandOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
@@ -17,7 +17,7 @@ pub struct Answer {
     pub line: String,
 }
 
-impl Answer {
+impl CommandOutput {
     /// Returns the output of a program that succeeded.
     ///
     /// # Errors
@@ -32,7 +32,7 @@ impl Answer {
     /// Parses the output as JSON.
     ///
     /// # Errors
-    /// As [`Answer::ok`], or when it is no JSON.
+    /// As [`CommandOutput::ok`], or when it is no JSON.
     pub fn json(self) -> Result<Value> {
         let line = self.line.clone();
         let out = self.ok()?;
@@ -42,7 +42,7 @@ impl Answer {
     /// The lines that were printed.
     ///
     /// # Errors
-    /// As [`Answer::ok`].
+    /// As [`CommandOutput::ok`].
     pub fn lines(self) -> Result<Vec<String>> {
         Ok(self.ok()?.lines().map(str::to_owned).collect())
     }
@@ -60,7 +60,7 @@ impl Answer {
 }
 
 /// Runs `command` to its end, or kills it after `limit`.
-pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<Answer> {
+pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<CommandOutput> {
     let line = format!("{command:?}").replace('"', "");
     let mut child = command
         .stdin(Stdio::null())
@@ -70,12 +70,12 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<Answer> {
         .with_context(|| format!("cannot start {line}"))?;
     let out = child.stdout.take().map(drain);
     let err = child.stderr.take().map(drain);
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break Some(status);
         }
-        if begun.elapsed() > limit {
+        if started.elapsed() > limit {
             child.kill()?;
             child.wait()?;
             break None;
@@ -87,7 +87,7 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<Answer> {
     };
     let (out, err) = (read(out), read(err));
     match status {
-        Some(status) => Ok(Answer { code: status.code().unwrap_or(-1), out, err, line }),
+        Some(status) => Ok(CommandOutput { code: status.code().unwrap_or(-1), out, err, line }),
         None => bail!("`{line}` did not end within {} s: {out}{err}", limit.as_secs()),
     }
 }

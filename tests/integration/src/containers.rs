@@ -26,7 +26,7 @@ pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for hierarchy in hierarchies()? {
         let group = hierarchy.join("shoal").join(instance.trim());
-        for entry in folders(&group)? {
+        for entry in subdirectories(&group)? {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
             // The shims' own group stands beside those of the tasks.
             if name.len() == TASK_ID_CHARACTERS && has_process(&entry)? {
@@ -40,7 +40,7 @@ pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
 /// All roots of control groups: one with version 2, one for each controller with version 1.
 fn hierarchies() -> Result<Vec<PathBuf>> {
     let root = Path::new("/sys/fs/cgroup");
-    let mut roots = folders(root)?;
+    let mut roots = subdirectories(root)?;
     roots.push(root.to_path_buf());
     Ok(roots)
 }
@@ -52,7 +52,7 @@ fn has_process(group: &Path) -> Result<bool> {
     if own.is_some_and(|own| !own.trim().is_empty()) {
         return Ok(true);
     }
-    for below in folders(group)? {
+    for below in subdirectories(group)? {
         if has_process(&below)? {
             return Ok(true);
         }
@@ -61,7 +61,7 @@ fn has_process(group: &Path) -> Result<bool> {
 }
 
 /// Returns nothing if the directory is gone.
-fn folders(path: &Path) -> Result<Vec<PathBuf>> {
+fn subdirectories(path: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let entries = still_there(fs::read_dir(path)).with_context(|| path.display().to_string())?;
     for entry in entries.into_iter().flatten() {
@@ -99,7 +99,10 @@ impl Sample {
 
     /// The slots that run more than once, with the hosts of their copies.
     #[must_use]
-    pub fn doubled(&self, slots: &BTreeMap<String, String>) -> BTreeMap<String, Vec<String>> {
+    pub fn duplicate_slots(
+        &self,
+        slots: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, Vec<String>> {
         let mut copies: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (host, tasks) in &self.tasks {
             for task in tasks {

@@ -21,10 +21,10 @@ pub enum Loss {
     /// Its daemon, shims and containers are killed.
     Plug,
     /// The same, after the holder's daemon was killed at a random instant and has come back.
-    PlugAfterHolder,
+    PlugAfterStandby,
     /// The holder's daemon restarts after the plug, and knows the copy's age no more: the task
     /// waits until the loss is accepted.
-    PlugBeforeHolder,
+    PlugBeforeStandby,
     /// Its link is cut, and it runs on.
     Cut,
     /// Home and holder are killed, and both come back: nothing may be lost.
@@ -64,7 +64,7 @@ impl Host {
     pub fn pull_plug(&self) -> Result<()> {
         self.cut()?;
         self.kill()?;
-        cleanup::everything_below(self.folder());
+        cleanup::remove_all_below(self.folder());
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl Host {
     pub fn start_without_volumes(&self) -> Result<()> {
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         std::fs::remove_dir_all(self.data_dir().join("volumes"))?;
-        self.mend().and_then(|()| self.start())
+        self.reconnect().and_then(|()| self.start())
     }
 
     /// A column of `volume ls --cluster`, for each volume of that name.
@@ -93,7 +93,7 @@ impl Host {
     ///
     /// # Errors
     /// When it has none in time.
-    pub fn kept_volume(&self) -> Result<String> {
+    pub fn retained_volume(&self) -> Result<String> {
         wait_for("a kept volume", LONG, || {
             Ok(self.shoal(&["volume", "ls", "-q", "-f", "name=.kept-"])?.lines()?.pop())
         })
@@ -150,7 +150,7 @@ impl<'a> Bank<'a> {
     ///
     /// # Errors
     /// When none answers in time.
-    pub fn home(&self) -> Result<&'a Host> {
+    pub fn primary(&self) -> Result<&'a Host> {
         Ok(postgres::find(self.lab.hosts().iter())?.0)
     }
 
@@ -158,7 +158,7 @@ impl<'a> Bank<'a> {
     ///
     /// # Errors
     /// When there is none in time.
-    pub fn holder(&self) -> Result<&'a Host> {
+    pub fn standby(&self) -> Result<&'a Host> {
         let since = now();
         wait_for("a new copy", 5 * LONG, || {
             let waited = (now() - since).as_secs();
@@ -174,7 +174,7 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn move_to(&mut self, host: &Host) -> Result<Duration> {
-        let (home, since) = (self.home()?, now());
+        let (home, since) = (self.primary()?, now());
         self.first_answer(home, since)?;
         self.lab.host(1).shoal(&["volume", "move", "data", host.name()])?.ok()?;
         let first = self.first_answer(host, since)?;
@@ -188,12 +188,12 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn lose(&mut self, loss: Loss) -> Result<Duration> {
-        let (home, holder) = (self.home()?, self.holder()?);
+        let (home, holder) = (self.primary()?, self.standby()?);
         let some_time = || sleep(Duration::from_millis(u64::from(now().subsec_micros()) % 4_000));
-        if loss == Loss::PlugAfterHolder {
+        if loss == Loss::PlugAfterStandby {
             some_time();
             holder.kill().and_then(|()| holder.start())?;
-            self.holder()?;
+            self.standby()?;
         }
         some_time();
         let since = now();
@@ -205,7 +205,9 @@ impl<'a> Bank<'a> {
         if loss == Loss::Both {
             holder.pull_plug()?;
             let dead = now();
-            [home, holder].iter().try_for_each(|host| host.mend().and_then(|()| host.start()))?;
+            [home, holder]
+                .iter()
+                .try_for_each(|host| host.reconnect().and_then(|()| host.start()))?;
             let first = self.first_answer(home, dead)?;
             return self.check(home, None).map(|()| first - since);
         }
@@ -214,7 +216,7 @@ impl<'a> Bank<'a> {
         }
         let is_there = |host: &&Host| host.name() != home.name();
         let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
-        if loss == Loss::PlugBeforeHolder {
+        if loss == Loss::PlugBeforeStandby {
             holder.kill().and_then(|()| holder.start())?;
             wait_until("the reason of the wait", LONG, || {
                 Ok(manager.shoal(&["explain", "service", "db"])?.ok()?.contains("is not known"))
@@ -228,14 +230,14 @@ impl<'a> Bank<'a> {
             words.split("the copy of ").nth(1).and_then(|rest| rest.split_inclusive('Z').next());
         let moment = named.and_then(base::time::parse_rfc3339_ns).context(words.clone())?;
         self.check(holder, Some(Duration::from_nanos(moment))).context(words)?;
-        home.mend()?;
+        home.reconnect()?;
         if ![Loss::Cut, Loss::Disk].contains(&loss) {
             home.start()?;
         }
         if loss != Loss::Disk {
-            let kept = home.kept_volume()?;
-            let folder = home.data_dir().join("volumes").join(&kept);
-            ensure!(folder.join("_data/pg/PG_VERSION").exists());
+            let kept = home.retained_volume()?;
+            let dir = home.data_dir().join("volumes").join(&kept);
+            ensure!(dir.join("_data/pg/PG_VERSION").exists());
             home.shoal(&["volume", "rm", &kept])?.ok()?;
         }
         ensure!(self.last_answer(home) < first, "two databases took writes");
@@ -248,8 +250,8 @@ impl<'a> Bank<'a> {
     ///
     /// # Errors
     /// When the database was restarted.
-    pub fn lose_holder(&mut self) -> Result<Duration> {
-        let (home, holder) = (self.home()?, self.holder()?);
+    pub fn lose_standby(&mut self) -> Result<Duration> {
+        let (home, holder) = (self.primary()?, self.standby()?);
         let (tasks, since) = (containers(home)?, now());
         holder.pull_plug()?;
         sleep(TWO_LEASES);
@@ -257,8 +259,8 @@ impl<'a> Bank<'a> {
         ensure!(containers(home)? == tasks, "the database was restarted");
         let all = self.shared.transactions().clone();
         let answers: Vec<Duration> =
-            all.iter().filter_map(|one| one.confirmed).filter(|at| *at > since).collect();
-        holder.mend().and_then(|()| holder.start())?;
+            all.iter().filter_map(|item| item.confirmed).filter(|at| *at > since).collect();
+        holder.reconnect().and_then(|()| holder.start())?;
         home.wait_for_nodes(self.lab.hosts().len(), LONG)?;
         self.check(home, None)?;
         let gaps = answers.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
@@ -270,7 +272,7 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn back_up_and_restore(&mut self) -> Result<()> {
-        let (manager, home) = (self.lab.host(1), self.home()?);
+        let (manager, home) = (self.lab.host(1), self.primary()?);
         manager.shoal(&["volume", "backup", "data"])?.ok()?;
         let times =
             manager.shoal(&["volume", "backups", "data", "--format", "{{.Time}}"])?.lines()?;
@@ -281,7 +283,7 @@ impl<'a> Bank<'a> {
         wait_until("the clients' end", LONG, || {
             Ok(self.clients.iter().all(JoinHandle::is_finished))
         })?;
-        self.shared.transactions().iter_mut().for_each(|one| one.host = "the old data".into());
+        self.shared.transactions().iter_mut().for_each(|item| item.host = "the old data".into());
         manager.shoal(&["volume", "restore", "data"])?.ok()?;
         self.check(home, Some(moment))
     }
@@ -289,15 +291,15 @@ impl<'a> Bank<'a> {
     fn first_answer(&self, host: &Host, since: Duration) -> Result<Duration> {
         wait_for(&format!("an answer on {}", host.name()), LONG, || {
             let all = self.shared.transactions();
-            let own = all.iter().filter(|one| one.host == host.name() && one.begun > since);
-            Ok(own.filter_map(|one| one.confirmed).min())
+            let own = all.iter().filter(|item| item.host == host.name() && item.begun > since);
+            Ok(own.filter_map(|item| item.confirmed).min())
         })
     }
 
     fn last_answer(&self, host: &Host) -> Duration {
         let all = self.shared.transactions();
-        let own = all.iter().filter(|one| one.host == host.name());
-        own.filter_map(|one| one.confirmed).max().unwrap_or_default()
+        let own = all.iter().filter(|item| item.host == host.name());
+        own.filter_map(|item| item.confirmed).max().unwrap_or_default()
     }
 
     /// Of the transactions on other hosts, `host` must have all that were confirmed before
@@ -308,14 +310,14 @@ impl<'a> Bank<'a> {
         let there: BTreeSet<i64> = client.query("select number from ledger")?.into_iter().collect();
         ensure!(client.query("select sum(balance) from accounts")? == [0], "half a transaction");
         client.query("select 1 from bt_index_check('accounts_pkey', true)")?;
-        for (number, one) in all.iter().enumerate() {
-            let moment = moment.filter(|_| one.host != host.name());
+        for (number, item) in all.iter().enumerate() {
+            let moment = moment.filter(|_| item.host != host.name());
             if there.contains(&i64::try_from(number)?) {
                 // The moment is named in whole milliseconds.
-                let is_later = moment.is_some_and(|at| one.begun.as_millis() > at.as_millis());
-                ensure!(!is_later && !self.lost.contains(&number), "{one:?} is there: {moment:?}");
-            } else if let Some(confirmed) = one.confirmed.filter(|_| self.lost.insert(number)) {
-                ensure!(moment.is_some_and(|at| confirmed >= at), "{one:?} is lost: {moment:?}");
+                let is_later = moment.is_some_and(|at| item.begun.as_millis() > at.as_millis());
+                ensure!(!is_later && !self.lost.contains(&number), "{item:?} is there: {moment:?}");
+            } else if let Some(confirmed) = item.confirmed.filter(|_| self.lost.insert(number)) {
+                ensure!(moment.is_some_and(|at| confirmed >= at), "{item:?} is lost: {moment:?}");
             }
         }
         ensure!(!there.is_empty(), "no transaction was made");
@@ -336,15 +338,15 @@ impl Shared {
     }
 
     fn work(&self, host: &str, accounts: usize) -> Result<()> {
-        let (mut connected, mut begun) = (None, now());
+        let (mut connected, mut started) = (None, now());
         while !self.is_over.load(Ordering::Relaxed) {
-            sleep((begun + PERIOD).saturating_sub(now()));
+            sleep((started + PERIOD).saturating_sub(now()));
             let client = connected.take().or_else(|| Client::connect().ok());
-            begun = now();
+            started = now();
             let Some(mut client) = client else { continue };
             let mut all = self.transactions();
             let number = all.len();
-            all.push(Transaction { host: host.to_owned(), begun, confirmed: None });
+            all.push(Transaction { host: host.to_owned(), begun: started, confirmed: None });
             drop(all);
             let sql = format!(
                 "update accounts set balance = balance + 7 where id = {}; \

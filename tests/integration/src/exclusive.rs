@@ -6,12 +6,12 @@ use std::cell::Cell;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 /// Held by a lab that runs alongside others.
-pub(crate) struct Place {
+pub(crate) struct SharedGuard {
     counted: bool,
 }
 
 /// While it is held, this test has the machine to itself. Create its labs afterwards.
-pub struct Alone(());
+pub struct ExclusiveGuard(());
 
 struct Turns {
     labs: usize,
@@ -22,26 +22,26 @@ struct Turns {
 
 /// Waits until no other test has a lab, and keeps new ones waiting until the end of the value.
 #[must_use]
-pub fn alone() -> Alone {
+pub fn alone() -> ExclusiveGuard {
     let mut turns = lock();
     turns.alone += 1;
     turns = wait(turns, |turns| turns.labs > 0 || turns.is_taken);
     turns.is_taken = true;
     IS_ALONE.set(true);
-    Alone(())
+    ExclusiveGuard(())
 }
 
 /// Waits until no test is alone or wants to be.
-pub(crate) fn beside_others() -> Place {
+pub(crate) fn shared() -> SharedGuard {
     if IS_ALONE.get() {
-        return Place { counted: false };
+        return SharedGuard { counted: false };
     }
     let mut turns = wait(lock(), |turns| turns.alone > 0);
     turns.labs += 1;
-    Place { counted: true }
+    SharedGuard { counted: true }
 }
 
-impl Drop for Alone {
+impl Drop for ExclusiveGuard {
     fn drop(&mut self) {
         let mut turns = lock();
         turns.alone -= 1;
@@ -51,7 +51,7 @@ impl Drop for Alone {
     }
 }
 
-impl Drop for Place {
+impl Drop for SharedGuard {
     fn drop(&mut self) {
         if self.counted {
             lock().labs -= 1;
@@ -87,18 +87,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lab_waits_for_who_is_alone_and_has_labs_itself() {
+    fn other_labs_wait_for_an_exclusive_test_but_its_own_do_not() {
         let alone = alone();
-        drop(beside_others());
-        let (told, heard) = sync_channel(1);
+        drop(shared());
+        let (reported, received) = sync_channel(1);
         let other = std::thread::spawn(move || {
-            let place = beside_others();
-            told.send(()).unwrap();
+            let place = shared();
+            reported.send(()).unwrap();
             drop(place);
         });
-        heard.recv_timeout(Duration::from_millis(100)).unwrap_err();
+        received.recv_timeout(Duration::from_millis(100)).unwrap_err();
         drop(alone);
-        heard.recv_timeout(Duration::from_secs(30)).unwrap();
+        received.recv_timeout(Duration::from_secs(30)).unwrap();
         other.join().unwrap();
     }
 }

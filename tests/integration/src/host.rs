@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::command::{Answer, run, tool};
+use crate::command::{CommandOutput, run, tool};
 use crate::lab::program;
 use crate::wait::{SHORT, wait_until};
 
@@ -43,15 +43,15 @@ impl Host {
         name: String,
         namespace: String,
         address: String,
-        folder: PathBuf,
+        dir: PathBuf,
         port: (String, String),
     ) -> Result<Self> {
-        fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&dir)?;
         Ok(Self {
             name,
             namespace,
             address,
-            folder,
+            folder: dir,
             port,
             daemon: Mutex::new(None),
             prefix: Mutex::new(Vec::new()),
@@ -97,7 +97,7 @@ impl Host {
     pub fn start(&self) -> Result<()> {
         self.spawn()?;
         wait_until(&format!("the daemon of {}", self.name), SHORT, || {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.exit_status()? {
                 bail!("the daemon ended with {status}: {}", self.log_tail(20));
             }
             self.shoal(&["version"])?.ok().map(|_| true)
@@ -130,27 +130,27 @@ impl Host {
     }
 
     /// The next start runs the daemon under this command.
-    pub fn start_under(&self, words: &[&str]) {
+    pub fn set_wrapper_command(&self, words: &[&str]) {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         *self.prefix.lock().unwrap_or_else(PoisonError::into_inner) = words;
     }
 
     /// The next start uses a clock with this offset, such as `+2h`.
-    pub fn start_off_by(&self, offset: &str) {
+    pub fn set_clock_offset(&self, offset: &str) {
         // The command `faketime` would stay above the daemon. It also refuses to start when a
         // killed process of the same pid has left its semaphore; the library does not.
         let library = "LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1";
-        self.start_under(&["env", library, &format!("FAKETIME={offset}")]);
+        self.set_wrapper_command(&["env", library, &format!("FAKETIME={offset}")]);
     }
 
     /// The next start adds these options.
-    pub fn start_with(&self, options: &[&str]) {
+    pub fn set_daemon_options(&self, options: &[&str]) {
         let options = options.iter().map(|word| (*word).to_owned()).collect();
         *self.options.lock().unwrap_or_else(PoisonError::into_inner) = options;
     }
 
     /// The next start, and all commands for this host from then on, use this program.
-    pub fn start_build(&self, program: PathBuf) {
+    pub fn set_program(&self, program: PathBuf) {
         *self.build.lock().unwrap_or_else(PoisonError::into_inner) = Some(program);
     }
 
@@ -163,11 +163,11 @@ impl Host {
     ///
     /// # Errors
     /// When it cannot be copied.
-    pub fn start_another_build(&self) -> Result<()> {
+    pub fn use_another_build(&self) -> Result<()> {
         let copy = self.folder.join("shoal");
         fs::copy(program("shoal", "SHOAL_BIN", false)?, &copy)?;
         OpenOptions::new().append(true).open(&copy)?.write_all(b"another build")?;
-        self.start_build(copy);
+        self.set_program(copy);
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl Host {
     ///
     /// # Errors
     /// When it cannot be asked.
-    pub fn ended(&self) -> Result<Option<String>> {
+    pub fn exit_status(&self) -> Result<Option<String>> {
         match self.lock().as_mut() {
             Some(child) => Ok(child.try_wait()?.map(|status| status.to_string())),
             None => Ok(Some("nothing: it was not started".to_owned())),
@@ -235,7 +235,7 @@ impl Host {
     /// When it does not end in time.
     pub fn stop(&self) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
-        wait_until("the daemon's end", SHORT, || Ok(self.ended()?.is_some()))?;
+        wait_until("the daemon's end", SHORT, || Ok(self.exit_status()?.is_some()))?;
         self.lock().take();
         Ok(())
     }
@@ -298,7 +298,7 @@ impl Host {
     ///
     /// # Errors
     /// When the tool fails.
-    pub fn mend(&self) -> Result<()> {
+    pub fn reconnect(&self) -> Result<()> {
         let (switch, port) = (&self.port.0, &self.port.1);
         tool("ip", &["-n", switch, "link", "set", port, "up"]).map(drop)
     }
@@ -307,7 +307,7 @@ impl Host {
     ///
     /// # Errors
     /// When the tool fails.
-    pub fn narrow(&self, mtu: u32) -> Result<()> {
+    pub fn limit_mtu(&self, mtu: u32) -> Result<()> {
         let (switch, port) = (&self.port.0, &self.port.1);
         tool("ip", &["-n", switch, "link", "set", port, "mtu", &mtu.to_string()]).map(drop)
     }
@@ -316,39 +316,39 @@ impl Host {
     ///
     /// # Errors
     /// When it cannot be run or does not end in time.
-    pub fn shoal(&self, args: &[&str]) -> Result<Answer> {
+    pub fn shoal(&self, args: &[&str]) -> Result<CommandOutput> {
         let shoal = self.program()?;
         let url = format!("unix://{}", self.socket().display());
-        run(Command::new(shoal).arg("-H").arg(url).args(args), COMMAND_LIMIT)
+        run(Command::new(shoal).arg("-H").arg(url).args(args), COMMAND_TIMEOUT)
     }
 
     /// Runs docker's own command against this host's daemon, in a folder.
     ///
     /// # Errors
     /// When it is not there or does not end in time.
-    pub fn docker(&self, folder: &Path, args: &[&str]) -> Result<Answer> {
-        self.docker_of(&docker_command()?, folder, args)
+    pub fn docker(&self, dir: &Path, args: &[&str]) -> Result<CommandOutput> {
+        self.docker_of(&docker_command()?, dir, args)
     }
 
     /// The same with a docker command of one's choice.
     ///
     /// # Errors
     /// When it does not end in time.
-    pub fn docker_of(&self, program: &Path, folder: &Path, args: &[&str]) -> Result<Answer> {
+    pub fn docker_of(&self, program: &Path, dir: &Path, args: &[&str]) -> Result<CommandOutput> {
         let url = format!("unix://{}", self.socket().display());
         let mut command = Command::new(program);
         // Whatever the user of this machine has configured stays out of it.
-        command.env("DOCKER_CONFIG", folder.join("docker")).env("DOCKER_HOST", url);
-        run(command.current_dir(folder).args(args), COMMAND_LIMIT)
+        command.env("DOCKER_CONFIG", dir.join("docker")).env("DOCKER_HOST", url);
+        run(command.current_dir(dir).args(args), COMMAND_TIMEOUT)
     }
 
     /// Runs a program in the host's network namespace.
     ///
     /// # Errors
     /// When it fails.
-    pub fn inside(&self, program: &str, args: &[&str]) -> Result<Answer> {
+    pub fn inside(&self, program: &str, args: &[&str]) -> Result<CommandOutput> {
         let net = format!("--net=/run/netns/{}", self.namespace);
-        run(Command::new("nsenter").arg(net).arg(program).args(args), COMMAND_LIMIT)
+        run(Command::new("nsenter").arg(net).arg(program).args(args), COMMAND_TIMEOUT)
     }
 
     /// The last lines of the daemon's log.
@@ -405,9 +405,8 @@ fn docker_command() -> Result<PathBuf> {
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let unpacked = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients"));
-    let mut folders = std::env::split_paths(&path).chain([unpacked]);
-    let found =
-        folders.find_map(|folder| Some(folder.join("docker")).filter(|path| path.is_file()));
+    let mut dirs = std::env::split_paths(&path).chain([unpacked]);
+    let found = dirs.find_map(|dir| Some(dir.join("docker")).filter(|path| path.is_file()));
     found.context("docker's command is missing: run tests/clients/docker")
 }
 
@@ -419,6 +418,6 @@ pub struct Usage {
 }
 
 /// A command that waits for a service may take as long as the longest wait of a test.
-const COMMAND_LIMIT: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// At debug level, Raft and HTTP would log thousands of lines a second.
 const LOG_LEVEL: &str = "debug,openraft=warn,h2=info,hyper_util=info,tower=info,rustls=info";

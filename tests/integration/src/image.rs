@@ -18,7 +18,7 @@ pub struct Layer<'a> {
 ///
 /// # Errors
 /// When `tar`, `gzip` or `sha256sum` fail.
-pub fn make_layout(layout: &Path, layers: &[Layer<'_>]) -> Result<()> {
+pub fn create_layout(layout: &Path, layers: &[Layer<'_>]) -> Result<()> {
     let blobs = layout.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;
     let (mut descriptors, mut diff_ids) = (Vec::new(), Vec::new());

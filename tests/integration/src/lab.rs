@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use crate::cleanup;
 use crate::command::tool;
+use crate::exclusive::{SharedGuard, shared};
 use crate::host::Host;
-use crate::turns::{Place, beside_others};
 
 /// A set of hosts on one network.
 pub struct Lab {
@@ -23,7 +23,7 @@ pub struct Lab {
     client: Option<Host>,
     folder: TempDir,
     /// Given back last.
-    _place: Place,
+    _place: SharedGuard,
 }
 
 impl Lab {
@@ -35,13 +35,13 @@ impl Lab {
         if !nix::unistd::geteuid().is_root() {
             bail!("integration tests need root: they make network namespaces");
         }
-        let place = beside_others();
+        let place = shared();
         let number = COUNTER.fetch_add(1, Ordering::Relaxed);
         let name = format!("shoal-it-{}-{number}", std::process::id());
-        let folder = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir()?;
+        let dir = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir()?;
         let switch = format!("{name}-switch");
         tool("ip", &["netns", "add", &switch])?;
-        let mut lab = Self { switch, hosts: Vec::new(), client: None, folder, _place: place };
+        let mut lab = Self { switch, hosts: Vec::new(), client: None, folder: dir, _place: place };
         tool("ip", &["-n", &lab.switch, "link", "add", "br0", "type", "bridge"])?;
         tool("ip", &["-n", &lab.switch, "link", "set", "br0", "up"])?;
         for index in 1..=count {
@@ -76,12 +76,12 @@ impl Lab {
         let port = format!("port{index}");
         tool("ip", &["netns", "add", &namespace])?;
         // From here on the host is removed with the lab.
-        let folder = self.folder.path().join(index.to_string());
+        let dir = self.folder.path().join(index.to_string());
         self.hosts.push(Host::new(
             format!("h{index}"),
             namespace.clone(),
             address.clone(),
-            folder,
+            dir,
             (self.switch.clone(), port.clone()),
         )?);
         let ns = namespace.as_str();
@@ -121,15 +121,15 @@ impl Lab {
     /// Copies the hosts' logs to a place that outlives the test, and prints their warnings.
     fn keep_logs(&self) {
         let test = std::thread::current().name().unwrap_or("test").replace("::", "-");
-        let folder = std::env::current_exe().ok().and_then(|own| {
+        let dir = std::env::current_exe().ok().and_then(|own| {
             let target = own.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;
             Some(target.join("test-logs/hosts").join(test))
         });
         for host in &self.hosts {
             let log = host.log();
-            let kept = folder.as_ref().and_then(|folder| {
-                std::fs::create_dir_all(folder).ok()?;
-                let path = folder.join(host.name());
+            let kept = dir.as_ref().and_then(|dir| {
+                std::fs::create_dir_all(dir).ok()?;
+                let path = dir.join(host.name());
                 std::fs::write(&path, &log).ok().map(|()| path.display().to_string())
             });
             let warns = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
@@ -149,11 +149,11 @@ impl Drop for Lab {
         for host in &self.hosts {
             host.kill_quietly();
         }
-        cleanup::everything_below(self.folder.path());
+        cleanup::remove_all_below(self.folder.path());
         for host in self.hosts.iter().chain(&self.client) {
-            cleanup::namespace(host.namespace());
+            cleanup::remove_namespace(host.namespace());
         }
-        cleanup::namespace(&self.switch);
+        cleanup::remove_namespace(&self.switch);
     }
 }
 
@@ -166,9 +166,9 @@ pub fn program(name: &str, variable: &str, is_static: bool) -> Result<PathBuf> {
         return Ok(path.into());
     }
     let own = std::env::current_exe().context("this program has no path")?;
-    let folder = own.parent().context("this program lies in no folder")?;
+    let dir = own.parent().context("this program lies in no folder")?;
     // Tests lie one folder deeper than programs.
-    let build = if folder.ends_with("deps") { folder.parent() } else { Some(folder) };
+    let build = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
     let build = build.context("this test lies in no build folder")?;
     let target = build.parent().context("the build folder has no parent")?;
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);

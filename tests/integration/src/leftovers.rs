@@ -26,7 +26,7 @@ impl Leftovers {
     ///
     /// # Errors
     /// When the host does not come to rest.
-    pub fn at_rest(host: &Host) -> Result<Self> {
+    pub fn baseline(host: &Host) -> Result<Self> {
         let layers = host.data_dir().join("layers");
         crate::wait_for("no layer to be on its way", crate::LONG, || {
             let now = Self::of(host)?;
@@ -55,8 +55,8 @@ impl Leftovers {
 
 fn layers_of(host: &Host) -> Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
-    for folder in ["ingest", "trash", "layers", "layers/l"] {
-        for entry in std::fs::read_dir(host.data_dir().join(folder))? {
+    for dir in ["ingest", "trash", "layers", "layers/l"] {
+        for entry in std::fs::read_dir(host.data_dir().join(dir))? {
             found.insert(entry?.path());
         }
     }

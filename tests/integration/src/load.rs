@@ -15,29 +15,29 @@ use nix::sys::socket::{setsockopt, sockopt};
 use crate::traffic::in_namespace;
 
 /// A running stream.
-pub struct Load {
+pub struct DatagramStream {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
     sender: JoinHandle<Result<()>>,
-    receiver: JoinHandle<Result<Arrived>>,
+    receiver: JoinHandle<Result<DeliveryStats>>,
 }
 
 /// Delivery statistics of a stream of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Arrived {
+pub struct DeliveryStats {
     pub sent: u64,
     pub received: u64,
     /// The longest time in which nothing came.
     pub gap: Duration,
 }
 
-impl Load {
+impl DatagramStream {
     /// Begins to send `rate` datagrams of `bytes` bytes a second from the namespace `from` to `to`,
     /// an address in the namespace `at`.
     ///
     /// # Errors
     /// When a socket cannot be opened.
-    pub fn begin(from: &Path, at: &Path, to: SocketAddr, rate: u32, bytes: usize) -> Result<Self> {
+    pub fn start(from: &Path, at: &Path, to: SocketAddr, rate: u32, bytes: usize) -> Result<Self> {
         let ear = in_namespace(at, move || Ok(UdpSocket::bind(to)?))?;
         ear.set_read_timeout(Some(QUIET))?;
         setsockopt(&ear, sockopt::RcvBufForce, &BUFFER)?;
@@ -62,11 +62,11 @@ impl Load {
     ///
     /// # Errors
     /// When a socket failed.
-    pub fn end(self) -> Result<Arrived> {
+    pub fn finish(self) -> Result<DeliveryStats> {
         self.stop.store(true, Ordering::Relaxed);
         self.sender.join().map_err(|_| anyhow!("the sender panicked"))??;
         let arrived = self.receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
-        Ok(Arrived { sent: self.sent.load(Ordering::Relaxed), ..arrived })
+        Ok(DeliveryStats { sent: self.sent.load(Ordering::Relaxed), ..arrived })
     }
 }
 
@@ -77,9 +77,9 @@ fn send(
     stop: &AtomicBool,
     sent: &AtomicU64,
 ) -> Result<()> {
-    let (begun, mut packet, mut number) = (Instant::now(), vec![0; bytes.max(8)], 0_u64);
+    let (started, mut packet, mut number) = (Instant::now(), vec![0; bytes.max(8)], 0_u64);
     while !stop.load(Ordering::Relaxed) {
-        let due = (begun.elapsed().as_secs_f64() * f64::from(rate)) as u64;
+        let due = (started.elapsed().as_secs_f64() * f64::from(rate)) as u64;
         while number < due {
             packet[..8].copy_from_slice(&number.to_be_bytes());
             // A refusal of the one before is told here, and none of it is wanted.
@@ -95,7 +95,7 @@ fn send(
     Ok(())
 }
 
-fn receive(socket: &UdpSocket, stop: &AtomicBool) -> Result<Arrived> {
+fn receive(socket: &UdpSocket, stop: &AtomicBool) -> Result<DeliveryStats> {
     let (mut seen, mut received): (Vec<u64>, u64) = (Vec::new(), 0);
     let (mut last, mut gap, mut buffer) = (None::<Instant>, Duration::ZERO, [0; 2_048]);
     loop {
@@ -110,7 +110,7 @@ fn receive(socket: &UdpSocket, stop: &AtomicBool) -> Result<Arrived> {
             Ok(_) => {}
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 if stop.load(Ordering::Relaxed) {
-                    return Ok(Arrived { sent: 0, received, gap });
+                    return Ok(DeliveryStats { sent: 0, received, gap });
                 }
             }
             Err(error) => return Err(error.into()),

@@ -33,7 +33,7 @@ pub fn import_machine(lab: &Lab) -> Result<()> {
 pub(crate) fn create(lab: &Lab, labels: &[&str]) -> Result<()> {
     import_machine(lab)?;
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let bin = versions.map(|one| one.path().join("bin")).find(|bin| bin.join("initdb").exists());
+    let bin = versions.map(|item| item.path().join("bin")).find(|bin| bin.join("initdb").exists());
     let script = format!(
         "cd {}; [ -d /data/pg ] || ./initdb -N -A trust /data/pg; \
          exec ./postgres -D /data/pg -k '' -h 127.0.0.1",
@@ -66,16 +66,16 @@ impl Client {
         let stream = TcpStream::connect("127.0.0.1:5432")?;
         stream.set_read_timeout(Some(5 * LONG))?;
         let mut client = Self(BufReader::new(stream));
-        client.ask(b"", b"\0\x03\0\0user\0postgres\0")?;
+        client.request(b"", b"\0\x03\0\0user\0postgres\0")?;
         Ok(client)
     }
 
     /// Runs statements as one transaction, and returns rows that are one number each.
     pub(crate) fn query(&mut self, sql: &str) -> Result<Vec<i64>> {
-        self.ask(b"Q", sql.as_bytes())
+        self.request(b"Q", sql.as_bytes())
     }
 
-    fn ask(&mut self, kind: &[u8], text: &[u8]) -> Result<Vec<i64>> {
+    fn request(&mut self, kind: &[u8], text: &[u8]) -> Result<Vec<i64>> {
         let length = u32::try_from(text.len() + 5)?.to_be_bytes();
         self.0.get_mut().write_all(&[kind, &length, text, b"\0"].concat())?;
         let (mut rows, mut head) = (Vec::new(), [0; 5]);

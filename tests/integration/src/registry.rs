@@ -45,9 +45,9 @@ impl Registry {
     ///
     /// # Errors
     /// When it does not listen in time.
-    pub fn here(folder: &Path) -> Result<Self> {
+    pub fn on_this_machine(dir: &Path) -> Result<Self> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let mut registry = Self::new(folder, port, None)?;
+        let mut registry = Self::new(dir, port, None)?;
         registry.start(&mut Command::new(PROGRAM))?;
         wait_until("the registry", SHORT, || Ok(TcpStream::connect(("127.0.0.1", port)).is_ok()))?;
         Ok(registry)
@@ -58,23 +58,23 @@ impl Registry {
         self.port
     }
 
-    fn new(folder: &Path, port: u16, login: Option<&str>) -> Result<Self> {
-        let path = folder.display();
-        fs::create_dir_all(folder.join("files"))?;
+    fn new(dir: &Path, port: u16, login: Option<&str>) -> Result<Self> {
+        let path = dir.display();
+        fs::create_dir_all(dir.join("files"))?;
         let mut config = format!(
             "version: 0.1\nlog: {{ level: error }}\n\
              storage: {{ filesystem: {{ rootdirectory: {path}/files }} }}\n\
              http:\n  addr: 127.0.0.1:{port}\n"
         );
-        if folder.join("tls.pem").exists() {
+        if dir.join("tls.pem").exists() {
             config += &format!("  tls: {{ certificate: {path}/tls.pem, key: {path}/tls.pem }}\n");
         }
         if let Some(login) = login {
-            fs::write(folder.join("passwords"), format!("{login}\n"))?;
+            fs::write(dir.join("passwords"), format!("{login}\n"))?;
             config += &format!("auth: {{ htpasswd: {{ realm: test, path: {path}/passwords }} }}\n");
         }
-        fs::write(folder.join("config.yml"), config)?;
-        Ok(Self { processes: Vec::new(), folder: folder.to_owned(), port })
+        fs::write(dir.join("config.yml"), config)?;
+        Ok(Self { processes: Vec::new(), folder: dir.to_owned(), port })
     }
 
     fn start(&mut self, command: &mut Command) -> Result<()> {
@@ -88,7 +88,7 @@ impl Registry {
     ///
     /// # Errors
     /// When the layout is none, or files cannot be written.
-    pub fn hold(&self, layout: &Path, repository: &str, tag: &str) -> Result<String> {
+    pub fn add_image(&self, layout: &Path, repository: &str, tag: &str) -> Result<String> {
         let index: Value = serde_json::from_slice(&fs::read(layout.join("index.json"))?)?;
         let digest = index["manifests"][0]["digest"].as_str().context("no image")?.to_owned();
         let files = self.folder.join("files/docker/registry/v2");

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sched::{CloneFlags, setns};
 
-use crate::command::{Answer, run};
+use crate::command::{CommandOutput, run};
 use crate::fixture::Task;
 use crate::host::Host;
 use crate::lab::{Lab, v6_address};
@@ -22,7 +22,7 @@ use crate::wait::{SHORT, wait_for};
 
 /// Answer to a request: the task that gave it, its node, and the client address that it saw.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Seen {
+pub struct WhoamiResponse {
     pub task: String,
     pub node: String,
     pub client: SocketAddr,
@@ -48,8 +48,8 @@ pub fn in_namespace<T: Send + 'static>(
 ///
 /// # Errors
 /// When it does not answer in time.
-pub fn ask_tcp(to: SocketAddr) -> Result<Seen> {
-    ask_with_word(to, "whoami")
+pub fn whoami_tcp(to: SocketAddr) -> Result<WhoamiResponse> {
+    whoami_with_marker(to, "whoami")
 }
 
 /// How many connections may not fail while something changes; `SHOAL_CONNECTIONS` says another
@@ -64,10 +64,10 @@ pub fn connections() -> u64 {
 ///
 /// # Errors
 /// When it does not answer in time.
-pub fn ask_with_word(to: SocketAddr, word: &str) -> Result<Seen> {
-    let mut stream = TcpStream::connect_timeout(&to, LIMIT).with_context(|| to.to_string())?;
-    stream.set_read_timeout(Some(LIMIT))?;
-    stream.set_write_timeout(Some(LIMIT))?;
+pub fn whoami_with_marker(to: SocketAddr, word: &str) -> Result<WhoamiResponse> {
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).with_context(|| to.to_string())?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     let question = format!("GET / HTTP/1.1\r\nHost: {word}\r\nConnection: close\r\n\r\n");
     stream.write_all(question.as_bytes())?;
     let mut text = String::new();
@@ -80,11 +80,11 @@ pub fn ask_with_word(to: SocketAddr, word: &str) -> Result<Seen> {
 ///
 /// # Errors
 /// When it does not answer in time.
-pub fn ask_udp(to: SocketAddr) -> Result<Seen> {
+pub fn whoami_udp(to: SocketAddr) -> Result<WhoamiResponse> {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
     socket.connect(to)?;
-    socket.set_read_timeout(Some(LIMIT))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(b"who?")?;
     let mut buffer = [0; 2_048];
     let length = socket.recv(&mut buffer).with_context(|| to.to_string())?;
@@ -104,20 +104,24 @@ pub fn udp_refused(to: SocketAddr) -> bool {
     let sent = || {
         let socket = UdpSocket::bind(any)?;
         socket.connect(to)?;
-        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.send(b"?")?;
         socket.recv(&mut [0; 64])
     };
-    let said = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable];
-    sent().is_err_and(|error| said.contains(&error.kind()))
+    let output = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable];
+    sent().is_err_and(|error| output.contains(&error.kind()))
 }
 
-fn parse(body: &str) -> Result<Seen> {
+fn parse(body: &str) -> Result<WhoamiResponse> {
     let text = |key: &str| {
         let value = body.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
         value.map(str::to_owned).with_context(|| format!("no {key} in the answer `{body}`"))
     };
-    Ok(Seen { task: text("Task")?, node: text("Node")?, client: text("Client")?.parse()? })
+    Ok(WhoamiResponse {
+        task: text("Task")?,
+        node: text("Node")?,
+        client: text("Client")?.parse()?,
+    })
 }
 
 impl Host {
@@ -157,8 +161,8 @@ impl Host {
     ///
     /// # Errors
     /// When it does not answer in time.
-    pub fn ask(&self, to: SocketAddr) -> Result<Seen> {
-        in_namespace(&self.netns(), move || ask_tcp(to))
+    pub fn whoami(&self, to: SocketAddr) -> Result<WhoamiResponse> {
+        in_namespace(&self.netns(), move || whoami_tcp(to))
     }
 
     /// Asks the resolver of a task's container; gives the addresses, sorted.
@@ -197,7 +201,7 @@ impl Host {
     ///
     /// # Errors
     /// When it cannot be run.
-    pub fn inside_task(&self, task: &str, program: &str, args: &[&str]) -> Result<Answer> {
+    pub fn inside_task(&self, task: &str, program: &str, args: &[&str]) -> Result<CommandOutput> {
         let net = format!("--net={}", self.task_netns(task).display());
         run(Command::new("nsenter").arg(net).arg(program).args(args), SHORT)
     }
@@ -218,11 +222,11 @@ impl Lab {
     ///
     /// # Errors
     /// When it does not answer in time.
-    pub fn ask_from(&self, task: &Task, to: SocketAddr) -> Result<Seen> {
-        in_namespace(&self.host_of(task).task_netns(&task.id), move || ask_tcp(to))
+    pub fn whoami_from(&self, task: &Task, to: SocketAddr) -> Result<WhoamiResponse> {
+        in_namespace(&self.host_of(task).task_netns(&task.id), move || whoami_tcp(to))
     }
 }
 
 const CONNECTIONS: u64 = 20_000;
 /// Longer than a SYN retransmission, and shorter than a test's deadline.
-const LIMIT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);

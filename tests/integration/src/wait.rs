@@ -19,7 +19,7 @@ pub fn wait_for<T>(
     deadline: Duration,
     mut look: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let looked = Instant::now();
         let seen = match look() {
@@ -27,7 +27,7 @@ pub fn wait_for<T>(
             Ok(None) => "not yet".to_owned(),
             Err(error) => format!("{error:#}"),
         };
-        if begun.elapsed() > deadline {
+        if started.elapsed() > deadline {
             bail!("{what}: not within {} s; seen last: {seen}", deadline.as_secs());
         }
         std::thread::sleep((looked.elapsed() * 3).clamp(PERIOD_MIN, PERIOD_MAX));

@@ -44,7 +44,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
     for (step, at) in [3, 2, 1].into_iter().enumerate() {
         let host = lab.host(at);
         host.stop().unwrap();
-        host.start_build(program("shoal", "SHOAL_NEW_BIN", false).unwrap());
+        host.set_program(program("shoal", "SHOAL_NEW_BIN", false).unwrap());
         host.start().unwrap();
         host.wait_for_nodes(3, LONG).unwrap();
         if at != 1 {
@@ -75,7 +75,7 @@ fn an_earlier_release_refuses_a_standalone_container_and_harms_nothing() {
     let host = lab.host(1);
     let shoal =
         |line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().ok().unwrap();
-    let choose = |variable| host.start_build(program("shoal", variable, false).unwrap());
+    let choose = |variable| host.set_program(program("shoal", variable, false).unwrap());
     choose("SHOAL_NEW_BIN");
     host.start().unwrap();
     load_image(&lab).unwrap();
@@ -93,9 +93,9 @@ fn an_earlier_release_refuses_a_standalone_container_and_harms_nothing() {
 
     choose("SHOAL_BIN");
     host.spawn().unwrap();
-    wait_until("the earlier daemon's end", LONG, || Ok(host.ended()?.is_some())).unwrap();
+    wait_until("the earlier daemon's end", LONG, || Ok(host.exit_status()?.is_some())).unwrap();
     let (log, directory) = (host.log().split_off(logged), host.data_dir());
-    assert_eq!(host.ended().unwrap().unwrap(), "exit status: 1", "{log}");
+    assert_eq!(host.exit_status().unwrap().unwrap(), "exit status: 1", "{log}");
     let reason = log.lines().find(|line| line.starts_with("shoal daemon:")).unwrap_or_default();
     assert!(reason.contains("format") && reason.contains(directory.to_str().unwrap()), "{log}");
     assert_eq!(rules(), rules_before);

@@ -4,116 +4,116 @@
 //! The connection closes once the process has exited and all its output has been sent.
 
 use bytes::Bytes;
-use docker_api::{Stream, frame};
+use docker_api::{StdStream, frame};
 use futures::StreamExt;
-use runtime::{Reader, StreamEvent, Writer};
+use runtime::{InputWriter, OutputReader, StreamEvent};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use types::Fault;
 
 /// Terminal output is sent raw, and other output in frames.
-fn written(tty: bool, told: StreamEvent) -> Option<Bytes> {
-    match told {
+fn encode_output(tty: bool, reported: StreamEvent) -> Option<Bytes> {
+    match reported {
         StreamEvent::Output { bytes, .. } if tty => Some(bytes),
         StreamEvent::Output { stderr, bytes } => {
-            let stream = if stderr { Stream::Stderr } else { Stream::Stdout };
+            let stream = if stderr { StdStream::Stderr } else { StdStream::Stdout };
             Some(frame(stream, &[&bytes]))
         }
         StreamEvent::Missed(count) if !tty => {
             let text = format!("{count} bytes were left out: this reader did not keep up\n");
-            Some(frame(Stream::Stderr, &[text.as_bytes()]))
+            Some(frame(StdStream::Stderr, &[text.as_bytes()]))
         }
-        StreamEvent::Missed(_) | StreamEvent::Ended(_) => None,
+        StreamEvent::Missed(_) | StreamEvent::Exited(_) => None,
     }
 }
 
 /// The output, for a client that only reads.
 pub(crate) fn output(
-    streams: (Reader, Writer),
+    streams: (OutputReader, InputWriter),
     tty: bool,
 ) -> impl futures::Stream<Item = Result<Bytes, std::convert::Infallible>> + Send {
     // The shim takes a writer that is dropped for a client that is gone.
-    let told = futures::stream::unfold(streams, |(mut reader, writer)| async move {
+    let reported = futures::stream::unfold(streams, |(mut reader, writer)| async move {
         match reader.next().await? {
-            StreamEvent::Ended(_) => None,
-            told => Some((told, (reader, writer))),
+            StreamEvent::Exited(_) => None,
+            reported => Some((reported, (reader, writer))),
         }
     });
-    told.filter_map(move |told| async move { written(tty, told).map(Ok) })
+    reported.filter_map(move |reported| async move { encode_output(tty, reported).map(Ok) })
 }
 
 /// Why an attachment ended.
-enum End {
-    Program,
+enum AttachEnd {
+    Exited,
     /// The client typed the detach keys.
-    Left,
-    Gone,
+    Detached,
+    Disconnected,
 }
 
 /// What happens to the process when its client disconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnDisconnect {
     /// The process belongs to the container.
-    GoesOn,
+    KeepRunning,
     /// The process was started for this client.
-    HangsUp { typed_into: bool },
+    HangUp { typed_into: bool },
 }
 
 /// Copies between the client and the streams until either side ends.
-pub(crate) async fn join<S>(
+pub(crate) async fn attach_client<S>(
     client: S,
-    (mut reader, mut writer): (Reader, Writer),
+    (mut reader, mut writer): (OutputReader, InputWriter),
     tty: bool,
-    keys: Keys,
+    keys: DetachKeys,
     abandoned: OnDisconnect,
 ) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     // On a terminal, the end of input closes the terminal. Otherwise it is just end of file, which
     // Docker's client sends at once if there is no input.
-    let ends_with_input = tty && abandoned == OnDisconnect::HangsUp { typed_into: true };
+    let ends_with_input = tty && abandoned == OnDisconnect::HangUp { typed_into: true };
     let (mut from, mut into) = tokio::io::split(client);
     let typed = async {
         let (mut keys, mut buffer) = (keys, vec![0; BUFFER_BYTES]);
         loop {
             match from.read(&mut buffer).await {
-                Ok(0) if ends_with_input => return End::Gone,
+                Ok(0) if ends_with_input => return AttachEnd::Disconnected,
                 // The client has closed its input, but may still be reading.
                 Ok(0) => {
                     let _ = writer.close().await;
                     return std::future::pending().await;
                 }
                 Ok(count) => {
-                    let (bytes, leaves) = keys.pass(&buffer[..count]);
-                    if writer.type_in(&bytes).await.is_err() {
+                    let (bytes, leaves) = keys.filter(&buffer[..count]);
+                    if writer.write(&bytes).await.is_err() {
                         return std::future::pending().await;
                     }
                     if leaves {
-                        return End::Left;
+                        return AttachEnd::Detached;
                     }
                 }
-                Err(_) => return End::Gone,
+                Err(_) => return AttachEnd::Disconnected,
             }
         }
     };
-    let told = async {
-        while let Some(told) = reader.next().await {
-            if matches!(told, StreamEvent::Ended(_)) {
+    let reported = async {
+        while let Some(reported) = reader.next().await {
+            if matches!(reported, StreamEvent::Exited(_)) {
                 break;
             }
-            if let Some(bytes) = written(tty, told)
+            if let Some(bytes) = encode_output(tty, reported)
                 && into.write_all(&bytes).await.is_err()
             {
-                return End::Gone;
+                return AttachEnd::Disconnected;
             }
         }
-        End::Program
+        AttachEnd::Exited
     };
     let end = tokio::select! {
         biased;
         end = typed => end,
-        end = told => end,
+        end = reported => end,
     };
-    if matches!((end, abandoned), (End::Gone, OnDisconnect::HangsUp { .. })) {
+    if matches!((end, abandoned), (AttachEnd::Disconnected, OnDisconnect::HangUp { .. })) {
         // The process may have exited meanwhile.
         let _ = writer.hang_up().await;
     }
@@ -122,13 +122,13 @@ pub(crate) async fn join<S>(
 
 /// Detects the key sequence that detaches a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub(crate) struct DetachKeys {
     wanted: Vec<u8>,
     /// How many of them were the last ones typed.
     seen: usize,
 }
 
-impl Keys {
+impl DetachKeys {
     /// Disables detaching, so that every key reaches the process.
     pub(crate) fn none() -> Self {
         Self { wanted: Vec::new(), seen: 0 }
@@ -143,7 +143,7 @@ impl Keys {
     }
 
     /// Returns the bytes to pass to the process, and `true` if the client detaches.
-    fn pass(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
+    fn filter(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(typed.len());
         for byte in typed {
             if self.wanted.get(self.seen) == Some(byte) {
@@ -169,23 +169,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_in_a_row_leave_and_others_are_typed() {
-        let mut keys = Keys::parse("").unwrap();
-        assert_eq!(keys.pass(b"ab\x10"), (b"ab".to_vec(), false));
-        assert_eq!(keys.pass(b"c"), (b"\x10c".to_vec(), false), "one of them alone is typed");
-        assert_eq!(keys.pass(b"x\x10\x11rest"), (b"x".to_vec(), true));
-        assert_eq!(Keys::parse("a,ctrl-[").unwrap().wanted, b"a\x1b");
-        assert_eq!(Keys::none().pass(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
+    fn the_detach_sequence_detaches_and_other_keys_pass() {
+        let mut keys = DetachKeys::parse("").unwrap();
+        assert_eq!(keys.filter(b"ab\x10"), (b"ab".to_vec(), false));
+        assert_eq!(keys.filter(b"c"), (b"\x10c".to_vec(), false), "one of them alone is typed");
+        assert_eq!(keys.filter(b"x\x10\x11rest"), (b"x".to_vec(), true));
+        assert_eq!(DetachKeys::parse("a,ctrl-[").unwrap().wanted, b"a\x1b");
+        assert_eq!(DetachKeys::none().filter(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
         for text in ["ctrl-", "ctrl-1", "ab", "a,,b"] {
-            assert_eq!(Keys::parse(text).unwrap_err().field, "detachKeys", "{text}");
+            assert_eq!(DetachKeys::parse(text).unwrap_err().field, "detachKeys", "{text}");
         }
     }
 
     #[test]
     fn terminals_have_no_frames() {
-        let told = || StreamEvent::Output { stderr: true, bytes: Bytes::from_static(b"x") };
-        assert_eq!(written(true, told()).unwrap(), "x");
-        assert_eq!(&written(false, told()).unwrap()[..], b"\x02\0\0\0\0\0\0\x01x");
-        assert_eq!(written(true, StreamEvent::Missed(3)), None);
+        let reported = || StreamEvent::Output { stderr: true, bytes: Bytes::from_static(b"x") };
+        assert_eq!(encode_output(true, reported()).unwrap(), "x");
+        assert_eq!(&encode_output(false, reported()).unwrap()[..], b"\x02\0\0\0\0\0\0\x01x");
+        assert_eq!(encode_output(true, StreamEvent::Missed(3)), None);
     }
 }

@@ -9,35 +9,35 @@ use std::ffi::CString;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use docker_api::{Body, Query, escaped};
+use docker_api::{Body, Query, percent_encode};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use nix::unistd::{Group, User, getgrouplist};
-use types::{Caller, NodeId, Right, Role, Via};
+use types::{AccessRole, Caller, CallerTransport, NodeId, Permission};
 
-const CALLER: HeaderName = HeaderName::from_static("shoal-caller");
-const NUMBER: HeaderName = HeaderName::from_static("shoal-request");
+const CALLER_HEADER: HeaderName = HeaderName::from_static("shoal-caller");
+const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("shoal-request");
 
 /// A short-lived cache of this host's users, by UID.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Users(Arc<Mutex<KnownUsers>>);
+pub(crate) struct UserCache(Arc<Mutex<KnownUsers>>);
 
 /// By uid, with the time at which each was looked up.
 type KnownUsers = BTreeMap<u32, (Instant, Arc<Caller>)>;
 
-impl Users {
+impl UserCache {
     /// The user at the other end of the daemon's socket.
     pub(crate) async fn caller(&self, uid: u32) -> Arc<Caller> {
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((since, caller)) = lock().get(&uid)
-            && since.elapsed() < KNOWN_MAX
+            && since.elapsed() < CACHE_TTL
         {
             return Arc::clone(caller);
         }
         // The lookup may query a server such as LDAP, which may be down.
-        let asked = tokio::task::spawn_blocking(move || look_up(uid));
-        let found = tokio::time::timeout(LOOKUP_MAX, asked).await.ok().and_then(Result::ok);
+        let requested = tokio::task::spawn_blocking(move || look_up(uid));
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, requested).await.ok().and_then(Result::ok);
         let (name, groups) = found.flatten().unwrap_or_else(|| (format!("uid {uid}"), Vec::new()));
-        let caller = Arc::new(administrator(name, groups, Via::Socket));
+        let caller = Arc::new(administrator(name, groups, CallerTransport::Socket));
         let mut known = lock();
         if known.len() >= USERS_MAX {
             known.clear();
@@ -56,14 +56,14 @@ fn look_up(uid: u32) -> Option<(String, Vec<String>)> {
 }
 
 /// For now, every authenticated caller is an administrator.
-pub(crate) fn administrator(name: String, groups: Vec<String>, via: Via) -> Caller {
-    Caller { name, groups, via, role: Role::ADMIN }
+pub(crate) fn administrator(name: String, groups: Vec<String>, via: CallerTransport) -> Caller {
+    Caller { name, groups, via, role: AccessRole::ADMIN }
 }
 
 /// Records the caller and the request ID on a request.
-pub(crate) fn mark(request: &mut Request<Body>, caller: &Arc<Caller>, number: &str) {
-    let (headers, text) = (request.headers_mut(), written(caller));
-    for (name, text) in [(CALLER, text.as_str()), (NUMBER, number)] {
+pub(crate) fn set_caller(request: &mut Request<Body>, caller: &Arc<Caller>, number: &str) {
+    let (headers, text) = (request.headers_mut(), encode(caller));
+    for (name, text) in [(CALLER_HEADER, text.as_str()), (REQUEST_ID_HEADER, number)] {
         // An empty one is read as a caller without rights.
         let value = HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
         headers.insert(name, value);
@@ -72,63 +72,65 @@ pub(crate) fn mark(request: &mut Request<Body>, caller: &Arc<Caller>, number: &s
 }
 
 /// Gives an internal request the caller and ID of the request that caused it.
-pub(crate) fn mark_as(request: &mut Request<Body>, other: &HeaderMap) {
-    for name in [CALLER, NUMBER] {
+pub(crate) fn inherit_caller(request: &mut Request<Body>, other: &HeaderMap) {
+    for name in [CALLER_HEADER, REQUEST_ID_HEADER] {
         let value = other.get(&name).cloned();
         request.headers_mut().extend(value.map(|value| (name, value)));
     }
 }
 
 /// Reads the caller and request ID from a request that a manager sent. Older releases send neither.
-pub(crate) fn marked(
+pub(crate) fn read_forwarded_caller(
     request: &mut Request<Body>,
     manager: Option<NodeId>,
 ) -> (Arc<Caller>, String) {
     let headers = request.headers();
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let caller = text(CALLER).map(read).unwrap_or_else(|| {
+    let caller = text(CALLER_HEADER).map(decode).unwrap_or_else(|| {
         let name = manager.map_or_else(|| "manager".to_owned(), |id| format!("manager {id}"));
-        administrator(name, Vec::new(), Via::Manager)
+        administrator(name, Vec::new(), CallerTransport::Manager)
     });
-    let number = text(NUMBER).unwrap_or("-").to_owned();
+    let number = text(REQUEST_ID_HEADER).unwrap_or("-").to_owned();
     let caller = Arc::new(caller);
     request.extensions_mut().insert(Arc::clone(&caller));
     (caller, number)
 }
 
-/// The caller of a request that [`mark`] or [`marked`] has seen.
+/// The caller of a request that [`set_caller`] or [`read_forwarded_caller`] has seen.
 pub(crate) fn caller_of(extensions: &http::Extensions) -> Caller {
-    let nobody = || administrator("unknown".to_owned(), Vec::new(), Via::Manager);
+    let nobody = || administrator("unknown".to_owned(), Vec::new(), CallerTransport::Manager);
     extensions.get::<Arc<Caller>>().map_or_else(nobody, |caller| Caller::clone(caller))
 }
 
-fn written(caller: &Caller) -> String {
+fn encode(caller: &Caller) -> String {
     let mut pairs = vec![("name", caller.name.as_str()), ("via", caller.via.name())];
-    pairs.push(("right", caller.role.right.name()));
+    pairs.push(("right", caller.role.permission.name()));
     pairs.extend(caller.groups.iter().take(GROUPS_MAX).map(|group| ("group", group.as_str())));
     pairs.extend(caller.role.stacks.iter().flatten().map(|stack| ("stack", stack.as_str())));
     // A role for no stack is not one for all.
     pairs.extend(caller.role.stacks.is_some().then_some(("stack", "")));
-    let pairs = pairs.iter().map(|(key, value)| format!("{key}={}", escaped(value)));
+    let pairs = pairs.iter().map(|(key, value)| format!("{key}={}", percent_encode(value)));
     pairs.collect::<Vec<_>>().join("&")
 }
 
 /// A header that can't be parsed grants no permission.
-fn read(text: &str) -> Caller {
+fn decode(text: &str) -> Caller {
     let query = Query::parse(text);
     let all = |key| query.all(key).map(str::to_owned);
     let stacks = query.all("stack").next().is_some();
     let stacks = stacks.then(|| all("stack").filter(|stack| !stack.is_empty()).collect());
-    let right = Right::ALL.into_iter().find(|right| right.name() == query.get("right"));
-    let via = Via::ALL.into_iter().find(|via| via.name() == query.get("via"));
-    let (right, via) = (right.unwrap_or(Right::Open), via.unwrap_or(Via::Manager));
+    let permission =
+        Permission::ALL.into_iter().find(|permission| permission.name() == query.get("right"));
+    let via = CallerTransport::ALL.into_iter().find(|via| via.name() == query.get("via"));
+    let (permission, via) =
+        (permission.unwrap_or(Permission::Open), via.unwrap_or(CallerTransport::Manager));
     let (name, groups) = (query.get("name").to_owned(), all("group").collect());
-    Caller { name, groups, via, role: Role { right, stacks } }
+    Caller { name, groups, via, role: AccessRole { permission, stacks } }
 }
 
 /// How long a user's name and groups are cached.
-const KNOWN_MAX: Duration = Duration::from_secs(30);
-const LOOKUP_MAX: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(30);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const USERS_MAX: usize = 1_024;
 /// Groups that go along with a request.
 const GROUPS_MAX: usize = 32;
@@ -139,50 +141,57 @@ mod tests {
 
     fn caller(stacks: Option<&[&str]>) -> Caller {
         let stacks = stacks.map(|names| names.iter().map(|&name| name.to_owned()).collect());
-        let role = Role { right: Right::Deploy, stacks };
+        let role = AccessRole { permission: Permission::Deploy, stacks };
         let groups = vec!["a&b=c".to_owned(), "ü".to_owned()];
-        Caller { name: "ann =&%\n".into(), groups, via: Via::Tls, role }
+        Caller { name: "ann =&%\n".into(), groups, via: CallerTransport::Tls, role }
     }
 
     #[test]
-    fn a_caller_comes_back_as_it_was_sent() {
+    fn a_caller_round_trips() {
         for stacks in [None, Some(&[][..]), Some(&["shop", "blog"])] {
             let sent = caller(stacks);
             let mut request = Request::new(Body::default());
-            mark(&mut request, &Arc::new(sent.clone()), "7");
+            set_caller(&mut request, &Arc::new(sent.clone()), "7");
             let (_, body) = std::mem::take(&mut request).into_parts();
             let mut there = Request::new(body);
-            mark(&mut there, &Arc::new(sent.clone()), "7");
+            set_caller(&mut there, &Arc::new(sent.clone()), "7");
             there.extensions_mut().clear();
-            assert_eq!(marked(&mut there, None), (Arc::new(sent.clone()), "7".to_owned()));
+            assert_eq!(
+                read_forwarded_caller(&mut there, None),
+                (Arc::new(sent.clone()), "7".to_owned())
+            );
             assert_eq!(caller_of(there.extensions()), sent);
         }
     }
 
     #[test]
-    fn a_caller_who_is_not_understood_has_no_right() {
+    fn an_unparsable_caller_has_no_permission() {
         for text in ["", "name=ann", "name=ann&via=socket&right=owner"] {
             let request = Request::get("/info").header("shoal-caller", text);
             let mut request = request.body(Body::default()).unwrap();
-            assert_eq!(marked(&mut request, None).0.role.right, Right::Open, "{text}");
+            assert_eq!(
+                read_forwarded_caller(&mut request, None).0.role.permission,
+                Permission::Open,
+                "{text}"
+            );
         }
     }
 
     #[test]
-    fn a_client_does_not_say_who_it_is() {
+    fn a_client_cannot_spoof_its_identity() {
         let forged = "name=root&via=socket&right=admin";
         let request = Request::get("/info").header("shoal-caller", forged);
         let mut request = request.body(Body::default()).unwrap();
         let ann = Arc::new(caller(None));
-        mark(&mut request, &ann, "8");
-        assert_eq!(marked(&mut request, None).0, ann);
+        set_caller(&mut request, &ann, "8");
+        assert_eq!(read_forwarded_caller(&mut request, None).0, ann);
     }
 
     #[tokio::test]
     async fn a_uid_has_the_name_and_groups_of_its_user() {
-        let users = Users::default();
+        let users = UserCache::default();
         let root = users.caller(0).await;
-        assert_eq!((root.name.as_str(), root.via), ("root", Via::Socket));
+        assert_eq!((root.name.as_str(), root.via), ("root", CallerTransport::Socket));
         assert!(root.groups.contains(&"root".to_owned()), "{root:?}");
         assert_eq!(users.caller(4_000_000_001).await.name, "uid 4000000001");
     }

@@ -13,16 +13,16 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use docker_api::Body;
 use http::{Request, Response};
-use pki::{ClientAcceptor, ClientFiles};
+use pki::{ClientAcceptor, ClientTlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
-use types::{Caller, Via};
+use types::{Caller, CallerTransport};
 
-use crate::caller::{Users, administrator};
-use crate::server::Server;
+use crate::caller::{UserCache, administrator};
+use crate::server::ApiServer;
 
 /// Callers at a time; more wait in the kernel's queue.
 const CALLERS_MAX: usize = 2_048;
@@ -31,10 +31,10 @@ const CALLS_MAX: usize = 256;
 /// Pause after a caller could not be accepted: no descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-impl Server {
+impl ApiServer {
     /// Serves the daemon's socket until the future is dropped.
     pub async fn serve(self, listener: UnixListener) {
-        let users = Users::default();
+        let users = UserCache::default();
         let accept = |cx: &mut TaskContext<'_>| {
             let accepted = listener.poll_accept(cx);
             accepted.map(|caller| {
@@ -43,69 +43,70 @@ impl Server {
         };
         let speak = |(uid, stream), place| {
             let (server, users) = (self.clone(), users.clone());
-            let span = tracing::info_span!("connection", via = Via::Socket.name(), uid);
+            let span = tracing::info_span!("connection", via = CallerTransport::Socket.name(), uid);
             let speaking = async move {
                 let caller = users.caller(uid).await;
-                server.speak(caller, PermittedStream { stream, _place: place }).await;
+                server.serve_connection(caller, PermittedStream { stream, _place: place }).await;
             };
             speaking.instrument(span)
         };
-        each_caller(accept, speak).await;
+        accept_loop(accept, speak).await;
     }
 
     /// Serves the TLS port until the future is dropped.
-    pub async fn serve_port(self, port: Port) {
+    pub async fn serve_port(self, port: TlsPort) {
         let accept = |cx: &mut TaskContext<'_>| port.listener.poll_accept(cx);
         let speak = |(stream, from), place| {
             let (acceptor, server) = (port.acceptor.clone(), self.clone());
-            let span = tracing::info_span!("connection", via = Via::Tls.name(), %from);
+            let span = tracing::info_span!("connection", via = CallerTransport::Tls.name(), %from);
             let speaking = async move {
                 match acceptor.accept(stream).await {
                     Ok((stream, client)) => {
-                        let caller = administrator(client.name, client.groups, Via::Tls);
+                        let caller =
+                            administrator(client.name, client.groups, CallerTransport::Tls);
                         let stream = PermittedStream { stream, _place: place };
-                        server.speak(Arc::new(caller), stream).await;
+                        server.serve_connection(Arc::new(caller), stream).await;
                     }
                     Err(error) => tracing::debug!(%error, "a caller's connection is refused"),
                 }
             };
             speaking.instrument(span)
         };
-        each_caller(accept, speak).await;
+        accept_loop(accept, speak).await;
     }
 
-    async fn speak<S>(self, caller: Arc<Caller>, stream: S)
+    async fn serve_connection<S>(self, caller: Arc<Caller>, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let answer = move |request: Request<Body>| {
+        let response = move |request: Request<Body>| {
             let (server, caller) = (self.clone(), Arc::clone(&caller));
-            async move { server.answer(caller, request).await }
+            async move { server.handle(caller, request).await }
         };
-        if let Err(error) = docker_api::serve(stream, answer).await {
+        if let Err(error) = docker_api::serve(stream, response).await {
             tracing::debug!(%error, "a caller's connection has ended");
         }
     }
 
     /// Serves the requests that managers forward, and their queries about containers.
-    pub fn answer_managers(&self) {
+    pub fn serve_managers(&self) {
         let (calls, forwarded) = (self.downgrade(), self.downgrade());
         let places = Arc::new(Semaphore::new(CALLS_MAX));
-        self.node().membership.answer_managers(
+        self.node().membership.set_handlers(
             Box::new(move |stream| {
                 let (server, place) = (calls.upgrade(), Arc::clone(&places).try_acquire_owned());
-                let span = tracing::info_span!("connection", via = Via::Manager.name());
+                let span = tracing::info_span!("connection", via = CallerTransport::Manager.name());
                 let answering = async move {
                     let Some(server) = server else { return };
                     let Ok(place) = place else {
                         return tracing::warn!("a manager's call is not answered: too many");
                     };
-                    let answer = move |request| {
+                    let response = move |request| {
                         let server = server.clone();
-                        async move { server.answer_leader(request).await }
+                        async move { server.handle_from_leader(request).await }
                     };
                     let stream = PermittedStream { stream, _place: place };
-                    if let Err(error) = docker_api::serve(stream, answer).await {
+                    if let Err(error) = docker_api::serve(stream, response).await {
                         tracing::debug!(%error, "a manager's connection has ended");
                     }
                 };
@@ -115,7 +116,7 @@ impl Server {
                 let server = forwarded.upgrade();
                 Box::pin(async move {
                     match server {
-                        Some(server) => server.answer_follower(manager, request).await,
+                        Some(server) => server.handle_forwarded(manager, request).await,
                         None => Response::default(),
                     }
                 })
@@ -125,7 +126,7 @@ impl Server {
 }
 
 /// Serves accepted connections concurrently, up to the limit.
-async fn each_caller<T, R>(
+async fn accept_loop<T, R>(
     accept: impl Fn(&mut TaskContext<'_>) -> Poll<io::Result<T>>,
     speak: impl Fn(T, OwnedSemaphorePermit) -> R,
 ) where
@@ -148,15 +149,15 @@ async fn each_caller<T, R>(
 }
 
 /// The port for clients with a certificate.
-pub struct Port {
+pub struct TlsPort {
     listener: TcpListener,
     acceptor: ClientAcceptor,
 }
 
-impl Port {
+impl TlsPort {
     /// Opens the port if it is configured. Fails if its files can't be read or the address is in
     /// use.
-    pub async fn bind(wanted: Option<&(SocketAddr, ClientFiles)>) -> Result<Option<Self>> {
+    pub async fn bind(wanted: Option<&(SocketAddr, ClientTlsFiles)>) -> Result<Option<Self>> {
         let Some((addr, files)) = wanted else { return Ok(None) };
         let acceptor = files.acceptor().context("tlscacert, tlscert and tlskey")?;
         let listener = pki::listen(*addr).await;

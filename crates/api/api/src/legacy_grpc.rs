@@ -10,33 +10,33 @@ mod views;
 
 use std::convert::Infallible;
 
-use access::Object;
+use access::AccessTarget;
 use docker_api::Body;
 use http::{Request, Response};
 use tonic::Status;
 use tower::Service as _;
-use types::{Caller, Fault, PruneFilter, Right};
+use types::{Caller, Fault, Permission, PruneFilter};
 use wire::v1;
 use wire::v1::control_server::SERVICE_NAME as CONTROL;
 use wire::v1::local_server::{LocalServer, SERVICE_NAME as LOCAL};
-use wire::{fault_of, status_of};
+use wire::{fault_to_status, status_to_fault};
 
-use crate::server::Server;
+use crate::server::ApiServer;
 use local::LocalApi;
 
-pub(crate) use leader::Leader;
+pub(crate) use leader::LegacyLeaderClient;
 
 /// Handles a call. `forwarded` is set if another manager sent it to this leader.
-pub(crate) async fn answer(
-    server: &Server,
+pub(crate) async fn handle(
+    server: &ApiServer,
     caller: &Caller,
     forwarded: bool,
     request: Request<Body>,
 ) -> Response<Body> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     let (service, call) = path.split_once('/').unwrap_or((&path, ""));
-    if let Err(fault) = access::decide(caller, Right::Admin, Object::None) {
-        return refused(&fault);
+    if let Err(fault) = access::authorize(caller, Permission::Admin, AccessTarget::None) {
+        return error_response(&fault);
     }
     let response = match service {
         LOCAL if !forwarded => {
@@ -47,10 +47,10 @@ pub(crate) async fn answer(
             let Ok::<_, Infallible>(response) = local.call(request).await;
             response.map(docker_api::boxed)
         }
-        CONTROL => control::answer(server, forwarded, request).await,
+        CONTROL => control::handle(server, forwarded, request).await,
         _ => respond(Status::unimplemented("")),
     };
-    if !reads(call) {
+    if !is_read_only(call) {
         let result = fault_in(&response).map_or_else(|| "done".to_owned(), |f| f.to_string());
         let (caller, via) = (&caller.name, caller.via.name());
         tracing::info!(caller, via, call = path, result, "write");
@@ -59,7 +59,7 @@ pub(crate) async fn answer(
 }
 
 /// `true` if a call changes nothing.
-fn reads(call: &str) -> bool {
+fn is_read_only(call: &str) -> bool {
     ["Get", "List", "Version", "Info", "Check", "Logs"].iter().any(|word| call.starts_with(word))
 }
 
@@ -67,24 +67,24 @@ fn respond(status: Status) -> Response<Body> {
     status.into_http::<tonic::body::Body>().map(docker_api::boxed)
 }
 
-fn refused(fault: &Fault) -> Response<Body> {
-    respond(status_of(fault))
+fn error_response(fault: &Fault) -> Response<Body> {
+    respond(fault_to_status(fault))
 }
 
 /// The fault of a call that failed before it had an answer.
 fn fault_in(response: &Response<Body>) -> Option<Fault> {
     let status = Status::from_header_map(response.headers())?;
-    (status.code() != tonic::Code::Ok).then(|| fault_of(&status))
+    (status.code() != tonic::Code::Ok).then(|| status_to_fault(&status))
 }
 
-type Answer<T> = Result<tonic::Response<T>, Status>;
+type GrpcResult<T> = Result<tonic::Response<T>, Status>;
 
-fn answered<T>(result: Result<T, Fault>) -> Answer<T> {
-    result.map(tonic::Response::new).map_err(|fault| status_of(&fault))
+fn to_response<T>(result: Result<T, Fault>) -> GrpcResult<T> {
+    result.map(tonic::Response::new).map_err(|fault| fault_to_status(&fault))
 }
 
 /// Unwraps a message field that must be present.
-fn given<T>(part: Option<T>) -> Result<T, Fault> {
+fn required<T>(part: Option<T>) -> Result<T, Fault> {
     part.ok_or_else(|| Fault::invalid("spec", "is missing"))
 }
 

@@ -3,16 +3,16 @@
 //!
 //! Every request goes through `server`, whichever listener it arrived on.
 
-mod attached;
+mod attach;
 mod caller;
-mod cluster;
 mod connections;
-mod first_release;
-mod listener;
+mod forward;
+mod legacy_grpc;
 mod router;
 mod routes;
 mod server;
+mod socket;
 
-pub use connections::Port;
-pub use listener::{KeptSocket, bind, keep};
-pub use server::Server;
+pub use connections::TlsPort;
+pub use server::ApiServer;
+pub use socket::{InheritedSocket, bind, store_with_systemd};

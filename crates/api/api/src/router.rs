@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use docker_api::{Answer, ApiRequest, Body, parameter};
+use docker_api::{ApiRequest, ApiResult, Body, match_path};
 use futures::future::BoxFuture;
 use http::{Method, Request};
-use manager::Turn;
+use manager::ClusterRequest;
 use node::Node;
-use types::Right;
+use types::Permission;
 
-use crate::server::Server;
+use crate::server::ApiServer;
 
 /// Which node handles a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum At {
+pub(crate) enum RouteScope {
     /// The node that receives it.
     Here,
     /// The node that receives it. The leader may send it too.
@@ -30,10 +30,11 @@ pub(crate) enum At {
     Write,
 }
 
-pub(crate) type Handler<S> = Box<dyn Fn(S, ApiRequest) -> BoxFuture<'static, Answer> + Send + Sync>;
+pub(crate) type Handler<S> =
+    Box<dyn Fn(S, ApiRequest) -> BoxFuture<'static, ApiResult> + Send + Sync>;
 
 /// A route's handlers: one for the receiving node, and one for the leader.
-pub(crate) type Handlers = (Option<Handler<Server>>, Option<Handler<Turn>>);
+pub(crate) type Handlers = (Option<Handler<ApiServer>>, Option<Handler<ClusterRequest>>);
 
 /// Functions that can be route handlers. `S` is their first argument, which decides where they run.
 pub(crate) trait IntoHandlers<S> {
@@ -43,30 +44,30 @@ pub(crate) trait IntoHandlers<S> {
 impl<F, R> IntoHandlers<Arc<Node>> for F
 where
     F: Fn(Arc<Node>, ApiRequest) -> R + Send + Sync + 'static,
-    R: Future<Output = Answer> + Send + 'static,
+    R: Future<Output = ApiResult> + Send + 'static,
 {
     fn into_handlers(self) -> Handlers {
-        let handler = move |server: Server, request| -> BoxFuture<'static, Answer> {
+        let handler = move |server: ApiServer, request| -> BoxFuture<'static, ApiResult> {
             Box::pin(self(Arc::clone(server.node()), request))
         };
         (Some(Box::new(handler)), None)
     }
 }
 
-impl<F, R> IntoHandlers<Server> for F
+impl<F, R> IntoHandlers<ApiServer> for F
 where
-    F: Fn(Server, ApiRequest) -> R + Send + Sync + 'static,
-    R: Future<Output = Answer> + Send + 'static,
+    F: Fn(ApiServer, ApiRequest) -> R + Send + Sync + 'static,
+    R: Future<Output = ApiResult> + Send + 'static,
 {
     fn into_handlers(self) -> Handlers {
         (Some(Box::new(move |server, request| Box::pin(self(server, request)))), None)
     }
 }
 
-impl<F, R> IntoHandlers<Turn> for F
+impl<F, R> IntoHandlers<ClusterRequest> for F
 where
-    F: Fn(Turn, ApiRequest) -> R + Send + Sync + 'static,
-    R: Future<Output = Answer> + Send + 'static,
+    F: Fn(ClusterRequest, ApiRequest) -> R + Send + Sync + 'static,
+    R: Future<Output = ApiResult> + Send + 'static,
 {
     fn into_handlers(self) -> Handlers {
         (None, Some(Box::new(move |turn, request| Box::pin(self(turn, request)))))
@@ -74,70 +75,73 @@ where
 }
 
 /// One function for the node, and one for the leader.
-impl<S, F: IntoHandlers<S>, G: IntoHandlers<Turn>> IntoHandlers<(S, Turn)> for (F, G) {
+impl<S, F: IntoHandlers<S>, G: IntoHandlers<ClusterRequest>> IntoHandlers<(S, ClusterRequest)>
+    for (F, G)
+{
     fn into_handlers(self) -> Handlers {
         (self.0.into_handlers().0, self.1.into_handlers().1)
     }
 }
 
-pub(crate) struct Row {
+pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) pattern: &'static str,
-    pub(crate) at: At,
-    pub(crate) right: Right,
-    pub(crate) here: Option<Handler<Server>>,
-    pub(crate) leader: Option<Handler<Turn>>,
+    pub(crate) scope: RouteScope,
+    pub(crate) permission: Permission,
+    pub(crate) local: Option<Handler<ApiServer>>,
+    pub(crate) leader: Option<Handler<ClusterRequest>>,
 }
 
 #[derive(Default)]
-pub(crate) struct Table {
-    rows: Vec<Row>,
+pub(crate) struct RouteTable {
+    rows: Vec<Route>,
 }
 
 /// The route that matched a request, with its path parameter.
 #[derive(Clone)]
-pub(crate) struct Found<'a> {
-    pub(crate) row: &'a Row,
+pub(crate) struct RouteMatch<'a> {
+    pub(crate) route: &'a Route,
     /// Text in the place of `{}`; empty without one.
     pub(crate) parameter: String,
 }
 
-impl Table {
+impl RouteTable {
     /// Adds a route. `{}` marks the path parameter.
     #[must_use]
     pub(crate) fn on<S>(
         mut self,
         method: Method,
         pattern: &'static str,
-        at: At,
-        right: Right,
+        scope: RouteScope,
+        permission: Permission,
         handlers: impl IntoHandlers<S>,
     ) -> Self {
-        let (here, leader) = handlers.into_handlers();
-        self.rows.push(Row { method, pattern, at, right, here, leader });
+        let (local, leader) = handlers.into_handlers();
+        self.rows.push(Route { method, pattern, scope, permission, local, leader });
         self
     }
 
     /// Matches a path without its version prefix. `HEAD` matches `GET` routes.
     #[must_use]
-    pub(crate) fn find(&self, method: &Method, path: &str) -> Option<Found<'_>> {
+    pub(crate) fn find(&self, method: &Method, path: &str) -> Option<RouteMatch<'_>> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
-        self.rows.iter().filter(|row| row.method == *method).find_map(|row| {
-            let parameter = parameter(row.pattern, path)?;
-            Some(Found { row, parameter })
+        self.rows.iter().filter(|route| route.method == *method).find_map(|route| {
+            let parameter = match_path(route.pattern, path)?;
+            Some(RouteMatch { route, parameter })
         })
     }
 
     #[cfg(test)]
-    pub(crate) fn rows(&self) -> &[Row] {
+    pub(crate) fn rows(&self) -> &[Route] {
         &self.rows
     }
 }
 
-impl Found<'_> {
+impl RouteMatch<'_> {
     /// `true` if the leader's part only reads the state, so that a follower can do it too.
-    pub(crate) fn reads(&self) -> bool {
-        self.row.at == At::Read || self.row.at == At::Both && self.row.method == Method::GET
+    pub(crate) fn is_read(&self) -> bool {
+        self.route.scope == RouteScope::Read
+            || self.route.scope == RouteScope::Both && self.route.method == Method::GET
     }
 
     pub(crate) fn request(&self, request: Request<Body>) -> ApiRequest {
@@ -150,16 +154,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_hold_slashes_and_the_first_row_answers() {
-        async fn none(_: Arc<Node>, _: ApiRequest) -> Answer {
+    fn parameters_may_contain_slashes_and_the_first_route_wins() {
+        async fn none(_: Arc<Node>, _: ApiRequest) -> ApiResult {
             Ok(docker_api::empty())
         }
-        let table = Table::default()
-            .on(Method::GET, "/images/json", At::Here, Right::View, none)
-            .on(Method::GET, "/images/{}/json", At::Here, Right::View, none)
-            .on(Method::DELETE, "/images/{}", At::Here, Right::Admin, none);
+        let table = RouteTable::default()
+            .on(Method::GET, "/images/json", RouteScope::Here, Permission::View, none)
+            .on(Method::GET, "/images/{}/json", RouteScope::Here, Permission::View, none)
+            .on(Method::DELETE, "/images/{}", RouteScope::Here, Permission::Admin, none);
         let found = |method: Method, path: &str| {
-            table.find(&method, path).map(|found| (found.row.pattern, found.parameter))
+            table.find(&method, path).map(|found| (found.route.pattern, found.parameter))
         };
         let image = "reg.local:5000/a/b@sha256:1";
         assert_eq!(found(Method::GET, "/images/json"), Some(("/images/json", String::new())));

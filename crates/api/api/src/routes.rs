@@ -3,38 +3,41 @@
 
 pub(crate) mod cluster;
 pub(crate) mod node;
-pub(crate) mod survey;
+pub(crate) mod node_queries;
 
-use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
-use cluster::{networks as shared, overview, restore, tasks};
+use cluster::{cluster_backup, networks as shared, overview, tasks};
+use cluster::{
+    containers as remote, explain, logs, network_check, nodes, secrets_and_configs, services,
+    settings,
+};
 use http::Method;
-use node::containers::{attach, commands, inspect, list, logs as output};
+use node::containers::{attach, control, inspect, list, logs as output};
 use node::{archive, builds, stats, top};
-use node::{events, images, layers, membership, networks, space, system, volumes};
-use types::Right::{Admin, Deploy, Open, View};
+use node::{container_fs, disk_usage, events, images, membership, networks, system, volumes};
+use types::Permission::{Admin, Deploy, Open, View};
 
-use crate::router::At::{Both, Container, Here, Leader, Node, Read, Write};
-use crate::router::Table;
+use crate::router::RouteScope::{Both, Container, Here, Leader, Node, Read, Write};
+use crate::router::RouteTable;
 
 pub(crate) use node::exec;
-pub(crate) use node::networks::for_services;
-pub(crate) use node::{fault, finish};
+pub(crate) use node::networks::explain_local_network;
+pub(crate) use node::{fault, run_to_completion};
 
 /// The first matching route wins.
-pub(crate) fn table() -> Table {
-    of_containers(of_cluster(of_node(of_survival(Table::default()))))
+pub(crate) fn table() -> RouteTable {
+    container_routes(cluster_routes(node_routes(recovery_routes(RouteTable::default()))))
 }
 
-fn of_node(table: Table) -> Table {
+fn node_routes(table: RouteTable) -> RouteTable {
     table
         .on(GET, "/_ping", Here, Open, system::ping)
         .on(GET, "/version", Here, View, system::version)
         .on(GET, "/info", Here, View, system::info)
         .on(GET, "/events", Here, View, events::follow)
-        .on(GET, "/shoal/node/usage", Node, View, survey::node_usage)
-        .on(GET, "/shoal/node/volumes", Node, View, survey::node_volumes)
+        .on(GET, "/shoal/node/usage", Node, View, node_queries::node_usage)
+        .on(GET, "/shoal/node/volumes", Node, View, node_queries::node_volumes)
         .on(POST, "/auth", Here, View, system::auth)
-        .on(GET, "/system/df", Here, View, space::disk_usage)
+        .on(GET, "/system/df", Here, View, disk_usage::disk_usage)
         .on(GET, "/plugins", Here, View, system::no_plugins)
         .on(POST, "/build/prune", Here, Admin, builds::prune)
         .on(POST, "/build", Here, Admin, builds::classic::build)
@@ -72,11 +75,11 @@ fn of_node(table: Table) -> Table {
         .on(POST, "/images/{}/push", Here, Admin, node::registry::push)
         .on(POST, "/images/{}/tag", Here, Admin, images::tag)
         .on(DELETE, "/images/{}", Here, Admin, images::remove)
-        .on(GET, "/shoal/images/{}/json", Here, View, node::sharing::get)
+        .on(GET, "/shoal/images/{}/json", Here, View, node::image_sharing::get)
         .on(GET, "/distribution/{}/json", Here, View, images::distribution)
 }
 
-fn of_cluster(table: Table) -> Table {
+fn cluster_routes(table: RouteTable) -> RouteTable {
     table
         .on(GET, "/swarm", Read, Admin, settings::get)
         .on(POST, "/swarm/update", Write, Admin, settings::update)
@@ -89,53 +92,53 @@ fn of_cluster(table: Table) -> Table {
         .on(DELETE, "/nodes/{}", Write, Admin, nodes::remove)
         .on(GET, "/services", Read, View, services::list)
         .on(POST, "/services/create", Write, Deploy, services::create)
-        .on(GET, "/services/{}/logs", Leader, View, logs::of_service)
+        .on(GET, "/services/{}/logs", Leader, View, logs::service_logs)
         .on(GET, "/services/{}", Read, View, services::get)
         .on(POST, "/services/{}/update", Write, Deploy, services::update)
         .on(DELETE, "/services/{}", Write, Deploy, services::remove)
         .on(POST, "/shoal/services/{}/rebalance", Write, Deploy, services::rebalance)
         .on(GET, "/tasks", Read, View, tasks::list)
-        .on(GET, "/tasks/{}/logs", Leader, View, logs::of_task)
+        .on(GET, "/tasks/{}/logs", Leader, View, logs::task_logs)
         .on(GET, "/tasks/{}", Read, View, tasks::get)
-        .on(GET, "/shoal/logs", Leader, View, logs::of_several)
+        .on(GET, "/shoal/logs", Leader, View, logs::combined_logs)
         .on(GET, "/shoal/overview", Read, View, overview::cluster)
         .on(GET, "/shoal/overview/tasks", Read, View, overview::tasks)
-        .on(GET, "/shoal/overview/volumes", Leader, View, survey::volumes)
-        .on(GET, "/shoal/usage", Leader, View, survey::usage)
+        .on(GET, "/shoal/overview/volumes", Leader, View, node_queries::volumes)
+        .on(GET, "/shoal/usage", Leader, View, node_queries::usage)
         .on(GET, "/shoal/explain/service/{}", Leader, View, explain::service)
         .on(GET, "/shoal/explain/task/{}", Leader, View, explain::task)
         .on(GET, "/shoal/explain/node/{}", Leader, View, explain::node)
-        .on(GET, "/secrets", Read, View, data_files::secrets::list)
-        .on(POST, "/secrets/create", Write, Deploy, data_files::secrets::create)
-        .on(GET, "/secrets/{}", Read, View, data_files::secrets::get)
-        .on(POST, "/secrets/{}/update", Write, Deploy, data_files::secrets::update)
-        .on(POST, "/shoal/secrets/{}/compare", Write, Deploy, data_files::secrets::compare)
-        .on(DELETE, "/secrets/{}", Write, Deploy, data_files::secrets::remove)
-        .on(GET, "/configs", Read, View, data_files::configs::list)
-        .on(POST, "/configs/create", Write, Deploy, data_files::configs::create)
-        .on(GET, "/configs/{}", Read, View, data_files::configs::get)
-        .on(POST, "/configs/{}/update", Write, Deploy, data_files::configs::update)
-        .on(POST, "/shoal/configs/{}/compare", Write, Deploy, data_files::configs::compare)
-        .on(DELETE, "/configs/{}", Write, Deploy, data_files::configs::remove)
-        .on(GET, "/shoal/networks/check", Leader, View, check::paths)
+        .on(GET, "/secrets", Read, View, secrets_and_configs::secrets::list)
+        .on(POST, "/secrets/create", Write, Deploy, secrets_and_configs::secrets::create)
+        .on(GET, "/secrets/{}", Read, View, secrets_and_configs::secrets::get)
+        .on(POST, "/secrets/{}/update", Write, Deploy, secrets_and_configs::secrets::update)
+        .on(POST, "/shoal/secrets/{}/compare", Write, Deploy, secrets_and_configs::secrets::compare)
+        .on(DELETE, "/secrets/{}", Write, Deploy, secrets_and_configs::secrets::remove)
+        .on(GET, "/configs", Read, View, secrets_and_configs::configs::list)
+        .on(POST, "/configs/create", Write, Deploy, secrets_and_configs::configs::create)
+        .on(GET, "/configs/{}", Read, View, secrets_and_configs::configs::get)
+        .on(POST, "/configs/{}/update", Write, Deploy, secrets_and_configs::configs::update)
+        .on(POST, "/shoal/configs/{}/compare", Write, Deploy, secrets_and_configs::configs::compare)
+        .on(DELETE, "/configs/{}", Write, Deploy, secrets_and_configs::configs::remove)
+        .on(GET, "/shoal/networks/check", Leader, View, network_check::paths)
 }
 
-fn of_survival(table: Table) -> Table {
+fn recovery_routes(table: RouteTable) -> RouteTable {
     table
-        .on(POST, "/shoal/swarm/backup", Write, Admin, restore::backup)
-        .on(GET, "/shoal/swarm/backup/schedule", Read, View, restore::schedule_status)
-        .on(POST, "/shoal/swarm/backup/schedule", Write, Admin, restore::schedule)
-        .on(DELETE, "/shoal/swarm/backup/schedule", Write, Admin, restore::unschedule)
-        .on(POST, "/shoal/swarm/restore", Here, Admin, restore::restore)
-        .on(POST, "/shoal/swarm/rejoin", Here, Admin, restore::rejoin)
-        .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
-        .on(GET, "/shoal/swarm/unknown/{}", Leader, View, restore::templates)
-        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, restore::adopt)
-        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, restore::remove)
+        .on(POST, "/shoal/swarm/backup", Write, Admin, cluster_backup::backup)
+        .on(GET, "/shoal/swarm/backup/schedule", Read, View, cluster_backup::schedule_status)
+        .on(POST, "/shoal/swarm/backup/schedule", Write, Admin, cluster_backup::schedule)
+        .on(DELETE, "/shoal/swarm/backup/schedule", Write, Admin, cluster_backup::unschedule)
+        .on(POST, "/shoal/swarm/restore", Here, Admin, cluster_backup::restore)
+        .on(POST, "/shoal/swarm/rejoin", Here, Admin, cluster_backup::rejoin)
+        .on(GET, "/shoal/swarm/unknown", Leader, View, cluster_backup::unknown)
+        .on(GET, "/shoal/swarm/unknown/{}", Leader, View, cluster_backup::templates)
+        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, cluster_backup::adopt)
+        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, cluster_backup::remove)
         .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)
         .on(POST, "/shoal/volumes/{}/move", Write, Deploy, cluster::volumes::relocate)
         .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
-        .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_kept)
+        .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_retained)
         .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
         .on(POST, "/shoal/volumes/{}/cancel", Write, Deploy, cluster::volumes::cancel)
         .on(POST, "/shoal/volumes/{}/verify", Write, Deploy, cluster::volumes::verify)
@@ -144,38 +147,50 @@ fn of_survival(table: Table) -> Table {
         .on(
             GET,
             "/shoal/node/backups/{}",
-            crate::router::At::Node,
+            crate::router::RouteScope::Node,
             View,
-            cluster::volumes::backups_here,
+            cluster::volumes::local_backups,
         )
         .on(GET, "/shoal/backup-key", Read, Admin, cluster::volumes::key)
 }
 
-fn of_containers(table: Table) -> Table {
+fn container_routes(table: RouteTable) -> RouteTable {
     table
         .on(GET, "/containers/json", Here, View, list::get)
-        .on(POST, "/containers/create", Here, Deploy, commands::create)
-        .on(POST, "/containers/prune", Here, Admin, commands::prune)
-        .on(POST, "/shoal/containers/stop", Here, Admin, commands::halt_all)
-        .on(POST, "/containers/{}/start", Here, Deploy, commands::start)
-        .on(POST, "/containers/{}/restart", Here, Deploy, commands::restart)
-        .on(POST, "/containers/{}/pause", Here, Deploy, commands::pause)
-        .on(POST, "/containers/{}/unpause", Here, Deploy, commands::unpause)
-        .on(POST, "/containers/{}/rename", Here, Deploy, commands::rename)
-        .on(POST, "/containers/{}/update", Here, Deploy, commands::update)
-        .on(DELETE, "/containers/{}", Here, Deploy, commands::remove)
-        .on(POST, "/commit", Here, Admin, layers::commit)
-        .on(GET, "/containers/{}/changes", Container, View, (layers::changes, remote::forward))
-        .on(GET, "/containers/{}/export", Container, Deploy, (layers::export, remote::forward))
+        .on(POST, "/containers/create", Here, Deploy, control::create)
+        .on(POST, "/containers/prune", Here, Admin, control::prune)
+        .on(POST, "/shoal/containers/stop", Here, Admin, control::halt_all)
+        .on(POST, "/containers/{}/start", Here, Deploy, control::start)
+        .on(POST, "/containers/{}/restart", Here, Deploy, control::restart)
+        .on(POST, "/containers/{}/pause", Here, Deploy, control::pause)
+        .on(POST, "/containers/{}/unpause", Here, Deploy, control::unpause)
+        .on(POST, "/containers/{}/rename", Here, Deploy, control::rename)
+        .on(POST, "/containers/{}/update", Here, Deploy, control::update)
+        .on(DELETE, "/containers/{}", Here, Deploy, control::remove)
+        .on(POST, "/commit", Here, Admin, container_fs::commit)
+        .on(
+            GET,
+            "/containers/{}/changes",
+            Container,
+            View,
+            (container_fs::changes, remote::forward),
+        )
+        .on(
+            GET,
+            "/containers/{}/export",
+            Container,
+            Deploy,
+            (container_fs::export, remote::forward),
+        )
         .on(GET, "/containers/{}/json", Container, View, (inspect::get, remote::inspect))
         .on(GET, "/containers/{}/logs", Container, View, (output::get, remote::forward))
         .on(GET, "/containers/{}/top", Container, View, (top::top, remote::forward))
         .on(GET, "/containers/{}/stats", Container, View, (stats::stats, remote::forward))
-        .on(POST, "/containers/{}/wait", Container, View, (commands::wait, remote::forward))
+        .on(POST, "/containers/{}/wait", Container, View, (control::wait, remote::forward))
         .on(GET, "/containers/{}/archive", Container, Deploy, (archive::copy_out, remote::forward))
         .on(PUT, "/containers/{}/archive", Container, Deploy, (archive::copy_in, remote::forward))
-        .on(POST, "/containers/{}/kill", Container, Deploy, (commands::kill, remote::forward))
-        .on(POST, "/containers/{}/stop", Container, Deploy, (commands::stop, remote::forward))
+        .on(POST, "/containers/{}/kill", Container, Deploy, (control::kill, remote::forward))
+        .on(POST, "/containers/{}/stop", Container, Deploy, (control::stop, remote::forward))
         .on(POST, "/containers/{}/attach", Container, Deploy, (attach::streams, remote::forward))
         .on(
             POST,
@@ -199,36 +214,41 @@ const DELETE: Method = Method::DELETE;
 mod tests {
     use std::collections::BTreeSet;
 
-    use types::Right;
+    use types::Permission;
 
     use super::*;
-    use crate::router::At;
+    use crate::router::RouteScope;
 
     #[test]
-    fn no_path_stands_twice_and_each_is_reached() {
+    fn every_route_is_unique_and_reachable() {
         let table = table();
         let mut seen = BTreeSet::new();
         for row in table.rows() {
             assert!(seen.insert((row.method.as_str().to_owned(), row.pattern)), "{}", row.pattern);
             let path = row.pattern.replace("{}", "reg.local:5000/a/b:1");
             let found = table.find(&row.method, &path).expect(&path);
-            assert_eq!(found.row.pattern, row.pattern);
+            assert_eq!(found.route.pattern, row.pattern);
         }
     }
 
     #[test]
-    fn each_row_names_a_right_and_has_the_handlers_of_who_answers() {
+    fn every_route_has_a_permission_and_the_handlers_for_its_scope() {
         for row in table().rows() {
-            let handlers = (row.here.is_some(), row.leader.is_some());
-            let expected = match row.at {
-                At::Here | At::Node => (true, false),
-                At::Read | At::Leader | At::Write => (false, true),
-                At::Both | At::Container => (true, true),
+            let handlers = (row.local.is_some(), row.leader.is_some());
+            let expected = match row.scope {
+                RouteScope::Here | RouteScope::Node => (true, false),
+                RouteScope::Read | RouteScope::Leader | RouteScope::Write => (false, true),
+                RouteScope::Both | RouteScope::Container => (true, true),
             };
             assert_eq!(handlers, expected, "{}", row.pattern);
-            assert_eq!(row.right == Right::Open, row.pattern == "/_ping", "{}", row.pattern);
-            let changes = row.at == At::Write || row.method == Method::DELETE;
-            assert!(!changes || row.right >= Right::Deploy, "{}", row.pattern);
+            assert_eq!(
+                row.permission == Permission::Open,
+                row.pattern == "/_ping",
+                "{}",
+                row.pattern
+            );
+            let changes = row.scope == RouteScope::Write || row.method == Method::DELETE;
+            assert!(!changes || row.permission >= Permission::Deploy, "{}", row.pattern);
         }
     }
 }

@@ -6,43 +6,44 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use access::Object;
-use base::IdSource;
+use access::AccessTarget;
+use base::IdGenerator;
 use bytes::Bytes;
 use docker_api::{
-    Answer, ApiRequest, Body, Origin, fault_of, for_cluster, refused, without_version,
+    ApiRequest, ApiResult, Body, ErrorOrigin, downgrade_for_managers, error_response,
+    parse_error_response, strip_version,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use manager::{ClusterApi, not_leader};
-use membership::Standing;
+use membership::MembershipStatus;
 use node::Node;
 use tracing::Instrument as _;
-use types::{Caller, ErrorCode, Fault, NodeId, Right};
+use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 
-use crate::router::{At, Found, Table};
+use crate::router::{RouteMatch, RouteScope, RouteTable};
 use crate::routes::node::builds::Builds;
-use crate::routes::{exec, for_services, table};
-use crate::{caller, cluster, first_release};
+use crate::routes::{exec, explain_local_network, table};
+use crate::{caller, forward, legacy_grpc};
 
 /// Header of an answer to another node: the object of the request, for that node's log.
 const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
 
 /// This node's API server. Clones share their state.
 #[derive(Clone)]
-pub struct Server(Arc<Shared>);
+pub struct ApiServer(Arc<Shared>);
 
 struct Shared {
     node: Arc<Node>,
     builds: Builds,
-    table: Table,
+    table: RouteTable,
     /// Managers may enter containers of this node.
     remote_exec: bool,
-    numbers: Mutex<IdSource>,
+    numbers: Mutex<IdGenerator>,
 }
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum From {
+enum RequestSource {
     /// A client of this node.
     Client,
     /// A manager that does not lead.
@@ -51,7 +52,7 @@ enum From {
     Leader,
 }
 
-impl Server {
+impl ApiServer {
     #[must_use]
     pub fn new(node: Arc<Node>, builder: builder::Builder, remote_exec: bool) -> Self {
         let numbers = Mutex::new(node.ids.fork());
@@ -82,153 +83,168 @@ impl Server {
     }
 
     /// Handles a client's request.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         caller: Arc<Caller>,
         mut request: Request<Body>,
     ) -> Response<Body> {
-        let number = self.number();
-        caller::mark(&mut request, &caller, &number);
+        let number = self.new_request_id();
+        caller::set_caller(&mut request, &caller, &number);
         let span = tracing::info_span!("request", id = number);
-        self.answer_as(&caller, From::Client, request).instrument(span).await
+        self.handle_as(&caller, RequestSource::Client, request).instrument(span).await
     }
 
     /// Handles a request that a follower has forwarded. Only a leader accepts these.
-    pub(crate) async fn answer_follower(
+    pub(crate) async fn handle_forwarded(
         &self,
         manager: NodeId,
         mut request: Request<Body>,
     ) -> Response<Body> {
-        let (caller, number) = caller::marked(&mut request, Some(manager));
+        let (caller, number) = caller::read_forwarded_caller(&mut request, Some(manager));
         let span = tracing::info_span!("request", id = number, %manager);
-        self.answer_as(&caller, From::Follower(manager), request).instrument(span).await
+        self.handle_as(&caller, RequestSource::Follower(manager), request).instrument(span).await
     }
 
     /// Handles the leader's request about a container on this node.
-    pub(crate) async fn answer_leader(&self, mut request: Request<Body>) -> Response<Body> {
-        let (caller, number) = caller::marked(&mut request, None);
+    pub(crate) async fn handle_from_leader(&self, mut request: Request<Body>) -> Response<Body> {
+        let (caller, number) = caller::read_forwarded_caller(&mut request, None);
         let span = tracing::info_span!("request", id = number);
-        self.answer_as(&caller, From::Leader, request).instrument(span).await
+        self.handle_as(&caller, RequestSource::Leader, request).instrument(span).await
     }
 
     /// The last digits of a new ID, which is enough to find a request in a day's log.
-    fn number(&self) -> String {
+    fn new_request_id(&self) -> String {
         let mut numbers = self.0.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        let id = numbers.mint().to_string();
-        id[id.len() - NUMBER_CHARS..].to_owned()
+        let id = numbers.generate().to_string();
+        id[id.len() - REQUEST_ID_CHARS..].to_owned()
     }
 
-    async fn answer_as(
+    async fn handle_as(
         &self,
         caller: &Caller,
-        from: From,
+        from: RequestSource,
         mut request: Request<Body>,
     ) -> Response<Body> {
         if docker_api::is_grpc(&request) {
-            let forwarded = matches!(from, From::Follower(_));
-            return first_release::answer(self, caller, forwarded, request).await;
+            let forwarded = matches!(from, RequestSource::Follower(_));
+            return legacy_grpc::handle(self, caller, forwarded, request).await;
         }
         let method = request.method().clone();
         let object = ObjectName::default();
         request.extensions_mut().insert(object.clone());
-        let answered = match without_version(request.uri().path()).map(str::to_owned) {
+        let responded = match strip_version(request.uri().path()).map(str::to_owned) {
             Ok(path) => {
                 let found = self.0.table.find(&method, &path);
-                let line = found.as_ref().and_then(|found| Line::of(caller, found));
-                let answered = match from {
-                    From::Client => self.answer_client(caller, &path, found, request).await,
-                    From::Follower(_) => self.answer_here(caller, found, request).await,
-                    From::Leader => self.answer_container(found, request).await,
+                let line = found.as_ref().and_then(|found| AuditEntry::for_request(caller, found));
+                let responded = match from {
+                    RequestSource::Client => {
+                        self.route_client_request(caller, &path, found, request).await
+                    }
+                    RequestSource::Follower(_) => {
+                        self.handle_leader_part(caller, found, request).await
+                    }
+                    RequestSource::Leader => self.handle_container_request(found, request).await,
                 };
                 if let Some(line) = line {
-                    line.log(&object, &answered);
+                    line.log(&object, &responded);
                 }
-                answered
+                responded
             }
             Err(fault) => Err(fault),
         };
-        let origin = if matches!(from, From::Follower(_)) { Origin::Cluster } else { Origin::Node };
-        let mut response = answered.unwrap_or_else(|fault| refused(&fault, origin));
+        let origin = if matches!(from, RequestSource::Follower(_)) {
+            ErrorOrigin::Cluster
+        } else {
+            ErrorOrigin::Node
+        };
+        let mut response = responded.unwrap_or_else(|fault| error_response(&fault, origin));
         let headers = response.headers_mut();
         headers.remove(OBJECT);
         match from {
-            From::Client => add_headers(headers),
-            From::Follower(_) | From::Leader => headers.extend(object.header()),
+            RequestSource::Client => add_headers(headers),
+            RequestSource::Follower(_) | RequestSource::Leader => headers.extend(object.header()),
         }
         response
     }
 
-    async fn answer_client(
+    async fn route_client_request(
         &self,
         caller: &Caller,
         path: &str,
-        found: Option<Found<'_>>,
+        found: Option<RouteMatch<'_>>,
         request: Request<Body>,
-    ) -> Answer {
-        let Some(found) = found else { return self.absent(path, request.method()).await };
-        access::decide(caller, found.row.right, object_of(&found))?;
-        let cluster = match found.row.at {
-            At::Here | At::Node | At::Both => None,
-            At::Container => self.elsewhere(path, &found.parameter).await,
-            At::Read | At::Leader | At::Write => Some(self.cluster().await?),
+    ) -> ApiResult {
+        let Some(found) = found else { return self.no_route(path, request.method()).await };
+        access::authorize(caller, found.route.permission, object_of(&found))?;
+        let cluster = match found.route.scope {
+            RouteScope::Here | RouteScope::Node | RouteScope::Both => None,
+            RouteScope::Container => self.cluster_for_container(path, &found.parameter).await,
+            RouteScope::Read | RouteScope::Leader | RouteScope::Write => {
+                Some(self.cluster().await?)
+            }
         };
         if let Some(cluster) = cluster {
             let changes_service =
-                request.method() == Method::POST && found.row.pattern.starts_with("/services");
-            let answer = cluster::answer(&cluster, &found, for_cluster(request)).await;
-            return match changes_service && answer.status() == StatusCode::NOT_FOUND {
-                true => self.explained(answer).await,
-                false => Ok(answer),
+                request.method() == Method::POST && found.route.pattern.starts_with("/services");
+            let response = forward::handle(&cluster, &found, downgrade_for_managers(request)).await;
+            return match changes_service && response.status() == StatusCode::NOT_FOUND {
+                true => self.improve_error(response).await,
+                false => Ok(response),
             };
         }
-        let Some(handler) = &found.row.here else { return Err(not_found()) };
+        let Some(handler) = &found.route.local else { return Err(not_found()) };
         handler(self.clone(), found.request(request)).await
     }
 
     /// The managers, if this node is one of them and does not have the container.
-    async fn elsewhere(&self, path: &str, name: &str) -> Option<ClusterApi> {
+    async fn cluster_for_container(&self, path: &str, name: &str) -> Option<ClusterApi> {
         let cluster = self.cluster().await.ok()?;
         let is_service = |name: &str| cluster.snapshot().service_by_name(name).is_some();
-        let is_here = exec::is_here(self.node(), path, name, is_service);
+        let is_here = exec::is_local(self.node(), path, name, is_service);
         (!is_here).then_some(cluster)
     }
 
     /// The leader's part of a request that a manager has forwarded.
-    async fn answer_here(
+    async fn handle_leader_part(
         &self,
         caller: &Caller,
-        found: Option<Found<'_>>,
+        found: Option<RouteMatch<'_>>,
         request: Request<Body>,
-    ) -> Answer {
-        let found = found.filter(|found| found.row.leader.is_some()).ok_or_else(not_found)?;
-        access::decide(caller, found.row.right, object_of(&found))?;
+    ) -> ApiResult {
+        let found = found.filter(|found| found.route.leader.is_some()).ok_or_else(not_found)?;
+        access::authorize(caller, found.route.permission, object_of(&found))?;
         let cluster = self.cluster().await?;
-        if !cluster.is_led_here() {
+        if !cluster.is_leader() {
             return Err(not_leader(cluster.leader().address().as_deref()));
         }
-        cluster::answer_here(&cluster, &found, request, None).await
+        forward::handle_locally(&cluster, &found, request, None).await
     }
 
-    async fn answer_container(&self, found: Option<Found<'_>>, request: Request<Body>) -> Answer {
-        let found = found.filter(|found| matches!(found.row.at, At::Container | At::Node));
+    async fn handle_container_request(
+        &self,
+        found: Option<RouteMatch<'_>>,
+        request: Request<Body>,
+    ) -> ApiResult {
+        let found = found
+            .filter(|found| matches!(found.route.scope, RouteScope::Container | RouteScope::Node));
         let found = found.ok_or_else(not_found)?;
-        let reads = request.method() == Method::GET && found.row.right <= Right::View;
+        let reads = request.method() == Method::GET && found.route.permission <= Permission::View;
         if !reads && !self.0.remote_exec {
             let name = &self.node().options.hostname;
             let message = format!("node {name} does not let others into its containers");
             return Err(Fault::new(ErrorCode::PermissionDenied, message)
                 .hint("remote_exec = true in its configuration allows it"));
         }
-        let Some(handler) = &found.row.here else { return Err(not_found()) };
+        let Some(handler) = &found.route.local else { return Err(not_found()) };
         handler(self.clone(), found.request(request)).await
     }
 
     /// The response for a path that has no route.
-    async fn absent(&self, path: &str, method: &Method) -> Answer {
-        if IN_CLUSTER.iter().any(|root| is_below(path, root)) {
+    async fn no_route(&self, path: &str, method: &Method) -> ApiResult {
+        if CLUSTER_ROOTS.iter().any(|root| is_below(path, root)) {
             self.cluster().await?;
         }
-        if ABSENT.iter().any(|root| is_below(path, root)) {
+        if UNSUPPORTED_ROOTS.iter().any(|root| is_below(path, root)) {
             let message = format!("{method} {path} is not supported by this version of Shoal");
             return Err(Fault::new(ErrorCode::Unimplemented, message));
         }
@@ -236,16 +252,18 @@ impl Server {
     }
 
     /// Improves an error where this node knows more than the managers.
-    async fn explained(&self, answer: Response<Body>) -> Answer {
-        let (head, body) = answer.into_parts();
-        let bytes = docker_api::whole_up_to(body, crate::routes::survey::ANSWER_BYTES_MAX).await?;
-        let fault = for_services(self.node(), fault_of(head.status, &bytes));
-        Ok(refused(&fault, Origin::Cluster))
+    async fn improve_error(&self, response: Response<Body>) -> ApiResult {
+        let (head, body) = response.into_parts();
+        let bytes =
+            docker_api::read_body_limited(body, crate::routes::node_queries::ANSWER_BYTES_MAX)
+                .await?;
+        let fault = explain_local_network(self.node(), parse_error_response(head.status, &bytes));
+        Ok(error_response(&fault, ErrorOrigin::Cluster))
     }
 
     /// Asks the managers for their part of a request that this node answers. `other` are that
     /// request's headers.
-    pub(crate) async fn ask(
+    pub(crate) async fn ask_cluster(
         &self,
         cluster: &ClusterApi,
         (method, path): (Method, &str),
@@ -256,63 +274,63 @@ impl Server {
         let request = request.header(http::header::CONTENT_TYPE, "application/json").body(body);
         let mut request =
             request.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
-        caller::mark_as(&mut request, other);
-        caller::marked(&mut request, None);
+        caller::inherit_caller(&mut request, other);
+        caller::read_forwarded_caller(&mut request, None);
         let path = request.uri().path().to_owned();
         let found = self.0.table.find(request.method(), &path).ok_or_else(not_found)?;
-        Ok(cluster::answer(cluster, &found, request).await)
+        Ok(forward::handle(cluster, &found, request).await)
     }
 
-    /// Like [`Self::ask`], but reads the whole response and returns its headers too.
-    pub(crate) async fn ask_whole(
+    /// Like [`Self::ask_cluster`], but reads the whole response and returns its headers too.
+    pub(crate) async fn ask_cluster_buffered(
         &self,
         cluster: &ClusterApi,
         question: (Method, &str),
         other: &HeaderMap,
     ) -> Result<(Bytes, HeaderMap), Fault> {
-        let answer = self.ask(cluster, question, Body::default(), other).await?;
-        let (head, body) = answer.into_parts();
-        let bytes = docker_api::whole(body).await?;
+        let response = self.ask_cluster(cluster, question, Body::default(), other).await?;
+        let (head, body) = response.into_parts();
+        let bytes = docker_api::read_body(body).await?;
         match head.status.is_success() {
             true => Ok((bytes, head.headers)),
-            false => Err(fault_of(head.status, &bytes)),
+            false => Err(parse_error_response(head.status, &bytes)),
         }
     }
 }
 
-/// A weak reference to the [`Server`].
+/// A weak reference to the [`ApiServer`].
 #[derive(Clone)]
 pub(crate) struct WeakServer(Weak<Shared>);
 
 impl WeakServer {
-    pub(crate) fn upgrade(&self) -> Option<Server> {
-        self.0.upgrade().map(Server)
+    pub(crate) fn upgrade(&self) -> Option<ApiServer> {
+        self.0.upgrade().map(ApiServer)
     }
 }
 
 /// The managers, when `node` is one of them.
 pub(crate) async fn cluster_of(node: &Node) -> Result<ClusterApi, Fault> {
-    match node.status.standing().await {
-        Standing::Manager(cluster) => Ok(*cluster),
-        other => Err(other.fault()),
+    match node.status.get().await {
+        MembershipStatus::Manager(cluster) => Ok(*cluster),
+        other => Err(other.not_a_manager()),
     }
 }
 
 /// The log line for a write.
-struct Line {
+struct AuditEntry {
     caller: String,
     via: &'static str,
     call: String,
     object: String,
 }
 
-impl Line {
+impl AuditEntry {
     /// Returns `None` for a read.
-    fn of(caller: &Caller, found: &Found<'_>) -> Option<Self> {
-        let row = found.row;
+    fn for_request(caller: &Caller, found: &RouteMatch<'_>) -> Option<Self> {
+        let row = found.route;
         // A terminal is resized with every move of its window's edge.
         let writes = row.method != Method::GET
-            && row.right > Right::View
+            && row.permission > Permission::View
             && !row.pattern.ends_with("/resize");
         writes.then(|| Self {
             caller: caller.name.clone(),
@@ -324,13 +342,15 @@ impl Line {
 
     /// `name` is what this node's handler called the object. Without it, another node's name is
     /// used.
-    fn log(self, name: &ObjectName, answered: &Answer) {
+    fn log(self, name: &ObjectName, responded: &ApiResult) {
         let Self { caller, via, call, object } = self;
-        if let Some(told) = answered.as_ref().ok().and_then(|answer| answer.headers().get(OBJECT)) {
-            name.set(&String::from_utf8_lossy(told.as_bytes()));
+        if let Some(reported) =
+            responded.as_ref().ok().and_then(|answer| answer.headers().get(OBJECT))
+        {
+            name.set(&String::from_utf8_lossy(reported.as_bytes()));
         }
         let object = name.0.get().unwrap_or(&object);
-        match answered {
+        match responded {
             Ok(response) => {
                 let result = response.status().as_u16();
                 tracing::info!(caller, via, call, object, result, "write");
@@ -362,16 +382,16 @@ impl ObjectName {
 }
 
 /// Names the object of a request whose path doesn't, before anything can reject it.
-pub(crate) fn about(request: &ApiRequest, object: &str) {
+pub(crate) fn set_object_name(request: &ApiRequest, object: &str) {
     if let Some(name) = request.extensions().get::<ObjectName>() {
         name.set(object);
     }
 }
 
-fn object_of<'a>(found: &'a Found<'_>) -> Object<'a> {
+fn object_of<'a>(found: &'a RouteMatch<'_>) -> AccessTarget<'a> {
     match found.parameter.as_str() {
-        "" => Object::None,
-        name => Object::One { name, stack: None },
+        "" => AccessTarget::None,
+        name => AccessTarget::One { name, stack: None },
     }
 }
 
@@ -393,14 +413,14 @@ fn add_headers(headers: &mut HeaderMap) {
 }
 
 const SERVER: &str = concat!("Shoal/", env!("CARGO_PKG_VERSION"), " (linux)");
-const NUMBER_CHARS: usize = 10;
+const REQUEST_ID_CHARS: usize = 10;
 
 /// Path prefixes that only managers serve.
-const IN_CLUSTER: &[&str] =
+const CLUSTER_ROOTS: &[&str] =
     &["/swarm", "/nodes", "/services", "/tasks", "/secrets", "/configs", "/shoal"];
 
 /// Path prefixes of Docker's API that this version doesn't fully support.
-const ABSENT: &[&str] =
+const UNSUPPORTED_ROOTS: &[&str] =
     &["/build", "/configs", "/containers", "/exec", "/images", "/plugins", "/secrets"];
 
 #[cfg(test)]

@@ -25,9 +25,9 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// The socket that the previous daemon stored with systemd, if any.
 #[derive(Debug, Default)]
-pub struct KeptSocket(Option<StdListener>);
+pub struct InheritedSocket(Option<StdListener>);
 
-impl KeptSocket {
+impl InheritedSocket {
     /// Takes the socket as `sd_listen_fds(3)` describes. This changes the environment, so call it
     /// before starting threads.
     #[must_use]
@@ -40,7 +40,7 @@ impl KeptSocket {
     }
 
     /// Returns `None` if `path` leads to a different socket.
-    fn of(self, path: &Path) -> Option<StdListener> {
+    fn matching(self, path: &Path) -> Option<StdListener> {
         let listener = self.0?;
         let is_there = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
         let address = listener.local_addr().ok()?;
@@ -53,8 +53,8 @@ impl KeptSocket {
 /// # Errors
 /// When the file system refuses it.
 #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-pub fn bind(path: &Path, kept: KeptSocket) -> Result<UnixListener> {
-    if let Some(listener) = kept.of(path) {
+pub fn bind(path: &Path, kept: InheritedSocket) -> Result<UnixListener> {
+    if let Some(listener) = kept.matching(path) {
         listener.set_nonblocking(true)?;
         return UnixListener::from_std(listener).context("cannot take over the socket");
     }
@@ -79,18 +79,18 @@ pub fn bind(path: &Path, kept: KeptSocket) -> Result<UnixListener> {
 
 /// Stores the socket with systemd, which passes it to the next daemon and closes it when the
 /// service stops. Returns `false` without systemd.
-pub fn keep(listener: &UnixListener) -> bool {
+pub fn store_with_systemd(listener: &UnixListener) -> bool {
     let Some(manager) = std::env::var_os(NOTIFY_SOCKET) else { return false };
     // Replace any socket that was stored for another path, before the configuration changed.
-    let told = tell(&manager, "FDSTOREREMOVE=1\nFDNAME=api", None)
-        .and_then(|()| tell(&manager, "FDSTORE=1\nFDNAME=api", Some(listener.as_fd())));
-    if let Err(error) = &told {
+    let reported = notify(&manager, "FDSTOREREMOVE=1\nFDNAME=api", None)
+        .and_then(|()| notify(&manager, "FDSTORE=1\nFDNAME=api", Some(listener.as_fd())));
+    if let Err(error) = &reported {
         tracing::warn!(%error, "systemd does not keep the socket; containers that use it lose it");
     }
-    told.is_ok()
+    reported.is_ok()
 }
 
-fn tell(manager: &OsString, words: &str, file: Option<BorrowedFd<'_>>) -> nix::Result<()> {
+fn notify(manager: &OsString, words: &str, file: Option<BorrowedFd<'_>>) -> nix::Result<()> {
     let name = manager.as_bytes();
     let to = match name.strip_prefix(b"@") {
         Some(name) => UnixAddr::new_abstract(name)?,

@@ -11,16 +11,16 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 
-use crate::answer::Body;
 use crate::hijack::HijackedStream;
+use crate::response::Body;
 
 /// One connection that handles requests one at a time.
 #[derive(Debug)]
-pub struct Line(SendRequest<Body>);
+pub struct HttpConnection(SendRequest<Body>);
 
 /// A request that got no response.
 #[derive(Debug)]
-pub struct Unsent {
+pub struct SendError {
     /// The request, if none of it was sent.
     pub request: Option<Box<Request<Body>>>,
     pub error: hyper::Error,
@@ -31,7 +31,7 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Transport for S {}
 
-impl Line {
+impl HttpConnection {
     /// Starts HTTP/1 on `stream`. The connection closes when its last user is dropped.
     ///
     /// # Errors
@@ -79,15 +79,15 @@ impl Line {
     ///
     /// # Errors
     /// The answer, when it is another one; a connection that broke.
-    pub async fn take_over(
+    pub async fn hijack(
         &mut self,
         mut request: Request<Body>,
-    ) -> Result<Result<(String, HijackedStream), Response<Body>>, Unsent> {
+    ) -> Result<Result<(String, HijackedStream), Response<Body>>, SendError> {
         let headers = request.headers_mut();
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
         headers.entry(header::HOST).or_insert(HeaderValue::from_static("shoal"));
-        let unsent = |error| Unsent { request: None, error };
+        let unsent = |error| SendError { request: None, error };
         let mut response = self.0.send_request(request).await.map_err(unsent)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(response.map(|body| body.map_err(Into::into).boxed_unsync())));
@@ -103,19 +103,19 @@ impl Line {
     ///
     /// # Errors
     /// With the request, when nothing of it was sent.
-    pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Body>, Unsent> {
-        let asked = hyper::upgrade::on(&mut request);
+    pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Body>, SendError> {
+        let requested = hyper::upgrade::on(&mut request);
         *request.version_mut() = Version::HTTP_11;
         request.headers_mut().entry(header::HOST).or_insert(HeaderValue::from_static("shoal"));
-        let answered = self.0.try_send_request(request).await;
-        let mut response = answered.map_err(|mut error| Unsent {
+        let responded = self.0.try_send_request(request).await;
+        let mut response = responded.map_err(|mut error| SendError {
             request: error.take_message().map(Box::new),
             error: error.into_error(),
         })?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let answers = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
-                let (Ok(near), Ok(far)) = tokio::join!(asked, answers) else { return };
+                let (Ok(near), Ok(far)) = tokio::join!(requested, answers) else { return };
                 // Either end may close at any time.
                 let _ = copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;
             });
@@ -134,7 +134,7 @@ mod tests {
         tokio::spawn(crate::serve(far, |request: Request<Body>| async move {
             crate::text(request.uri().path().to_owned())
         }));
-        let mut line = Line::open(near).await.unwrap();
+        let mut line = HttpConnection::open(near).await.unwrap();
         for path in ["/a", "/b"] {
             assert!(line.ready().await);
             let request = Request::get(path).body(Body::default()).unwrap();

@@ -16,7 +16,7 @@ use types::Fault;
 
 /// An error in a JSON body, with the path to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BadJson {
+pub struct JsonError {
     /// Such as `TaskTemplate.Resources`. Empty for the whole body.
     pub path: String,
     pub problem: String,
@@ -26,34 +26,34 @@ pub struct BadJson {
 ///
 /// # Errors
 /// It is no JSON, has something behind it, or a value is not what its field wants.
-pub fn read<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, BadJson> {
-    document(body).and_then(of_value)
+pub fn decode_json<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, JsonError> {
+    parse_document(body).and_then(decode_value)
 }
 
-/// Like [`read`], from an already parsed value.
+/// Like [`decode_json`], from an already parsed value.
 ///
 /// # Errors
 /// A value is not what its field wants.
-pub fn of_value<T: DeserializeOwned + Default>(value: Value) -> Result<T, BadJson> {
+pub fn decode_value<T: DeserializeOwned + Default>(value: Value) -> Result<T, JsonError> {
     match value {
         Value::Null => Ok(T::default()),
-        value => T::deserialize(FoldedValue(value)),
+        value => T::deserialize(CaseInsensitive(value)),
     }
 }
 
 /// Parses a body. An empty one is `null`.
-pub(crate) fn document(body: &[u8]) -> Result<Value, BadJson> {
+pub(crate) fn parse_document(body: &[u8]) -> Result<Value, JsonError> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(Value::Null);
     }
     let mut parser = serde_json::Deserializer::from_slice(body);
-    let invalid = |error| <BadJson as de::Error>::custom(format!("invalid JSON: {error}"));
+    let invalid = |error| <JsonError as de::Error>::custom(format!("invalid JSON: {error}"));
     let value = serde::Deserialize::deserialize(&mut parser).map_err(invalid)?;
     parser.end().map(|()| value).map_err(|_| de::Error::custom("unexpected content after JSON"))
 }
 
-impl BadJson {
+impl JsonError {
     fn under(mut self, key: &str) -> Self {
         let below = std::mem::take(&mut self.path);
         self.path = if below.is_empty() { key.to_owned() } else { format!("{key}.{below}") };
@@ -61,7 +61,7 @@ impl BadJson {
     }
 }
 
-impl Display for BadJson {
+impl Display for JsonError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self.path.as_str() {
             "" => f.write_str(&self.problem),
@@ -70,15 +70,15 @@ impl Display for BadJson {
     }
 }
 
-impl std::error::Error for BadJson {}
+impl std::error::Error for JsonError {}
 
-impl From<BadJson> for Fault {
-    fn from(error: BadJson) -> Self {
+impl From<JsonError> for Fault {
+    fn from(error: JsonError) -> Self {
         Self::invalid(error.path, error.problem)
     }
 }
 
-impl de::Error for BadJson {
+impl de::Error for JsonError {
     fn custom<T: Display>(problem: T) -> Self {
         Self { path: String::new(), problem: problem.to_string() }
     }
@@ -98,14 +98,14 @@ impl de::Error for BadJson {
 /// Every visitor method that is called here is compiled once per API type. To keep the code small,
 /// structs, lists and field names each call only the one method they need, and visitors are not
 /// handed on to `serde_json`'s own deserializer.
-struct FoldedValue(Value);
+struct CaseInsensitive(Value);
 
-impl FoldedValue {
+impl CaseInsensitive {
     fn into_fields(
         self,
         known: &'static [&'static str],
         expected: &dyn Expected,
-    ) -> Result<Fields, BadJson> {
+    ) -> Result<Fields, JsonError> {
         let mut fields = match self.0 {
             Value::Object(fields) => fields,
             Value::Null => Map::new(),
@@ -116,11 +116,11 @@ impl FoldedValue {
             }
             _ => return Err(self.mismatch(expected)),
         };
-        fold(&mut fields, known);
+        normalize_keys(&mut fields, known);
         Ok(Fields::new(fields))
     }
 
-    fn mismatch(&self, expected: &dyn Expected) -> BadJson {
+    fn mismatch(&self, expected: &dyn Expected) -> JsonError {
         let found = match &self.0 {
             Value::Null => Unexpected::Unit,
             Value::Bool(value) => Unexpected::Bool(*value),
@@ -137,10 +137,10 @@ impl FoldedValue {
     }
 }
 
-impl<'de> Deserializer<'de> for FoldedValue {
-    type Error = BadJson;
+impl<'de> Deserializer<'de> for CaseInsensitive {
+    type Error = JsonError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
         match self.0 {
             Value::Null => visitor.visit_unit(),
             Value::Bool(value) => visitor.visit_bool(value),
@@ -155,9 +155,9 @@ impl<'de> Deserializer<'de> for FoldedValue {
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
         let Value::Array(items) = self.0 else { return Err(self.mismatch(&visitor)) };
-        let mut items = SeqDeserializer::new(items.into_iter().map(FoldedValue));
+        let mut items = SeqDeserializer::new(items.into_iter().map(CaseInsensitive));
         let list = visitor.visit_seq(&mut items)?;
         items.end().map(|()| list)
     }
@@ -167,23 +167,23 @@ impl<'de> Deserializer<'de> for FoldedValue {
         _: &'static str,
         known: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, BadJson> {
+    ) -> Result<V::Value, JsonError> {
         let fields = self.into_fields(known, &visitor)?;
         visitor.visit_map(fields)
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
         match &self.0 {
             Value::String(name) => visitor.visit_str(name),
             _ => Err(self.mismatch(&visitor)),
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
         visitor.visit_unit()
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
         match self.0 {
             Value::Null => visitor.visit_none(),
             _ => visitor.visit_some(self),
@@ -194,7 +194,7 @@ impl<'de> Deserializer<'de> for FoldedValue {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, BadJson> {
+    ) -> Result<V::Value, JsonError> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -203,7 +203,7 @@ impl<'de> Deserializer<'de> for FoldedValue {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, BadJson> {
+    ) -> Result<V::Value, JsonError> {
         self.0.deserialize_enum(name, variants, visitor).map_err(de::Error::custom)
     }
 
@@ -213,7 +213,7 @@ impl<'de> Deserializer<'de> for FoldedValue {
     }
 }
 
-impl IntoDeserializer<'_, BadJson> for FoldedValue {
+impl IntoDeserializer<'_, JsonError> for CaseInsensitive {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -222,8 +222,8 @@ impl IntoDeserializer<'_, BadJson> for FoldedValue {
 }
 
 /// Respells each key as the field that it matches. An exact match wins.
-fn fold(fields: &mut Map<String, Value>, known: &'static [&'static str]) {
-    let folded = |key: &str| known.iter().copied().find(|one| one.eq_ignore_ascii_case(key));
+fn normalize_keys(fields: &mut Map<String, Value>, known: &'static [&'static str]) {
+    let folded = |key: &str| known.iter().copied().find(|item| item.eq_ignore_ascii_case(key));
     let is_exact = |key: &String| known.contains(&key.as_str());
     if fields.keys().all(is_exact) {
         return;
@@ -248,25 +248,25 @@ impl Fields {
     }
 
     /// Moves to the next field that is not `null`, and returns its key.
-    fn advance(&mut self) -> Option<FoldedValue> {
+    fn advance(&mut self) -> Option<CaseInsensitive> {
         self.next = self.rest.find(|(_, value)| !value.is_null());
-        self.next.as_ref().map(|(key, _)| FoldedValue(Value::String(key.clone())))
+        self.next.as_ref().map(|(key, _)| CaseInsensitive(Value::String(key.clone())))
     }
 }
 
 impl<'de> MapAccess<'de> for Fields {
-    type Error = BadJson;
+    type Error = JsonError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(
         &mut self,
         seed: K,
-    ) -> Result<Option<K::Value>, BadJson> {
+    ) -> Result<Option<K::Value>, JsonError> {
         self.advance().map(|key| seed.deserialize(key)).transpose()
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, BadJson> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, JsonError> {
         let (key, value) = self.next.take().unwrap_or_default();
-        seed.deserialize(FoldedValue(value)).map_err(|error| error.under(&key))
+        seed.deserialize(CaseInsensitive(value)).map_err(|error| error.under(&key))
     }
 }
 
@@ -295,8 +295,8 @@ mod tests {
         count: u64,
     }
 
-    fn outer(text: &str) -> Result<Outer, BadJson> {
-        read(text.as_bytes())
+    fn outer(text: &str) -> Result<Outer, JsonError> {
+        decode_json(text.as_bytes())
     }
 
     #[test]
@@ -336,7 +336,7 @@ mod tests {
         ] {
             assert_eq!(outer(text).unwrap_err().to_string(), expected);
         }
-        let error = read::<Vec<String>>(b"[null]").unwrap_err();
+        let error = decode_json::<Vec<String>>(b"[null]").unwrap_err();
         assert_eq!(error.to_string(), "invalid type: null, expected a string");
     }
 
@@ -351,10 +351,10 @@ mod tests {
         let text = r#"{"Name":"a","Mode":{"replicated":{"Replicas":2}},"TaskTemplate":
             {"ContainerSpec":{"Image":"busybox","Command":["true"],"StopGracePeriod":null},
              "RestartPolicy":{"Condition":"none","Delay":5000000}}}"#;
-        let spec: ServiceSpec = read(text.as_bytes()).unwrap();
+        let spec: ServiceSpec = decode_json(text.as_bytes()).unwrap();
         assert_eq!(spec.mode, ServiceMode::Replicated(2));
         assert_eq!(spec.task.restart.delay, base::Nanos(5_000_000));
-        let node: Result<NodeSpec, _> = read(br#"{"Role":"boss"}"#);
+        let node: Result<NodeSpec, _> = decode_json(br#"{"Role":"boss"}"#);
         let expected = "Role: invalid role \"boss\", only worker and manager are supported";
         assert_eq!(node.unwrap_err().to_string(), expected);
     }
@@ -362,7 +362,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            drop(read::<ServiceSpec>(&bytes));
+            drop(decode_json::<ServiceSpec>(&bytes));
         }
     }
 }

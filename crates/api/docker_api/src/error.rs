@@ -7,27 +7,27 @@ use http::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use types::{ErrorCode, Fault};
 
-use crate::answer::{Body, json_with};
+use crate::response::{Body, json_with};
 
 /// Which part of Docker would have responded. Swarm errors start with a gRPC code, which tools
 /// match on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ErrorOrigin {
     Node,
     Cluster,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct ErrorBody {
     message: String,
     #[serde(rename = "Shoal")]
-    whole: Whole,
+    whole: FaultDetails,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Whole {
+struct FaultDetails {
     code: i32,
     field: String,
     message: String,
@@ -36,7 +36,7 @@ struct Whole {
 
 /// Builds the response for a fault.
 #[must_use]
-pub fn refused(fault: &Fault, origin: Origin) -> Response<Body> {
+pub fn error_response(fault: &Fault, origin: ErrorOrigin) -> Response<Body> {
     let (status, code) = kind(fault.code, origin);
     // The reader of this text used the Docker CLI.
     let text = match fault.code {
@@ -51,42 +51,42 @@ pub fn refused(fault: &Fault, origin: Origin) -> Response<Body> {
         Some(code) => format!("rpc error: code = {code} desc = {text}"),
         None => text,
     };
-    let whole = Whole {
+    let whole = FaultDetails {
         code: fault.code as i32,
         field: fault.field.clone(),
         message: fault.message.clone(),
         hint: fault.hint.clone(),
     };
-    json_with(status, &Refusal { message, whole })
+    json_with(status, &ErrorBody { message, whole })
 }
 
 /// Returns the fault in a response, or builds one from its status and message.
 #[must_use]
-pub fn fault_of(status: StatusCode, body: &[u8]) -> Fault {
-    let refusal: Refusal = serde_json::from_slice(body).unwrap_or_default();
-    match ErrorCode::from_number(refusal.whole.code) {
+pub fn parse_error_response(status: StatusCode, body: &[u8]) -> Fault {
+    let rejection: ErrorBody = serde_json::from_slice(body).unwrap_or_default();
+    match ErrorCode::from_number(rejection.whole.code) {
         Some(code) => Fault {
             code,
-            field: refusal.whole.field,
-            message: refusal.whole.message,
-            hint: refusal.whole.hint,
+            field: rejection.whole.field,
+            message: rejection.whole.message,
+            hint: rejection.whole.hint,
         },
-        None if refusal.message.is_empty() => {
+        None if rejection.message.is_empty() => {
             Fault::new(code_of(status), String::from_utf8_lossy(body).trim())
         }
-        None => Fault::new(code_of(status), refusal.message),
+        None => Fault::new(code_of(status), rejection.message),
     }
 }
 
 /// The status, and gRPC's name where Docker's cluster answers.
-fn kind(code: ErrorCode, origin: Origin) -> (StatusCode, Option<&'static str>) {
-    let of_cluster = |name| (origin == Origin::Cluster).then_some(name);
+fn kind(code: ErrorCode, origin: ErrorOrigin) -> (StatusCode, Option<&'static str>) {
+    let of_cluster = |name| (origin == ErrorOrigin::Cluster).then_some(name);
     match code {
         ErrorCode::Invalid => (StatusCode::BAD_REQUEST, of_cluster("InvalidArgument")),
         ErrorCode::NotFound => (StatusCode::NOT_FOUND, None),
         ErrorCode::Conflict => (StatusCode::CONFLICT, of_cluster("AlreadyExists")),
         ErrorCode::OutOfDate => (StatusCode::INTERNAL_SERVER_ERROR, of_cluster("Unknown")),
-        ErrorCode::FailedPrecondition if origin == Origin::Cluster => {
+        ErrorCode::FailedPrecondition if origin == ErrorOrigin::Cluster => {
             (StatusCode::BAD_REQUEST, Some("FailedPrecondition"))
         }
         ErrorCode::FailedPrecondition | ErrorCode::NotAManager | ErrorCode::Unavailable => {
@@ -122,20 +122,20 @@ mod tests {
 
     use super::*;
 
-    async fn answered(fault: &Fault, origin: Origin) -> (StatusCode, String, Fault) {
-        let (head, body) = refused(fault, origin).into_parts();
+    async fn answered(fault: &Fault, origin: ErrorOrigin) -> (StatusCode, String, Fault) {
+        let (head, body) = error_response(fault, origin).into_parts();
         assert_eq!(head.headers["content-type"], "application/json");
         let bytes = body.collect().await.unwrap().to_bytes();
-        let refusal: Refusal = serde_json::from_slice(&bytes).unwrap();
-        (head.status, refusal.message, fault_of(head.status, &bytes))
+        let rejection: ErrorBody = serde_json::from_slice(&bytes).unwrap();
+        (head.status, rejection.message, parse_error_response(head.status, &bytes))
     }
 
     #[tokio::test]
-    async fn a_fault_arrives_whole_and_docker_reads_its_own_words() {
+    async fn a_fault_round_trips_and_has_dockers_message() {
         for code in ErrorCode::ALL {
             let fault = Fault::invalid("--name", "ask \"shoal swarm init\"").hint("do it");
             let fault = Fault { code, ..fault };
-            let (status, message, back) = answered(&fault, Origin::Cluster).await;
+            let (status, message, back) = answered(&fault, ErrorOrigin::Cluster).await;
             assert_eq!(back, fault);
             assert!(status.is_client_error() || status.is_server_error());
             assert!(message.ends_with("ask \"docker swarm init\""), "{message}");
@@ -146,15 +146,15 @@ mod tests {
     #[tokio::test]
     async fn a_stale_version_is_what_tools_look_for() {
         let fault = Fault::new(ErrorCode::OutOfDate, "update out of sequence");
-        let (status, message, _) = answered(&fault, Origin::Cluster).await;
+        let (status, message, _) = answered(&fault, ErrorOrigin::Cluster).await;
         assert_eq!(status, 500);
         assert_eq!(message, "rpc error: code = Unknown desc = update out of sequence");
     }
 
     #[test]
     fn dockers_own_errors_are_read() {
-        let fault = fault_of(StatusCode::NOT_FOUND, br#"{"message":"no such thing"}"#);
+        let fault = parse_error_response(StatusCode::NOT_FOUND, br#"{"message":"no such thing"}"#);
         assert_eq!(fault, Fault::new(ErrorCode::NotFound, "no such thing"));
-        assert_eq!(fault_of(StatusCode::BAD_GATEWAY, b"oops\n").message, "oops");
+        assert_eq!(parse_error_response(StatusCode::BAD_GATEWAY, b"oops\n").message, "oops");
     }
 }

@@ -7,14 +7,14 @@ use crate::limits::FRAME_BYTES_MAX;
 
 /// Where a frame's bytes come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub enum StdStream {
     Stdout = 1,
     Stderr = 2,
     /// Errors of the stream itself.
     System = 3,
 }
 
-impl Stream {
+impl StdStream {
     const fn from_number(number: u8) -> Option<Self> {
         match number {
             // Docker's clients take standard input for output.
@@ -26,13 +26,13 @@ impl Stream {
     }
 }
 
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// One frame: the stream, three zeros, the length, the bytes.
 #[must_use]
-pub fn frame(stream: Stream, parts: &[&[u8]]) -> Bytes {
+pub fn frame(stream: StdStream, parts: &[&[u8]]) -> Bytes {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    let mut frame = BytesMut::with_capacity(HEAD_BYTES + length);
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
     frame.put_u32(u32::from(stream as u8) << 24);
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     parts.iter().for_each(|part| frame.put_slice(part));
@@ -41,13 +41,13 @@ pub fn frame(stream: Stream, parts: &[&[u8]]) -> Bytes {
 
 /// Encodes the output of a program for a client: raw from a terminal, else in a frame.
 #[must_use]
-pub fn output(tty: bool, stream: Stream, parts: &[&[u8]]) -> Bytes {
+pub fn output(tty: bool, stream: StdStream, parts: &[&[u8]]) -> Bytes {
     if tty { parts.concat().into() } else { frame(stream, parts) }
 }
 
 /// The content type for [`output`].
 #[must_use]
-pub fn output_kind(tty: bool) -> &'static str {
+pub fn output_content_type(tty: bool) -> &'static str {
     match tty {
         true => "application/vnd.docker.raw-stream",
         false => "application/vnd.docker.multiplexed-stream",
@@ -56,30 +56,30 @@ pub fn output_kind(tty: bool) -> &'static str {
 
 /// Reassembles frames from arbitrary chunks.
 #[derive(Debug, Default)]
-pub struct Frames(BytesMut);
+pub struct StreamDemuxer(BytesMut);
 
 /// Error for input that is not a stream of frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadFrame;
 
-impl Frames {
-    pub fn add(&mut self, piece: &[u8]) {
+impl StreamDemuxer {
+    pub fn push(&mut self, piece: &[u8]) {
         self.0.extend_from_slice(piece);
     }
 
     /// Returns the next complete frame. Fails on an invalid or oversized header.
-    pub fn take(&mut self) -> Result<Option<(Stream, Bytes)>, BadFrame> {
-        let Some(mut head) = self.0.get(..HEAD_BYTES) else { return Ok(None) };
-        let stream = Stream::from_number(head[0]).ok_or(BadFrame)?;
-        head.advance(HEAD_BYTES - 4);
+    pub fn next_frame(&mut self) -> Result<Option<(StdStream, Bytes)>, BadFrame> {
+        let Some(mut head) = self.0.get(..HEADER_BYTES) else { return Ok(None) };
+        let stream = StdStream::from_number(head[0]).ok_or(BadFrame)?;
+        head.advance(HEADER_BYTES - 4);
         let length = head.get_u32() as usize;
         if length > FRAME_BYTES_MAX {
             return Err(BadFrame);
         }
-        if self.0.len() < HEAD_BYTES + length {
+        if self.0.len() < HEADER_BYTES + length {
             return Ok(None);
         }
-        self.0.advance(HEAD_BYTES);
+        self.0.advance(HEADER_BYTES);
         Ok(Some((stream, self.0.split_to(length).freeze())))
     }
 }
@@ -91,33 +91,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_has_a_head_of_eight_bytes() {
+    fn a_frame_has_an_eight_byte_header() {
         let expected = [2, 0, 0, 0, 0, 0, 0, 3, b'a', b'b', b'\n'];
-        assert_eq!(&frame(Stream::Stderr, &[b"a", b"b\n"])[..], expected);
+        assert_eq!(&frame(StdStream::Stderr, &[b"a", b"b\n"])[..], expected);
     }
 
     #[test]
-    fn what_is_no_frame_is_refused() {
+    fn invalid_frames_are_rejected() {
         for head in [[9, 0, 0, 0, 0, 0, 0, 1], [1, 0, 0, 0, 255, 255, 255, 255]] {
-            let mut frames = Frames::default();
-            frames.add(&head);
-            assert_eq!(frames.take(), Err(BadFrame));
+            let mut frames = StreamDemuxer::default();
+            frames.push(&head);
+            assert_eq!(frames.next_frame(), Err(BadFrame));
         }
     }
 
     proptest! {
         #[test]
-        fn frames_come_back_whole_from_any_pieces(
+        fn frames_are_reassembled_from_any_chunks(
             lines in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..8),
             size in 1..20_usize,
         ) {
-            let sent = lines.iter().map(|line| frame(Stream::Stdout, &[line]));
+            let sent = lines.iter().map(|line| frame(StdStream::Stdout, &[line]));
             let sent = sent.collect::<Vec<_>>().concat();
-            let (mut frames, mut read) = (Frames::default(), Vec::new());
+            let (mut frames, mut read) = (StreamDemuxer::default(), Vec::new());
             for piece in sent.chunks(size) {
-                frames.add(piece);
-                while let Some((stream, line)) = frames.take().unwrap() {
-                    prop_assert_eq!(stream, Stream::Stdout);
+                frames.push(piece);
+                while let Some((stream, line)) = frames.next_frame().unwrap() {
+                    prop_assert_eq!(stream, StdStream::Stdout);
                     read.push(line.to_vec());
                 }
             }

@@ -9,7 +9,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 
-use crate::answer::Body;
+use crate::response::Body;
 
 /// A connection that will be taken over, once the answer has been sent.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Hijack {
 pub type HijackedStream = TokioIo<Upgraded>;
 
 impl Hijack {
-    pub(crate) fn of(request: &mut Request<Body>) -> Option<Self> {
+    pub(crate) fn from_request(request: &mut Request<Body>) -> Option<Self> {
         let wants = request.headers().contains_key(header::UPGRADE);
         let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         let loses_early_output =
@@ -34,7 +34,7 @@ impl Hijack {
 
     /// Returns the response that accepts the upgrade, and a future that yields `None` if the client
     /// is gone.
-    pub fn grant(
+    pub fn accept(
         self,
         kind: &'static str,
     ) -> (Response<Body>, impl Future<Output = Option<HijackedStream>> + Send) {

@@ -4,39 +4,39 @@
 //! Whatever a client sends leads to a response or a closed connection, never to a panic or an
 //! endless wait.
 
-mod answer;
+mod client;
+mod decode;
 pub mod detach_keys;
-mod fault;
-mod fold;
+mod error;
 mod frame;
 mod hijack;
 mod human;
 mod limits;
 mod log_position;
 pub mod object;
+mod path;
 mod query;
 mod request;
-mod rest;
-mod route;
-mod send;
+mod response;
 mod serve;
+mod unread_body;
 
-pub use answer::{
-    Body, Failure, WARNING, boxed, created, empty, full, json, kind_of_lines, lines, lines_as,
-    list, no_content, pruned, stream, text, whole, whole_up_to,
-};
-pub use fault::{Origin, fault_of, refused};
-pub use fold::{BadJson, of_value, read};
-pub use frame::{BadFrame, Frames, Stream, frame, output, output_kind};
+pub use client::{HttpConnection, SendError};
+pub use decode::{JsonError, decode_json, decode_value};
+pub use error::{ErrorOrigin, error_response, parse_error_response};
+pub use frame::{BadFrame, StdStream, StreamDemuxer, frame, output, output_content_type};
 pub use hijack::{Hijack, HijackedStream};
 pub use human::human_duration;
 pub use limits::{API_VERSION, API_VERSION_MIN};
 pub use log_position::LogPosition;
-pub use query::{Filters, Query, escaped, moment, until};
+pub use path::{downgrade_for_managers, match_path, strip_version};
+pub use query::{Filters, Query, percent_encode, time_param, until_filter};
 pub use request::ApiRequest;
-pub use route::{for_cluster, parameter, without_version};
-pub use send::{Line, Unsent};
+pub use response::{
+    Body, BodyError, WARNING_HEADER, boxed, created, empty, full, json, json_lines, json_lines_as,
+    json_lines_content_type, list, no_content, pruned, read_body, read_body_limited, stream, text,
+};
 pub use serve::{is_grpc, serve};
 
 /// Result of handling a request.
-pub type Answer = Result<http::Response<Body>, types::Fault>;
+pub type ApiResult = Result<http::Response<Body>, types::Fault>;

@@ -11,7 +11,7 @@ pub const API_VERSION_MIN: (u32, u32) = (1, 24);
 pub(crate) const CLUSTER_VERSION: (u32, u32) = (1, 50);
 
 /// How long a client may take to send its first bytes.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two requests, and for the head of one: clients keep connections for a while.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(300);
 /// Pings on an otherwise silent HTTP/2 connection, and how long one may go unanswered.
@@ -19,10 +19,10 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Bytes of a JSON body: far more than the largest spec.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How long a JSON body may take to arrive.
-pub(crate) const DOCUMENT_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Nesting of JSON is serde's own, 128; values of one filter.
 pub(crate) const FILTER_VALUES_MAX: usize = 10_000;
 /// Bytes of one frame: far more than the longest line of a log.
 pub(crate) const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Lists are sent in chunks of this size.
-pub(crate) const PIECE_BYTES: usize = 64 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 64 * 1024;

@@ -4,26 +4,26 @@
 use http::{HeaderValue, Request};
 use types::{ErrorCode, Fault};
 
-use crate::answer::Body;
 use crate::limits::{API_VERSION, API_VERSION_MIN, CLUSTER_VERSION};
-use crate::query::decoded;
+use crate::query::percent_decode;
+use crate::response::Body;
 
 /// Matches `path` against `pattern`, and returns the text in place of `{}`, or an empty string if
 /// there is no parameter. Docker's paths have at most one, which may contain `/`, `:` and `@`.
 #[must_use]
-pub fn parameter(pattern: &str, path: &str) -> Option<String> {
+pub fn match_path(pattern: &str, path: &str) -> Option<String> {
     match pattern.split_once("{}") {
         None => (pattern == path).then(String::new),
         Some((head, tail)) => {
             let name = path.strip_prefix(head)?.strip_suffix(tail)?;
-            (!name.is_empty()).then(|| decoded(name))
+            (!name.is_empty()).then(|| percent_decode(name))
         }
     }
 }
 
 /// Strips the optional version prefix, such as `/v1.24`. Fails with Docker's message for an
 /// unsupported version.
-pub fn without_version(path: &str) -> Result<&str, Fault> {
+pub fn strip_version(path: &str) -> Result<&str, Fault> {
     let Some(versioned) = path.strip_prefix("/v") else { return Ok(path) };
     let Some(end) = versioned.find('/') else { return Ok(path) };
     let (text, rest) = versioned.split_at(end);
@@ -54,24 +54,27 @@ pub fn without_version(path: &str) -> Result<&str, Fault> {
 /// The version of the API in a path, when it has one.
 fn version_of(path: &str) -> Option<(u32, u32)> {
     let (version, _) = path.strip_prefix("/v")?.split_once('/')?;
-    read_version(version)
+    parse_version(version)
 }
 
-fn read_version(text: &str) -> Option<(u32, u32)> {
+fn parse_version(text: &str) -> Option<(u32, u32)> {
     let (major, minor) = text.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// The API version that the client uses, or the newest if it doesn't say.
-pub(crate) fn spoken<B>(request: &Request<B>) -> (u32, u32) {
-    let said = request.headers().get(SPOKEN).and_then(|value| value.to_str().ok());
-    said.and_then(read_version).or_else(|| version_of(request.uri().path())).unwrap_or(API_VERSION)
+pub(crate) fn client_version<B>(request: &Request<B>) -> (u32, u32) {
+    let output = request.headers().get(CLIENT_VERSION_HEADER).and_then(|value| value.to_str().ok());
+    output
+        .and_then(parse_version)
+        .or_else(|| version_of(request.uri().path()))
+        .unwrap_or(API_VERSION)
 }
 
 /// Rewrites a request so that managers of every release accept it: with a version they know, and
 /// without no-op parameters. The client's own version is kept in a header.
 #[must_use]
-pub fn for_cluster(mut request: Request<Body>) -> Request<Body> {
+pub fn downgrade_for_managers(mut request: Request<Body>) -> Request<Body> {
     let (path, query) = (request.uri().path(), request.uri().query());
     let pairs = query.unwrap_or_default().split('&').filter(|pair| *pair != "rollback=none");
     let query = query.map(|_| pairs.collect::<Vec<_>>().join("&"));
@@ -89,21 +92,21 @@ pub fn for_cluster(mut request: Request<Body>) -> Request<Body> {
     if let Ok(uri) = uri.parse() {
         *request.uri_mut() = uri;
     }
-    let said = newer.map(|(major, minor)| HeaderValue::try_from(format!("{major}.{minor}")));
-    if let Some(Ok(said)) = said {
-        request.headers_mut().insert(SPOKEN, said);
+    let output = newer.map(|(major, minor)| HeaderValue::try_from(format!("{major}.{minor}")));
+    if let Some(Ok(output)) = output {
+        request.headers_mut().insert(CLIENT_VERSION_HEADER, output);
     }
     request
 }
 
-const SPOKEN: &str = "shoal-client-api";
+const CLIENT_VERSION_HEADER: &str = "shoal-client-api";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_taken_off() {
+    fn versions_are_stripped() {
         for (path, rest) in [
             ("/v1.24/info", Ok("/info")),
             ("/v1.50/volumes/a", Ok("/volumes/a")),
@@ -113,7 +116,7 @@ mod tests {
             ("/v1.57/info", Err("client version 1.57 is too new. Maximum supported")),
             ("/v1.10/info", Err("client version 1.10 is too old. Minimum supported")),
         ] {
-            match (without_version(path), rest) {
+            match (strip_version(path), rest) {
                 (Err(fault), Err(words)) => assert!(fault.message.starts_with(words), "{fault}"),
                 (found, rest) => assert_eq!(found.ok(), rest.ok(), "{path}"),
             }
@@ -133,9 +136,9 @@ mod tests {
             ),
             ("/services", "/services", API_VERSION),
         ] {
-            let request = for_cluster(Request::get(path).body(Body::default()).unwrap());
+            let request = downgrade_for_managers(Request::get(path).body(Body::default()).unwrap());
             assert_eq!(request.uri().to_string(), there);
-            assert_eq!(spoken(&request), spoken_there, "{path}");
+            assert_eq!(client_version(&request), spoken_there, "{path}");
         }
     }
 }

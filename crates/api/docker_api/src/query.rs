@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-pub(crate) use base::percent::decoded;
-pub use base::percent::escaped;
+pub(crate) use base::percent::percent_decode;
+pub use base::percent::percent_encode;
 use serde_json::Value;
 use types::{ErrorCode, Fault, Labels};
 
@@ -20,7 +20,7 @@ impl Query {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let pair = |pair: &str| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (decoded(&name.replace('+', " ")), decoded(&value.replace('+', " ")))
+            (percent_decode(&name.replace('+', " ")), percent_decode(&value.replace('+', " ")))
         };
         Self(pairs.map(pair).collect())
     }
@@ -190,8 +190,8 @@ impl Filters {
     pub fn flag(&self, key: &str) -> Result<Option<bool>, Fault> {
         match self.values(key) {
             [] => Ok(None),
-            [one] if ["1", "true"].contains(&one.as_str()) => Ok(Some(true)),
-            [one] if ["0", "false"].contains(&one.as_str()) => Ok(Some(false)),
+            [item] if ["1", "true"].contains(&item.as_str()) => Ok(Some(true)),
+            [item] if ["0", "false"].contains(&item.as_str()) => Ok(Some(false)),
             values => {
                 let message = format!("invalid filter '{key}={}'", values.join(" "));
                 Err(Fault::new(ErrorCode::Invalid, message))
@@ -205,23 +205,23 @@ impl Filters {
 ///
 /// # Errors
 /// Names the parameter.
-pub fn moment(query: &Query, name: &str, now: Timestamp) -> Result<u64, Fault> {
+pub fn time_param(query: &Query, name: &str, now: Timestamp) -> Result<u64, Fault> {
     let text = query.get(name);
     let invalid = || {
         let message = format!("invalid value for {name}: \"{text}\" is not a time");
         Fault::new(ErrorCode::Invalid, message).hint("write seconds since 1970, or RFC 3339")
     };
-    read_moment(text, now).ok_or_else(invalid)
+    parse_time(text, now).ok_or_else(invalid)
 }
 
-/// Like [`moment`], for the `until` filter, which may only be given once.
+/// Like [`time_param`], for the `until` filter, which may only be given once.
 ///
 /// # Errors
 /// There are several, or it is no time.
-pub fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Fault> {
+pub fn until_filter(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Fault> {
     match filters.values("until") {
         [] => Ok(None),
-        [text] => match read_moment(text, now) {
+        [text] => match parse_time(text, now) {
             Some(at) => Ok(Some(Timestamp(at))),
             None => Err(Fault::new(ErrorCode::Invalid, format!("invalid filter 'until={text}'"))),
         },
@@ -229,7 +229,7 @@ pub fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Fau
     }
 }
 
-fn read_moment(text: &str, now: Timestamp) -> Option<u64> {
+fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
     if text.is_empty() || text == "0" {
         return Some(0);
     }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_filter_is_said() {
+    fn invalid_filters_are_explained() {
         assert_eq!(filters(r#"{"nam":["a"]}"#).unwrap_err().message, "invalid filter 'nam'");
         for text in ["x", "[]", r#"{"name":1}"#, r#"{"name":[{}]}"#] {
             assert_eq!(filters(text).unwrap_err().message, "invalid filter", "{text}");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_read_as_docker_reads_them() {
+    fn times_are_parsed_as_docker_parses_them() {
         let now = Timestamp(10_000_000);
         for (text, at) in [
             ("", Some(0)),
@@ -310,7 +310,7 @@ mod tests {
             ("5x", None),
             ("NaN", None),
         ] {
-            assert_eq!(read_moment(text, now), at, "{text}");
+            assert_eq!(parse_time(text, now), at, "{text}");
         }
     }
 

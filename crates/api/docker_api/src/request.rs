@@ -9,12 +9,12 @@ use serde_json::Value;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault};
 
-use crate::answer::Body;
-use crate::fold::{document, of_value};
+use crate::decode::{decode_value, parse_document};
 use crate::hijack::Hijack;
-use crate::limits::{DOCUMENT_BYTES_MAX, DOCUMENT_LIMIT};
+use crate::limits::{DOCUMENT_BYTES_MAX, DOCUMENT_TIMEOUT};
+use crate::path::client_version;
 use crate::query::Query;
-use crate::route::spoken;
+use crate::response::Body;
 
 /// A request that found its route.
 #[derive(Debug)]
@@ -45,14 +45,14 @@ impl ApiRequest {
     /// The version of the API that the client speaks, major and minor.
     #[must_use]
     pub fn version(&self) -> (u32, u32) {
-        spoken(&self.request)
+        client_version(&self.request)
     }
 
     /// `true` if the client reads the output of a terminal unframed, as Docker's clients do. The
     /// command line of version 0.1 reads frames only; it is known by its host name `shoal` and a
     /// missing `Accept` header.
     #[must_use]
-    pub fn reads_terminals(&self) -> bool {
+    pub fn accepts_raw_tty(&self) -> bool {
         let headers = self.request.headers();
         let is_own = headers.get(header::HOST).is_some_and(|host| host == "shoal");
         !is_own || headers.contains_key(header::ACCEPT)
@@ -72,7 +72,7 @@ impl ApiRequest {
     /// The connection, when the client wants to write on it after the answer.
     #[must_use]
     pub fn hijack(&mut self) -> Option<Hijack> {
-        Hijack::of(&mut self.request)
+        Hijack::from_request(&mut self.request)
     }
 
     /// The request itself, to be passed on.
@@ -90,7 +90,7 @@ impl ApiRequest {
     /// Decodes the body as Docker's daemon does. Fails if it has the wrong content type, or is too
     /// large, too slow or invalid.
     pub async fn json<T: DeserializeOwned + Default>(&mut self) -> Result<T, Fault> {
-        Ok(of_value(self.document().await?)?)
+        Ok(decode_value(self.document().await?)?)
     }
 
     /// Like [`Self::json`], as an untyped value.
@@ -108,7 +108,7 @@ impl ApiRequest {
                 format!("unsupported Content-Type header ({kind}): must be 'application/json'");
             return Err(Fault::new(ErrorCode::Invalid, message));
         }
-        Ok(document(&bytes)?)
+        Ok(parse_document(&bytes)?)
     }
 
     async fn bytes(&mut self) -> Result<Bytes, Fault> {
@@ -127,7 +127,7 @@ impl ApiRequest {
             }
             Ok(bytes.freeze())
         };
-        let collected = timeout(DOCUMENT_LIMIT, collected).await;
+        let collected = timeout(DOCUMENT_TIMEOUT, collected).await;
         collected.unwrap_or_else(|_| Err(wrong("the body does not come".to_owned())))
     }
 }
@@ -137,12 +137,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_command_line_gets_frames_of_terminals_too() {
+    fn the_legacy_cli_gets_framed_tty_output() {
         let reads = |headers: &[(&str, &str)]| {
             let request = Request::get("/containers/x/logs");
             let request =
                 headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
-            ApiRequest::new(String::new(), request.body(Body::default()).unwrap()).reads_terminals()
+            ApiRequest::new(String::new(), request.body(Body::default()).unwrap()).accepts_raw_tty()
         };
         assert!(reads(&[("host", "api.moby.localhost")]) && reads(&[]));
         assert!(reads(&[("host", "shoal"), ("accept", "*/*")]));

@@ -14,24 +14,24 @@ use serde::Serialize;
 use serde_json::json as object;
 use types::{ErrorCode, Fault};
 
-use crate::limits::PIECE_BYTES;
+use crate::limits::CHUNK_BYTES;
 use crate::request::ApiRequest;
 
 /// The error of a body stream.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 /// A body in either direction.
-pub type Body = UnsyncBoxBody<Bytes, Failure>;
+pub type Body = UnsyncBoxBody<Bytes, BodyError>;
 
 /// No charset: with one, the Docker CLI prints errors as raw JSON.
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Carries a warning for the user when the response body has no field for one.
-pub const WARNING: &str = "shoal-warning";
+pub const WARNING_HEADER: &str = "shoal-warning";
 
 /// Boxes any body.
 pub fn boxed<B>(body: B) -> Body
 where
-    B: hyper::body::Body<Data = Bytes, Error: Into<Failure>> + Send + 'static,
+    B: hyper::body::Body<Data = Bytes, Error: Into<BodyError>> + Send + 'static,
 {
     body.map_err(Into::into).boxed_unsync()
 }
@@ -40,7 +40,7 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-fn with(status: StatusCode, body: Body) -> Response<Body> {
+fn with_status(status: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response
@@ -55,13 +55,13 @@ fn encoded(status: StatusCode, json: serde_json::Result<Vec<u8>>) -> Response<Bo
     match json {
         Ok(mut bytes) => {
             bytes.push(b'\n');
-            let mut response = with(status, full(bytes));
+            let mut response = with_status(status, full(bytes));
             response.headers_mut().insert(header::CONTENT_TYPE, JSON);
             response
         }
         Err(error) => {
             tracing::error!(%error, "an answer cannot be written");
-            with(StatusCode::INTERNAL_SERVER_ERROR, full(""))
+            with_status(StatusCode::INTERNAL_SERVER_ERROR, full(""))
         }
     }
 }
@@ -79,19 +79,19 @@ pub fn created(value: &impl Serialize) -> Response<Body> {
 /// A 200 response without a body.
 #[must_use]
 pub fn empty() -> Response<Body> {
-    with(StatusCode::OK, full(""))
+    with_status(StatusCode::OK, full(""))
 }
 
 /// A 204 response.
 #[must_use]
 pub fn no_content() -> Response<Body> {
     let nothing = Empty::new().map_err(|never| match never {}).boxed_unsync();
-    with(StatusCode::NO_CONTENT, nothing)
+    with_status(StatusCode::NO_CONTENT, nothing)
 }
 
 /// A plain text response.
 pub fn text(text: impl Into<Bytes>) -> Response<Body> {
-    let mut response = with(StatusCode::OK, full(text));
+    let mut response = with_status(StatusCode::OK, full(text));
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, plain);
     response
@@ -106,15 +106,15 @@ pub fn list<T: Serialize>(mut items: impl Iterator<Item = T> + Send + 'static) -
 type WriteNext = Box<dyn FnMut(&mut Vec<u8>) -> Option<serde_json::Result<()>> + Send>;
 
 fn list_from(write_next: WriteNext) -> Response<Body> {
-    let pieces = Pieces { write_next, state: State::Before };
+    let pieces = ListChunks { write_next, state: State::Before };
     let frames = futures::stream::iter(pieces.map(|piece| piece.map(Frame::data)));
-    let mut response = with(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
+    let mut response = with_status(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
 }
 
 /// A streaming response. The headers are sent at once.
-pub fn stream<E: Into<Failure> + 'static>(
+pub fn stream<E: Into<BodyError> + 'static>(
     kind: &'static str,
     bytes: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
 ) -> Response<Body> {
@@ -123,23 +123,23 @@ pub fn stream<E: Into<Failure> + 'static>(
 
 fn stream_from(
     kind: &'static str,
-    bytes: BoxStream<'static, Result<Bytes, Failure>>,
+    bytes: BoxStream<'static, Result<Bytes, BodyError>>,
 ) -> Response<Body> {
     let frames = bytes.map(|piece| piece.map(Frame::data));
-    let mut response = with(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
+    let mut response = with_status(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 
 /// A stream of JSON objects, one per line.
-pub fn lines<T: Serialize + 'static>(
+pub fn json_lines<T: Serialize + 'static>(
     items: impl Stream<Item = T> + Send + 'static,
 ) -> Response<Body> {
-    lines_as("application/json", items)
+    json_lines_as("application/json", items)
 }
 
-/// Like [`lines`], with the given content type.
-pub fn lines_as<T: Serialize + 'static>(
+/// Like [`json_lines`], with the given content type.
+pub fn json_lines_as<T: Serialize + 'static>(
     kind: &'static str,
     items: impl Stream<Item = T> + Send + 'static,
 ) -> Response<Body> {
@@ -153,7 +153,7 @@ pub fn lines_as<T: Serialize + 'static>(
 
 /// Picks the content type for JSON lines from the `Accept` header. The body is the same for all.
 #[must_use]
-pub fn kind_of_lines(headers: &HeaderMap) -> &'static str {
+pub fn json_lines_content_type(headers: &HeaderMap) -> &'static str {
     let wanted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let wanted = wanted.unwrap_or_default();
     let kinds = ["application/jsonl", "application/x-ndjson"];
@@ -162,28 +162,32 @@ pub fn kind_of_lines(headers: &HeaderMap) -> &'static str {
 
 /// Returns the response that reports removed objects. A recent client may ask for lines, of which
 /// the last is the report.
-pub fn pruned(asked: &ApiRequest, removed: &[String], report: &impl Serialize) -> Response<Body> {
-    if asked.version() < (1, 56) || !asked.query.flag("stream") {
+pub fn pruned(
+    requested: &ApiRequest,
+    removed: &[String],
+    report: &impl Serialize,
+) -> Response<Body> {
+    if requested.version() < (1, 56) || !requested.query.flag("stream") {
         return json(report);
     }
     let line = |id: &String| object!({ "id": id, "status": "Deleted" });
     let lines = removed.iter().map(line).chain([object!({ "aux": report })]);
-    lines_as("application/jsonl", futures::stream::iter(lines.collect::<Vec<_>>()))
+    json_lines_as("application/jsonl", futures::stream::iter(lines.collect::<Vec<_>>()))
 }
 
 /// Reads the whole body of another daemon's response.
 ///
 /// # Errors
 /// It breaks off.
-pub async fn whole(body: Body) -> Result<Bytes, Fault> {
-    whole_up_to(body, WHOLE_BYTES_MAX).await
+pub async fn read_body(body: Body) -> Result<Bytes, Fault> {
+    read_body_limited(body, BODY_BYTES_MAX).await
 }
 
-/// Like [`whole`], with a lower limit for a body from a worker.
+/// Like [`read_body`], with a lower limit for a body from a worker.
 ///
 /// # Errors
 /// When it breaks off, or is longer than `bytes_max`.
-pub async fn whole_up_to(mut body: Body, bytes_max: usize) -> Result<Bytes, Fault> {
+pub async fn read_body_limited(mut body: Body, bytes_max: usize) -> Result<Bytes, Fault> {
     let failed = |message: String| Fault::new(ErrorCode::Unavailable, message);
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -198,10 +202,10 @@ pub async fn whole_up_to(mut body: Body, bytes_max: usize) -> Result<Bytes, Faul
 }
 
 /// More than the list of a million tasks.
-const WHOLE_BYTES_MAX: usize = u32::MAX as usize;
+const BODY_BYTES_MAX: usize = u32::MAX as usize;
 
 /// Serializes a list in chunks.
-struct Pieces {
+struct ListChunks {
     write_next: WriteNext,
     state: State,
 }
@@ -213,15 +217,15 @@ enum State {
     Ended,
 }
 
-impl Iterator for Pieces {
-    type Item = Result<Bytes, Failure>;
+impl Iterator for ListChunks {
+    type Item = Result<Bytes, BodyError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.state == State::Ended {
             return None;
         }
-        let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
-        while piece.len() < PIECE_BYTES {
+        let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
+        while piece.len() < CHUNK_BYTES {
             piece.push(if self.state == State::Before { b'[' } else { b',' });
             match (self.write_next)(&mut piece) {
                 Some(Ok(())) => self.state = State::Inside,
@@ -254,9 +258,10 @@ mod tests {
     #[tokio::test]
     async fn a_body_without_an_end_is_read_only_up_to_the_limit() {
         let endless = futures::stream::repeat_with(|| io::Result::Ok(Bytes::from_static(b"1234")));
-        let fault = whole_up_to(stream("text/plain", endless).into_body(), 8).await.unwrap_err();
+        let fault =
+            read_body_limited(stream("text/plain", endless).into_body(), 8).await.unwrap_err();
         assert_eq!(fault.message, "the answer is longer than 8 bytes");
-        assert_eq!(whole_up_to(full("12345678"), 8).await.unwrap(), "12345678");
+        assert_eq!(read_body_limited(full("12345678"), 8).await.unwrap(), "12345678");
     }
 
     #[tokio::test]

@@ -19,50 +19,54 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
-use crate::answer::Body;
-use crate::limits::{IDLE_MAX, KEEP_ALIVE, SILENCE_MAX};
-use crate::rest::Rest;
-use crate::send::Transport;
+use crate::client::Transport;
+use crate::limits::{FIRST_BYTES_TIMEOUT, IDLE_MAX, KEEP_ALIVE};
+use crate::response::Body;
+use crate::unread_body::UnreadBody;
 
 /// Connection preface of an HTTP/2 client (RFC 9113, section 3.4).
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves requests on `stream` until it closes. A hijacked stream lives on after this returns.
 ///
 /// # Errors
 /// The connection broke, or the caller said nothing.
-pub fn serve<S, F, R>(stream: S, answer: F) -> BoxFuture<'static, io::Result<()>>
+pub fn serve<S, F, R>(stream: S, response: F) -> BoxFuture<'static, io::Result<()>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Fn(Request<Body>) -> R + Send + 'static,
     R: Future<Output = Response<Body>> + Send + 'static,
 {
-    serve_boxed(Box::new(stream), Box::new(move |request| Box::pin(answer(request))))
+    serve_boxed(Box::new(stream), Box::new(move |request| Box::pin(response(request))))
 }
 
 type Handler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send>;
 
 /// Takes and returns boxes, so that hyper's HTTP/1 and HTTP/2 servers are compiled once, here,
 /// instead of once for every kind of stream and handler.
-fn serve_boxed(stream: Box<dyn Transport>, answer: Handler) -> BoxFuture<'static, io::Result<()>> {
-    Box::pin(serve_connection(stream, answer))
+fn serve_boxed(
+    stream: Box<dyn Transport>,
+    response: Handler,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(serve_connection(stream, response))
 }
 
 async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the caller says nothing");
-    let (head, is_http2) = timeout(SILENCE_MAX, greeting(&mut stream)).await.map_err(late)??;
+    let (head, is_http2) =
+        timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
     let stream = TokioIo::new(PeekedStream { head, stream });
     let service = service_fn(move |request: Request<Incoming>| {
         // HTTP/2 can close a single stream, so it needs no draining.
-        let rest = (request.version() != Version::HTTP_2).then(Rest::default);
-        let answered = answer(match &rest {
+        let rest = (request.version() != Version::HTTP_2).then(UnreadBody::default);
+        let responded = answer(match &rest {
             Some(rest) => rest.lend(request),
             None => request.map(|body| body.map_err(Into::into).boxed_unsync()),
         });
         async move {
-            let response = answered.await;
+            let response = responded.await;
             if let Some(rest) = rest.filter(|_| response.status().as_u16() >= 200) {
-                rest.read().await;
+                rest.drain().await;
             }
             Ok::<_, Infallible>(response)
         }
@@ -94,17 +98,17 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// Reads just enough bytes to tell HTTP/2 from HTTP/1.
-async fn greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, bool)> {
-    let mut head = Vec::with_capacity(GREETING.len());
-    while head.len() < GREETING.len() {
-        let mut rest = [0; GREETING.len()];
-        let missing = GREETING.len() - head.len();
+async fn sniff_protocol(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, bool)> {
+    let mut head = Vec::with_capacity(HTTP2_PREFACE.len());
+    while head.len() < HTTP2_PREFACE.len() {
+        let mut rest = [0; HTTP2_PREFACE.len()];
+        let missing = HTTP2_PREFACE.len() - head.len();
         let count = stream.read(&mut rest[..missing]).await?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         head.extend_from_slice(&rest[..count]);
-        if !GREETING.starts_with(&head) {
+        if !HTTP2_PREFACE.starts_with(&head) {
             return Ok((head.into(), false));
         }
     }
@@ -177,7 +181,7 @@ mod tests {
     /// Docker's daemon does so, and its clients take a connection that breaks for a daemon that is
     /// gone.
     #[tokio::test]
-    async fn a_refusal_arrives_though_the_body_was_not_read() {
+    async fn an_error_arrives_although_the_body_was_not_read() {
         for bytes in [100_000, 3_000_000] {
             let (near, far) = tokio::io::duplex(1024);
             tokio::spawn(serve(far, echo));
@@ -189,9 +193,9 @@ mod tests {
                 into.write_all(&vec![b'x'; bytes]).await?;
                 io::Result::Ok(into)
             });
-            let mut answer = vec![0; 12];
-            from.read_exact(&mut answer).await.unwrap();
-            assert_eq!(answer, b"HTTP/1.1 200");
+            let mut response = vec![0; 12];
+            from.read_exact(&mut response).await.unwrap();
+            assert_eq!(response, b"HTTP/1.1 200");
             assert!(written.await.unwrap().is_ok(), "{bytes} bytes could not be written");
         }
     }
@@ -204,18 +208,18 @@ mod tests {
             near.write_all(piece.as_bytes()).await.unwrap();
             tokio::task::yield_now().await;
         }
-        let mut answer = String::new();
-        near.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.ends_with("/a"), "{answer}");
+        let mut response = String::new();
+        near.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("/a"), "{response}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_greeting_is_silence() {
+    async fn a_partial_preface_times_out() {
         let (mut near, far) = tokio::io::duplex(1024);
         near.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         let ended = serve(far, echo).await.unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(begun.elapsed(), SILENCE_MAX);
+        assert_eq!(started.elapsed(), FIRST_BYTES_TIMEOUT);
     }
 }

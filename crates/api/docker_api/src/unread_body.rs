@@ -14,41 +14,41 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::timeout;
 
-use crate::answer::Body;
+use crate::response::Body;
 
 /// Go's servers, including Docker's, read this much before they respond.
-const BEFORE_ANSWER_BYTES: usize = 256 * 1024;
-const BEFORE_ANSWER: Duration = Duration::from_secs(1);
+const DRAIN_BEFORE_RESPONSE_BYTES: usize = 256 * 1024;
+const DRAIN_BEFORE_RESPONSE: Duration = Duration::from_secs(1);
 /// A longer body is drained while the response is sent. After this long the connection is closed.
-const AFTER_ANSWER: Duration = Duration::from_secs(30);
+const DRAIN_AFTER_RESPONSE: Duration = Duration::from_secs(30);
 
 /// Receives a body that was dropped before its end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rest(Arc<Mutex<Option<Incoming>>>);
+pub(crate) struct UnreadBody(Arc<Mutex<Option<Incoming>>>);
 
-impl Rest {
+impl UnreadBody {
     /// Wraps the request's body so that it comes back here when dropped.
     pub(crate) fn lend(&self, request: Request<Incoming>) -> Request<Body> {
         // A client that waits for `100 Continue` has not started sending.
         let waits = request.headers().contains_key(header::EXPECT);
         let back = (!waits).then(|| self.clone());
-        request.map(|body| Lent { body: Some(body), back }.map_err(Into::into).boxed_unsync())
+        request.map(|body| LentBody { body: Some(body), back }.map_err(Into::into).boxed_unsync())
     }
 
     /// Reads what is left, once there is a response.
-    pub(crate) async fn read(&self) {
+    pub(crate) async fn drain(&self) {
         let left = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut body) = left else { return };
         let mut count = 0;
-        let begun = async {
-            while count < BEFORE_ANSWER_BYTES {
+        let started = async {
+            while count < DRAIN_BEFORE_RESPONSE_BYTES {
                 let Some(Ok(frame)) = body.frame().await else { return true };
                 count += frame.data_ref().map_or(0, Bytes::len);
             }
             false
         };
-        if !timeout(BEFORE_ANSWER, begun).await.unwrap_or(false) {
-            tokio::spawn(timeout(AFTER_ANSWER, async move {
+        if !timeout(DRAIN_BEFORE_RESPONSE, started).await.unwrap_or(false) {
+            tokio::spawn(timeout(DRAIN_AFTER_RESPONSE, async move {
                 while let Some(Ok(_)) = body.frame().await {}
             }));
         }
@@ -56,12 +56,12 @@ impl Rest {
 }
 
 /// A body that is handed back for draining when it is dropped.
-struct Lent {
+struct LentBody {
     body: Option<Incoming>,
-    back: Option<Rest>,
+    back: Option<UnreadBody>,
 }
 
-impl HttpBody for Lent {
+impl HttpBody for LentBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -84,7 +84,7 @@ impl HttpBody for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for LentBody {
     fn drop(&mut self) {
         let left = self.body.take().filter(|body| !body.is_end_stream());
         if let (Some(body), Some(back)) = (left, &self.back) {

@@ -2,13 +2,13 @@
 //!
 //! Each scrape reflects only the current state, so a peer that is gone has no series.
 
-mod facts;
 mod server;
+mod snapshot;
 mod text;
 
-pub use facts::{
-    BuildFacts, EncryptionFacts, Facts, Latency, ManagerFacts, MemberFacts, PeerFacts, TunnelFacts,
-    VolumeFacts,
+pub use server::{MetricsServer, Unavailable};
+pub use snapshot::{
+    BuildMetrics, EncryptionMetrics, Latency, ManagerMetrics, MemberMetrics, MetricsSnapshot,
+    PeerMetrics, TunnelMetrics, VolumeMetrics,
 };
-pub use server::{Server, Unavailable};
-pub use text::{Format, text};
+pub use text::{MetricsFormat, render};

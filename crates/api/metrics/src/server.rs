@@ -20,8 +20,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::facts::Facts;
-use crate::text::{Format, text};
+use crate::snapshot::MetricsSnapshot;
+use crate::text::{MetricsFormat, render};
 
 /// Why the metrics can't be collected now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +29,12 @@ pub struct Unavailable(pub String);
 
 /// A metrics port that is already listening.
 #[derive(Debug)]
-pub struct Server {
+pub struct MetricsServer {
     listener: TcpListener,
     address: SocketAddr,
 }
 
-impl Server {
+impl MetricsServer {
     /// Takes over a listening socket; clients that connect wait until the server runs.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Server {
     pub async fn run<F, R>(self, facts: F, shutdown: impl Future<Output = ()> + Send)
     where
         F: Fn() -> R + Send + Sync + 'static,
-        R: Future<Output = Result<Facts, Unavailable>> + Send + 'static,
+        R: Future<Output = Result<MetricsSnapshot, Unavailable>> + Send + 'static,
     {
         let (facts, places) = (Arc::new(facts), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         let mut shutdown = std::pin::pin!(shutdown);
@@ -93,54 +93,54 @@ impl Server {
 async fn serve<F, R>(stream: TcpStream, facts: Arc<F>)
 where
     F: Fn() -> R + Send + Sync + 'static,
-    R: Future<Output = Result<Facts, Unavailable>> + Send + 'static,
+    R: Future<Output = Result<MetricsSnapshot, Unavailable>> + Send + 'static,
 {
     let service = service_fn(move |request: Request<Incoming>| {
         let facts = Arc::clone(&facts);
-        async move { Ok::<_, Infallible>(answer(&request, || facts()).await) }
+        async move { Ok::<_, Infallible>(handle(&request, || facts()).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADERS_LIMIT)
+        .header_read_timeout(HEADERS_TIMEOUT)
         .keep_alive(false)
         .max_headers(HEADERS_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    match timeout(CONNECTION_LIMIT, connection).await {
+    match timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a connection to the metrics has failed"),
         Err(_) => tracing::debug!("a connection to the metrics took too long"),
     }
 }
 
-async fn answer<B, R>(request: &Request<B>, facts: impl FnOnce() -> R) -> Response<Full<Bytes>>
+async fn handle<B, R>(request: &Request<B>, facts: impl FnOnce() -> R) -> Response<Full<Bytes>>
 where
-    R: Future<Output = Result<Facts, Unavailable>>,
+    R: Future<Output = Result<MetricsSnapshot, Unavailable>>,
 {
     if request.uri().path() != "/metrics" {
         return plain(StatusCode::NOT_FOUND, "there is only /metrics\n");
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut refused = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
-        refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return refused;
+        let mut rejected = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+        rejected.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return rejected;
     }
     let accept = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok());
-    let format = Format::accepted(accept.unwrap_or_default());
-    let facts = match timeout(FACTS_LIMIT, facts()).await {
+    let format = MetricsFormat::accepted(accept.unwrap_or_default());
+    let facts = match timeout(COLLECT_TIMEOUT, facts()).await {
         Ok(Ok(facts)) => facts,
-        Ok(Err(Unavailable(why))) => return unavailable(&why),
+        Ok(Err(Unavailable(reason))) => return unavailable(&reason),
         Err(_) => return unavailable("the node does not answer in time"),
     };
-    let written = tokio::task::spawn_blocking(move || text(facts, format)).await;
+    let written = tokio::task::spawn_blocking(move || render(facts, format)).await;
     match written {
         Ok(Ok(text)) => with_type(StatusCode::OK, format.content_type(), text.into()),
         _ => plain(StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be written\n"),
     }
 }
 
-fn unavailable(why: &str) -> Response<Full<Bytes>> {
-    plain(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
+fn unavailable(reason: &str) -> Response<Full<Bytes>> {
+    plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }
 
 fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
@@ -157,13 +157,13 @@ fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Fu
 /// Enough for a few Prometheus servers and a person.
 const CONNECTIONS_MAX: usize = 16;
 /// From the start of a connection to the end of the request headers.
-const HEADERS_LIMIT: Duration = Duration::from_secs(5);
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(5);
 const HEADERS_MAX: usize = 64;
 const BUFFER_BYTES_MAX: usize = 16 * 1024;
 /// How long collecting the metrics may take.
-const FACTS_LIMIT: Duration = Duration::from_secs(5);
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For the whole connection, including a slow reader. Prometheus' own timeout is 10 s.
-const CONNECTION_LIMIT: Duration = Duration::from_secs(20);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// After a connection that could not be taken.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

@@ -7,26 +7,26 @@ use types::{ClusterId, EncryptionBackend, NodeId, NodeState, TaskState};
 
 /// Everything that a node reports in one scrape.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
-    pub build: BuildFacts,
+pub struct MetricsSnapshot {
+    pub build: BuildMetrics,
     /// `None` outside of a cluster, and while the membership changes.
-    pub member: Option<MemberFacts>,
+    pub member: Option<MemberMetrics>,
     /// Only a manager has them, from its own copy of the cluster's state.
-    pub manager: Option<ManagerFacts>,
+    pub manager: Option<ManagerMetrics>,
     /// `None`: it could not be asked in time.
-    pub encryption: Option<EncryptionFacts>,
+    pub encryption: Option<EncryptionMetrics>,
 }
 
 /// The version of the binary.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BuildFacts {
+pub struct BuildMetrics {
     pub version: &'static str,
     pub commit: &'static str,
 }
 
 /// A member of a cluster.
 #[derive(Clone, Debug)]
-pub struct MemberFacts {
+pub struct MemberMetrics {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub manager: bool,
@@ -36,7 +36,7 @@ pub struct MemberFacts {
 
 /// The cluster as a manager sees it.
 #[derive(Clone, Debug, Default)]
-pub struct ManagerFacts {
+pub struct ManagerMetrics {
     pub leader: bool,
     pub nodes: BTreeMap<NodeState, u64>,
     pub tasks: BTreeMap<TaskState, u64>,
@@ -49,21 +49,21 @@ pub struct ManagerFacts {
     pub placement: Latency,
     pub assignment: Latency,
     /// Only the leader knows them.
-    pub volumes: Vec<VolumeFacts>,
+    pub volumes: Vec<VolumeMetrics>,
     /// Milliseconds since the last scheduled cluster backup succeeded.
     pub cluster_backup_age: Option<u64>,
 }
 
 /// A volume of the cluster. Times are milliseconds.
 #[derive(Clone, Debug, Default)]
-pub struct VolumeFacts {
+pub struct VolumeMetrics {
     pub name: String,
     pub node: String,
     pub copy_age: Option<u64>,
     pub backup_age: Option<u64>,
     pub verify_age: Option<u64>,
     pub pause: Option<u64>,
-    pub round_bytes: Option<u64>,
+    pub sync_bytes: Option<u64>,
     /// Bound of the writes that its last failover lost.
     pub loss: Option<u64>,
     /// `volume ls` shows a status for it.
@@ -81,35 +81,35 @@ pub struct Latency {
 
 /// A node's WireGuard state.
 #[derive(Clone, Debug, Default)]
-pub struct EncryptionFacts {
+pub struct EncryptionMetrics {
     /// Backend that encrypts, the kernel or user space; `None` before it was ever needed.
     pub backend: Option<EncryptionBackend>,
     /// The newest generation of keys that is used towards every peer; `None`: there is no key.
     pub generation: Option<u32>,
     /// One per key generation that this node has.
-    pub tunnels: Vec<TunnelFacts>,
+    pub tunnels: Vec<TunnelMetrics>,
     /// Packets of encrypted networks that came to the host unencrypted, and were dropped.
     pub clear_received: u64,
     /// Likewise for packets that would have left the host.
     pub clear_sent: u64,
     /// Packets that came through the tunnel with the identifier of a network that their sender is
     /// not on, and were dropped.
-    pub strange: u64,
+    pub wrong_vni: u64,
 }
 
 /// One device.
 #[derive(Clone, Debug, Default)]
-pub struct TunnelFacts {
+pub struct TunnelMetrics {
     pub generation: u32,
     pub works: bool,
-    pub peers: Vec<PeerFacts>,
+    pub peers: Vec<PeerMetrics>,
     /// All drops by cause, with and without a peer.
     pub drops: BTreeMap<String, u64>,
 }
 
 /// One peer of a device.
 #[derive(Clone, Debug)]
-pub struct PeerFacts {
+pub struct PeerMetrics {
     pub node: NodeId,
     pub hostname: String,
     /// Traffic to the peer goes through this device.

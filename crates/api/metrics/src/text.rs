@@ -13,21 +13,21 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 use types::{NodeState, TaskState};
 
-use crate::facts::{
-    BuildFacts, EncryptionFacts, Facts, ManagerFacts, MemberFacts, PeerFacts, TunnelFacts,
-    VolumeFacts,
+use crate::snapshot::{
+    BuildMetrics, EncryptionMetrics, ManagerMetrics, MemberMetrics, MetricsSnapshot, PeerMetrics,
+    TunnelMetrics, VolumeMetrics,
 };
 
 /// The exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum MetricsFormat {
     /// OpenMetrics 1.0.
     OpenMetrics,
     /// Prometheus' own, 0.0.4.
     Prometheus,
 }
 
-impl Format {
+impl MetricsFormat {
     /// Returns the format for a client that sends this `Accept` header.
     #[must_use]
     pub fn accepted(accept: &str) -> Self {
@@ -50,19 +50,19 @@ impl Format {
 ///
 /// # Errors
 /// None that memory does not make: the writer takes everything.
-pub fn text(facts: Facts, format: Format) -> Result<String, fmt::Error> {
+pub fn render(facts: MetricsSnapshot, format: MetricsFormat) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(FactsCollector(facts)));
     let mut out = String::new();
     match format {
-        Format::OpenMetrics => openmetrics_text::encode(&mut out, &registry)?,
-        Format::Prometheus => prometheus_text::encode(&mut out, &registry)?,
+        MetricsFormat::OpenMetrics => openmetrics_text::encode(&mut out, &registry)?,
+        MetricsFormat::Prometheus => prometheus_text::encode(&mut out, &registry)?,
     }
     Ok(out)
 }
 
 #[derive(Debug)]
-struct FactsCollector(Facts);
+struct FactsCollector(MetricsSnapshot);
 
 impl Collector for FactsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -89,7 +89,7 @@ struct Writer<'a>(DescriptorEncoder<'a>);
 
 /// The swarm's own, named as Docker's.
 impl Writer<'_> {
-    fn member(&mut self, member: &MemberFacts) -> fmt::Result {
+    fn member(&mut self, member: &MemberMetrics) -> fmt::Result {
         let labels =
             vec![("swarm_id", member.cluster.to_string()), ("node_id", member.node.to_string())];
         self.gauges("swarm_node_info", "Information related to the swarm", [(labels, 1)])?;
@@ -107,18 +107,18 @@ impl Writer<'_> {
         self.gauge("swarm_node_manager", help, u64::from(member.manager))
     }
 
-    fn manager(&mut self, facts: &ManagerFacts) -> fmt::Result {
+    fn manager(&mut self, facts: &ManagerMetrics) -> fmt::Result {
         let help = "Indicates if this manager node is a leader";
         self.gauge("swarm_manager_leader", help, u64::from(facts.leader))?;
         let state = |name: &str| vec![("state", name.to_owned())];
-        let nodes = NodeState::ALL.into_iter().map(|one| {
-            let count = facts.nodes.get(&one).copied().unwrap_or_default();
-            (state(one.name()), count)
+        let nodes = NodeState::ALL.into_iter().map(|item| {
+            let count = facts.nodes.get(&item).copied().unwrap_or_default();
+            (state(item.name()), count)
         });
         self.gauges("swarm_manager_nodes", "The number of nodes", nodes)?;
-        let tasks = TaskState::ALL.into_iter().map(|one| {
-            let count = facts.tasks.get(&one).copied().unwrap_or_default();
-            (state(one.name()), count)
+        let tasks = TaskState::ALL.into_iter().map(|item| {
+            let count = facts.tasks.get(&item).copied().unwrap_or_default();
+            (state(item.name()), count)
         });
         let help = "The number of tasks in the cluster object store";
         self.gauges("swarm_manager_tasks_total", help, tasks)?;
@@ -142,24 +142,27 @@ impl Writer<'_> {
         self.latencies(facts)
     }
 
-    fn volumes(&mut self, volumes: &[VolumeFacts]) -> fmt::Result {
-        type Figure = fn(&VolumeFacts) -> Option<u64>;
+    fn volumes(&mut self, volumes: &[VolumeMetrics]) -> fmt::Result {
+        type Figure = fn(&VolumeMetrics) -> Option<u64>;
         let samples = |figure: Figure| {
-            volumes.iter().filter_map(move |one| {
-                Some((vec![("volume", one.name.clone()), ("node", one.node.clone())], figure(one)?))
+            volumes.iter().filter_map(move |item| {
+                Some((
+                    vec![("volume", item.name.clone()), ("node", item.node.clone())],
+                    figure(item)?,
+                ))
             })
         };
         let times: [(&str, &str, Figure); 5] = [
-            ("shoal_volume_copy_age", "Age of the copy", |one| one.copy_age),
-            ("shoal_volume_backup_age", "Age of the last backup", |one| one.backup_age),
-            ("shoal_volume_verify_age", "Time since a backup was last verified", |one| {
-                one.verify_age
+            ("shoal_volume_copy_age", "Age of the copy", |item| item.copy_age),
+            ("shoal_volume_backup_age", "Age of the last backup", |item| item.backup_age),
+            ("shoal_volume_verify_age", "Time since a backup was last verified", |item| {
+                item.verify_age
             }),
-            ("shoal_volume_pause", "Time that the last round froze the containers", |one| {
-                one.pause
+            ("shoal_volume_pause", "Time that the last round froze the containers", |item| {
+                item.pause
             }),
-            ("shoal_volume_loss", "Bound of the writes that the last failover lost", |one| {
-                one.loss
+            ("shoal_volume_loss", "Bound of the writes that the last failover lost", |item| {
+                item.loss
             }),
         ];
         for (name, help, figure) in times {
@@ -176,16 +179,16 @@ impl Writer<'_> {
         self.gauges(
             "shoal_volume_round_bytes",
             "Bytes of the last round",
-            samples(|one| one.round_bytes),
+            samples(|item| item.sync_bytes),
         )?;
         self.gauges(
             "shoal_volume_attention",
             "1 while something about it is under way or wrong",
-            samples(|one| Some(one.has_status.into())),
+            samples(|item| Some(item.has_status.into())),
         )
     }
 
-    fn latencies(&mut self, facts: &ManagerFacts) -> fmt::Result {
+    fn latencies(&mut self, facts: &ManagerMetrics) -> fmt::Result {
         for (name, help, latency) in [
             (
                 "shoal_log_sync",
@@ -214,14 +217,14 @@ impl Writer<'_> {
 }
 
 impl Writer<'_> {
-    fn build(&mut self, build: &BuildFacts) -> fmt::Result {
+    fn build(&mut self, build: &BuildMetrics) -> fmt::Result {
         let help = "Which Shoal this is";
         let labels: Labels =
             vec![("version", build.version.to_owned()), ("commit", build.commit.to_owned())];
         self.0.encode_descriptor("shoal_build", help, None, MetricType::Info)?.encode_info(&labels)
     }
 
-    fn encryption(&mut self, facts: &EncryptionFacts) -> fmt::Result {
+    fn encryption(&mut self, facts: &EncryptionMetrics) -> fmt::Result {
         if let Some(backend) = facts.backend {
             let help = "Who encrypts on this node: the kernel, or a process of Shoal's";
             let labels: Labels = vec![("backend", backend.name().to_owned())];
@@ -244,24 +247,24 @@ impl Writer<'_> {
             "shoal_encryption_foreign",
             "Packets through the tunnel for a network that their sender is not on, dropped",
             &packets(),
-            [(Labels::new(), facts.strange)],
+            [(Labels::new(), facts.wrong_vni)],
         )
     }
 
-    fn tunnels(&mut self, tunnels: &[TunnelFacts]) -> fmt::Result {
-        let works = tunnels.iter().map(|one| (generation(one), u64::from(one.works)));
+    fn tunnels(&mut self, tunnels: &[TunnelMetrics]) -> fmt::Result {
+        let works = tunnels.iter().map(|item| (generation(item), u64::from(item.works)));
         self.gauges("shoal_tunnel_up", "Whether the device of a generation works", works)?;
-        let drops = tunnels.iter().flat_map(|one| {
-            one.drops.iter().map(|(cause, count)| (with_cause(generation(one), cause), *count))
+        let drops = tunnels.iter().flat_map(|item| {
+            item.drops.iter().map(|(cause, count)| (with_cause(generation(item), cause), *count))
         });
         let help = "All packets that were dropped, of any peer or none, by cause";
         self.counters("shoal_tunnel_dropped", help, &packets(), drops)
     }
 
-    fn peers(&mut self, tunnels: &[TunnelFacts]) -> fmt::Result {
+    fn peers(&mut self, tunnels: &[TunnelMetrics]) -> fmt::Result {
         let all = || {
-            let peers = tunnels.iter().flat_map(|of| of.peers.iter().map(move |one| (of, one)));
-            peers.map(|(of, one)| (peer(of, one), one))
+            let peers = tunnels.iter().flat_map(|of| of.peers.iter().map(move |item| (of, item)));
+            peers.map(|(of, item)| (peer(of, item), item))
         };
         self.gauges(
             "shoal_tunnel_peer_in_use",
@@ -350,11 +353,11 @@ fn packets() -> Unit {
     Unit::Other("packets".to_owned())
 }
 
-fn generation(tunnel: &TunnelFacts) -> Labels {
+fn generation(tunnel: &TunnelMetrics) -> Labels {
     vec![("generation", tunnel.generation.to_string())]
 }
 
-fn peer(tunnel: &TunnelFacts, peer: &PeerFacts) -> Labels {
+fn peer(tunnel: &TunnelMetrics, peer: &PeerMetrics) -> Labels {
     vec![
         ("peer_id", peer.node.to_string()),
         ("peer", peer.hostname.clone()),

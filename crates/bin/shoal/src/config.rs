@@ -19,7 +19,7 @@ const RUN_DIR_DEFAULT: &str = "/run/shoal";
 /// The contents of the configuration file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct ConfigFile {
     data_dir: Option<PathBuf>,
     run_dir: Option<PathBuf>,
     hostname: Option<String>,
@@ -58,7 +58,7 @@ struct File {
 
 /// The configuration file, with the flags applied.
 #[derive(Clone, Debug)]
-pub(crate) struct Config {
+pub(crate) struct DaemonConfig {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub hostname: String,
@@ -70,17 +70,17 @@ pub(crate) struct Config {
     pub registry_mirrors: Vec<String>,
     pub cdi_spec_dirs: Vec<PathBuf>,
     pub remote_exec: bool,
-    pub builds: builder::Config,
+    pub builds: builder::BuilderConfig,
     pub cgroup_parent: PathBuf,
-    pub raft_timing: store::Timing,
+    pub raft_timing: store::RaftTiming,
     pub encryption: EncryptionMode,
     /// Where metrics are served; the port that was given once they are.
     pub metrics_addr: Option<SocketAddr>,
     /// Where clients are served over TLS.
-    pub api: Option<(SocketAddr, pki::ClientFiles)>,
+    pub api: Option<(SocketAddr, pki::ClientTlsFiles)>,
 }
 
-impl Config {
+impl DaemonConfig {
     /// Reads the file and lays the arguments over it.
     pub(crate) fn load(args: &DaemonArgs) -> Result<Self> {
         let file = read_file(args.config.as_deref())?;
@@ -91,8 +91,8 @@ impl Config {
             (None, Some(other)) => bail!("log_format: `{other}` is neither text nor json"),
         };
         let raft_timing = match file.raft_timing.as_deref() {
-            None | Some("lan") => store::Timing::LAN,
-            Some("wan") => store::Timing::WAN,
+            None | Some("lan") => store::RaftTiming::LAN,
+            Some("wan") => store::RaftTiming::WAN,
             Some(other) => bail!("raft_timing: `{other}` is neither lan nor wan"),
         };
         let encryption = match (args.encryption, file.encryption.as_deref()) {
@@ -109,8 +109,11 @@ impl Config {
         if hostname.is_empty() || hostname.len() > 255 {
             bail!("--hostname: must be 1 to 255 bytes");
         }
-        let addr =
-            addr(["--api-addr", "api_addr"], args.api_addr.as_deref(), file.api_addr.as_deref())?;
+        let addr = parse_address(
+            ["--api-addr", "api_addr"],
+            args.api_addr.as_deref(),
+            file.api_addr.as_deref(),
+        )?;
         let api = match addr {
             Some(addr) => Some((addr, client_files(file.tlscacert, file.tlscert, file.tlskey)?)),
             None => None,
@@ -131,12 +134,12 @@ impl Config {
             )
             .map_err(|error| anyhow::anyhow!("node_generic_resources: {error}"))?,
             insecure_registries: file.insecure_registries.unwrap_or_default(),
-            registry_mirrors: mirrors(file.registry_mirrors.unwrap_or_default())?,
+            registry_mirrors: parse_mirrors(file.registry_mirrors.unwrap_or_default())?,
             cdi_spec_dirs: file
                 .cdi_spec_dirs
                 .unwrap_or_else(|| CDI_DIRS_DEFAULT.map(PathBuf::from).to_vec()),
             remote_exec: file.remote_exec.unwrap_or(true),
-            builds: builds(file.build_cache_size.as_deref(), file.build_insecure)?,
+            builds: builder_config(file.build_cache_size.as_deref(), file.build_insecure)?,
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),
             raft_timing,
             encryption,
@@ -146,12 +149,15 @@ impl Config {
     }
 }
 
-fn builds(cache_size: Option<&str>, insecure: Option<bool>) -> Result<builder::Config> {
+fn builder_config(
+    cache_size: Option<&str>,
+    insecure: Option<bool>,
+) -> Result<builder::BuilderConfig> {
     let size = |text| {
         types::parse_size(text)
             .with_context(|| format!("build_cache_size: `{text}` is not a size like 20GB"))
     };
-    Ok(builder::Config {
+    Ok(builder::BuilderConfig {
         cache_bytes_max: cache_size.map(size).transpose()?,
         allow_insecure: insecure.unwrap_or(false),
     })
@@ -161,11 +167,11 @@ fn client_files(
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
-) -> Result<pki::ClientFiles> {
+) -> Result<pki::ClientTlsFiles> {
     let named = |path: Option<PathBuf>, field: &str| {
         path.with_context(|| format!("{field}: is needed where clients are served over TLS"))
     };
-    Ok(pki::ClientFiles {
+    Ok(pki::ClientTlsFiles {
         ca: named(ca, "tlscacert")?,
         cert: named(cert, "tlscert")?,
         key: named(key, "tlskey")?,
@@ -173,7 +179,7 @@ fn client_files(
 }
 
 /// Like Docker's `registry-mirrors`, each entry is a registry URL without a path.
-fn mirrors(written: Vec<String>) -> Result<Vec<String>> {
+fn parse_mirrors(written: Vec<String>) -> Result<Vec<String>> {
     let is_root = |text: &str| {
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
         let host = rest.map(|rest| rest.strip_suffix('/').unwrap_or(rest));
@@ -187,11 +193,11 @@ fn mirrors(written: Vec<String>) -> Result<Vec<String>> {
 
 /// As docker's `metrics-addr`.
 fn metrics_addr(argument: Option<&str>, file: Option<&str>) -> Result<Option<SocketAddr>> {
-    addr(["--metrics-addr", "metrics_addr"], argument, file)
+    parse_address(["--metrics-addr", "metrics_addr"], argument, file)
 }
 
 /// Parses the flag or else the file's value. An error names the one that was used.
-fn addr(
+fn parse_address(
     names: [&str; 2],
     argument: Option<&str>,
     file: Option<&str>,
@@ -209,12 +215,12 @@ fn addr(
     }
 }
 
-fn read_file(named: Option<&Path>) -> Result<File> {
+fn read_file(named: Option<&Path>) -> Result<ConfigFile> {
     let path = named.unwrap_or(Path::new(FILE_DEFAULT));
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
-            return Ok(File::default());
+            return Ok(ConfigFile::default());
         }
         Err(error) => return Err(error).with_context(|| format!("--config {}", path.display())),
     };
@@ -232,14 +238,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_field_is_refused_by_name() {
-        let error = toml::from_str::<File>("data_dirr = \"/x\"").unwrap_err();
+    fn an_unknown_field_is_an_error_that_names_it() {
+        let error = toml::from_str::<ConfigFile>("data_dirr = \"/x\"").unwrap_err();
         assert!(error.to_string().contains("data_dirr"), "{error}");
     }
 
     #[test]
-    fn mirrors_are_roots_of_registries() {
-        let check = |text: &str| mirrors(vec![text.to_owned()]).map_err(|error| error.to_string());
+    fn a_mirror_is_a_registry_url_without_a_path() {
+        let check =
+            |text: &str| parse_mirrors(vec![text.to_owned()]).map_err(|error| error.to_string());
         assert!(check("https://a.b:5000/").is_ok() && check("http://127.0.0.1:5000").is_ok());
         for wrong in ["a.b", "https://", "https://a/b", "ftp://a", "https://u@a"] {
             assert!(check(wrong).unwrap_err().starts_with("registry_mirrors: "), "{wrong}");
@@ -247,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_metrics_is_one_of_ip_and_names_its_field_otherwise() {
+    fn the_metrics_address_must_be_an_ip_address() {
         let v6: SocketAddr = "[::1]:9323".parse().unwrap();
         assert_eq!(metrics_addr(None, None).unwrap(), None);
         assert_eq!(metrics_addr(Some("[::1]:9323"), Some("x")).unwrap(), Some(v6));

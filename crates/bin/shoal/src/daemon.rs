@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use crate::BUILD;
-use crate::config::Config;
+use crate::config::DaemonConfig;
 use crate::instance::{Instance, id_source};
 
 /// The most tokio worker threads. The Raft log has a thread of its own.
@@ -26,7 +26,7 @@ const BLOCKING_WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(
 
 /// Runs the daemon until it is told to stop.
 pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
-    let config = Config::load(args)?;
+    let config = DaemonConfig::load(args)?;
     log_to_stderr(&config)?;
     rustls::crypto::ring::default_provider()
         .install_default()
@@ -34,7 +34,7 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
     if let Err(error) = shim::open_files::raise() {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
-    let kept = api::KeptSocket::take();
+    let kept = api::InheritedSocket::take();
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.clamp(1, WORKERS_MAX))
@@ -47,10 +47,10 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
     result
 }
 
-async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
+async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()> {
     let metrics = crate::metrics::bind(&mut config).await?;
     let instance = Instance::open(&config.data_dir)?;
-    private_run_dir(&config)?;
+    create_run_dir(&config)?;
     tracing::info!(
         instance = instance.id,
         data_dir = %config.data_dir.display(),
@@ -58,22 +58,23 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
         "daemon starts"
     );
     let containers =
-        ContainerRuntime::open(of_runtime(&config, &instance)?).await.context("containers")?;
-    let cache = builder::Cache::open(&containers, &config.data_dir, config.builds)
+        ContainerRuntime::open(runtime_options(&config, &instance)?).await.context("containers")?;
+    let cache = builder::BuildCache::open(&containers, &config.data_dir, config.builds)
         .await
         .context("build cache")?;
-    let caching = tokio::spawn(Arc::clone(&cache).keep());
-    let network = NodeNetwork::open(of_network(&config, &instance)).await?;
-    let port = api::Port::bind(config.api.as_ref()).await?;
+    let caching = tokio::spawn(Arc::clone(&cache).run_maintenance());
+    let network = NodeNetwork::open(network_options(&config, &instance)).await?;
+    let port = api::TlsPort::bind(config.api.as_ref()).await?;
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
-    let is_kept = api::keep(&listener);
+    let is_kept = api::store_with_systemd(&listener);
     let (remote_exec, builds) = (config.remote_exec, config.builds);
     let ids = SharedIds::new(id_source()?);
-    let (node, tasks) = Node::start(of_node(config, &instance), ids, containers, network).await?;
+    let (node, tasks) =
+        Node::start(node_options(config, &instance), ids, containers, network).await?;
     let builder = builder::Builder::new(node.build_host(), Arc::clone(&cache), builds);
-    let server = api::Server::new(Arc::clone(&node), builder, remote_exec);
-    server.answer_managers();
+    let server = api::ApiServer::new(Arc::clone(&node), builder, remote_exec);
+    server.serve_managers();
     let measuring =
         metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
     let serving = tokio::spawn(server.clone().serve(listener));
@@ -83,7 +84,7 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
         let node = Arc::clone(&node);
         async move { node.membership.resume().await }
     });
-    until_told_to_stop().await?;
+    wait_for_stop_signal().await?;
     tracing::info!("daemon stops; containers go on");
     resuming.abort();
     measuring.inspect(|task| task.abort());
@@ -93,7 +94,7 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
         serving.abort();
     }
     caching.abort();
-    cache.tidy().await;
+    cache.maintain().await;
     node.membership.release_all().await;
     if !is_kept {
         let _ = std::fs::remove_file(&socket_path);
@@ -102,8 +103,8 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     Ok(())
 }
 
-fn of_runtime(config: &Config, instance: &Instance) -> Result<runtime::Options> {
-    Ok(runtime::Options {
+fn runtime_options(config: &DaemonConfig, instance: &Instance) -> Result<runtime::RuntimeOptions> {
+    Ok(runtime::RuntimeOptions {
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         instance_id: instance.id.clone(),
@@ -115,8 +116,8 @@ fn of_runtime(config: &Config, instance: &Instance) -> Result<runtime::Options> 
     })
 }
 
-fn of_network(config: &Config, instance: &Instance) -> node_network::Options {
-    node_network::Options {
+fn network_options(config: &DaemonConfig, instance: &Instance) -> node_network::NodeNetworkOptions {
+    node_network::NodeNetworkOptions {
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         keys_dir: SwarmDir::new(&config.data_dir).network_keys(),
@@ -126,7 +127,7 @@ fn of_network(config: &Config, instance: &Instance) -> node_network::Options {
     }
 }
 
-fn of_node(config: Config, instance: &Instance) -> node::NodeOptions {
+fn node_options(config: DaemonConfig, instance: &Instance) -> node::NodeOptions {
     node::NodeOptions {
         id: instance.id.clone(),
         data_dir: config.data_dir,
@@ -140,16 +141,16 @@ fn of_node(config: Config, instance: &Instance) -> node::NodeOptions {
 }
 
 /// Everybody may enter the run directory, so that the socket's own mode controls access.
-fn private_run_dir(config: &Config) -> Result<()> {
+fn create_run_dir(config: &DaemonConfig) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
-    pki::private_dir(&config.run_dir)?;
+    pki::create_private_dir(&config.run_dir)?;
     let mode = std::fs::Permissions::from_mode(0o711);
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     std::fs::set_permissions(&config.run_dir, mode).context("--run-dir")?;
     Ok(())
 }
 
-async fn until_told_to_stop() -> Result<()> {
+async fn wait_for_stop_signal() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT")?;
     tokio::select! {
@@ -160,7 +161,7 @@ async fn until_told_to_stop() -> Result<()> {
     Ok(())
 }
 
-fn log_to_stderr(config: &Config) -> Result<()> {
+fn log_to_stderr(config: &DaemonConfig) -> Result<()> {
     let filter = EnvFilter::try_new(crate::log_filter::directives(&config.log_level))
         .with_context(|| format!("--log-level: `{}`", config.log_level))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);

@@ -6,7 +6,7 @@ use std::fs::{self, File, OpenOptions};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use base::{Id, IdSource};
+use base::{Id, IdGenerator};
 use nix::fcntl::{Flock, FlockArg};
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -22,7 +22,7 @@ pub(crate) struct Instance {
 impl Instance {
     /// Locks `data_dir`, making it when it is missing.
     pub(crate) fn open(data_dir: &Path) -> Result<Self> {
-        pki::private_dir(data_dir)?;
+        pki::create_private_dir(data_dir)?;
         let path = data_dir.join("lock");
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
@@ -41,19 +41,19 @@ fn instance_id(path: &Path) -> Result<String> {
         }
         bail!("{}: damaged, must be {INSTANCE_CHARS} letters and digits", path.display());
     }
-    let id = id_source()?.mint().to_string();
+    let id = id_source()?.generate().to_string();
     let id = id[Id::TEXT_LEN - INSTANCE_CHARS..].to_owned();
     pki::write_atomic(path, id.as_bytes(), 0o600).context("cannot write the instance's id")?;
     Ok(id)
 }
 
 /// A source of identities, seeded from the operating system.
-pub(crate) fn id_source() -> Result<IdSource> {
+pub(crate) fn id_source() -> Result<IdGenerator> {
     let mut seed = [0; 16];
     if SystemRandom::new().fill(&mut seed).is_err() {
         bail!("the operating system gives no entropy");
     }
-    Ok(IdSource::new(u128::from_be_bytes(seed)))
+    Ok(IdGenerator::new(u128::from_be_bytes(seed)))
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_daemon_and_keeps_its_id() {
+    fn a_data_directory_allows_one_daemon_and_keeps_its_id() {
         let dir = std::env::temp_dir().join(format!("shoal-instance-{}", std::process::id()));
         let first = Instance::open(&dir).unwrap();
         let error = Instance::open(&dir).err().unwrap();

@@ -10,7 +10,7 @@ mod metrics;
 
 use std::process::ExitCode;
 
-use cli::{Build, Invocation};
+use cli::{BuildInfo, Invocation};
 use mimalloc::MiMalloc;
 
 /// Tables of a million tasks free thousands of small nodes with each change; glibc sorts them all
@@ -19,7 +19,7 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-const BUILD: Build = Build {
+const BUILD: BuildInfo = BuildInfo {
     version: env!("CARGO_PKG_VERSION"),
     commit: match option_env!("SHOAL_COMMIT") {
         Some(commit) => commit,

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dynamic_program_is_told_apart() {
+    fn a_dynamically_linked_binary_is_detected() {
         let test = std::fs::read("/proc/self/exe").unwrap();
         let dynamic = !cfg!(target_feature = "crt-static");
         assert_eq!(needs_libraries(&test), dynamic);

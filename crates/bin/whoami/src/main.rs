@@ -3,8 +3,8 @@
 //! It needs no files, DNS or shared libraries, so its image contains only the binary. As PID 1 of a
 //! container it exits with 0 on SIGTERM.
 
-mod answer;
 mod image;
+mod response;
 mod server;
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, Signal};
 
-use crate::answer::Identity;
+use crate::response::Identity;
 
 const USAGE: &str = "\
 usage: whoami [--port PORT]
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_understood_or_refused() {
+    fn arguments_are_parsed_or_rejected() {
         let image = |name: &str| Mode::Image { file: "o.tar".into(), name: name.into() };
         for (args, port, expected) in [
             ("", None, Some(Mode::Serve { port: 80 })),

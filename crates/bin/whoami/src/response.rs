@@ -49,7 +49,7 @@ impl Identity {
 
 /// A response, and the side effect that goes with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) json: bool,
     pub(crate) body: String,
@@ -76,33 +76,33 @@ pub(crate) fn decide(
     identity: &Identity,
     client: SocketAddr,
     healthy: bool,
-) -> Answer {
+) -> Response {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let parameters = parse_query(query);
     let decided = match path {
-        "/" => Ok(answer(identity.text(client), Effect::None)),
-        "/json" => Ok(Answer { json: true, ..answer(identity.json(client), Effect::None) }),
-        "/health" if healthy => Ok(answer("healthy\n", Effect::None)),
-        "/health" => Ok(Answer { status: 503, ..answer("unhealthy\n", Effect::None) }),
-        "/healthy" => Ok(answer("healthy from now on\n", Effect::SetHealthy(true))),
-        "/unhealthy" => Ok(answer("unhealthy from now on\n", Effect::SetHealthy(false))),
+        "/" => Ok(respond(identity.text(client), Effect::None)),
+        "/json" => Ok(Response { json: true, ..respond(identity.json(client), Effect::None) }),
+        "/health" if healthy => Ok(respond("healthy\n", Effect::None)),
+        "/health" => Ok(Response { status: 503, ..respond("unhealthy\n", Effect::None) }),
+        "/healthy" => Ok(respond("healthy from now on\n", Effect::SetHealthy(true))),
+        "/unhealthy" => Ok(respond("unhealthy from now on\n", Effect::SetHealthy(false))),
         "/exit" => number(&parameters, "code", 0, 255)
-            .map(|code| answer(format!("ending with {code}\n"), Effect::Exit(code as i32))),
+            .map(|code| respond(format!("ending with {code}\n"), Effect::Exit(code as i32))),
         "/alloc" => number(&parameters, "mb", 1, MEGABYTES_MAX).map(|megabytes| {
             let effect = Effect::Allocate(megabytes as usize * 1024 * 1024);
-            answer(format!("{megabytes} MB more\n"), effect)
+            respond(format!("{megabytes} MB more\n"), effect)
         }),
         "/log" => number(&parameters, "lines", 1, LINES_MAX).map(|lines| {
             let text = parameter(&parameters, "text").unwrap_or("a line").to_owned();
-            answer(format!("{lines} lines\n"), Effect::Log { lines, text })
+            respond(format!("{lines} lines\n"), Effect::Log { lines, text })
         }),
         _ => Err((404, format!("no {path} here\n"))),
     };
-    decided.unwrap_or_else(|(status, body)| Answer { status, ..answer(body, Effect::None) })
+    decided.unwrap_or_else(|(status, body)| Response { status, ..respond(body, Effect::None) })
 }
 
-fn answer(body: impl Into<String>, effect: Effect) -> Answer {
-    Answer { status: 200, json: false, body: body.into(), effect }
+fn respond(body: impl Into<String>, effect: Effect) -> Response {
+    Response { status: 200, json: false, body: body.into(), effect }
 }
 
 type Parameters = Vec<(String, String)>;
@@ -130,13 +130,13 @@ fn parse_query(query: &str) -> Parameters {
     pairs
         .map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (unescaped(key), unescaped(value))
+            (percent_decode(key), percent_decode(value))
         })
         .collect()
 }
 
 /// Decodes `%41` and `+` as in forms. An invalid escape is kept.
-fn unescaped(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
@@ -176,13 +176,13 @@ const LINES_MAX: u32 = 10_000_000;
 mod tests {
     use super::*;
 
-    fn ask(target: &str, healthy: bool) -> Answer {
+    fn ask(target: &str, healthy: bool) -> Response {
         let identity = Identity { hostname: "h".into(), task: "web.1".into(), node: "n\"1".into() };
         decide(target, &identity, "10.0.0.9:77".parse().unwrap(), healthy)
     }
 
     #[test]
-    fn it_says_who_it_is() {
+    fn the_response_identifies_the_server() {
         let text = ask("/", true);
         assert_eq!(text.body, "Hostname: h\nTask: web.1\nNode: n\"1\nClient: 10.0.0.9:77\n");
         let json = ask("/json", true);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn health_follows_what_was_asked_for() {
+    fn a_request_can_change_the_health() {
         assert_eq!((ask("/health", true).status, ask("/health", false).status), (200, 503));
         assert_eq!(ask("/unhealthy", true).effect, Effect::SetHealthy(false));
         assert_eq!(ask("/healthy", false).effect, Effect::SetHealthy(true));

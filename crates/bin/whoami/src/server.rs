@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::answer::{Answer, Effect, Identity, decide};
+use crate::response::{Effect, Identity, Response, decide};
 
 /// Both sockets on one port.
 pub(crate) struct Server {
@@ -57,10 +57,10 @@ impl Server {
                 continue;
             };
             let Some(slot) = Slot::take(&self.shared) else {
-                turn_away(&stream);
+                reject(&stream);
                 continue;
             };
-            let client = plain(client);
+            let client = unmap_ipv4(client);
             let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
             // Without a thread the connection is closed by being dropped.
             let _ = thread.spawn(move || serve_connection(stream, client, &slot.0));
@@ -85,7 +85,7 @@ impl Drop for Slot {
     }
 }
 
-fn turn_away(stream: &TcpStream) {
+fn reject(stream: &TcpStream) {
     let _ = stream.set_nonblocking(true);
     let mut stream = stream;
     let _ =
@@ -96,8 +96,8 @@ fn serve_udp(udp: &UdpSocket, shared: &Shared) {
     let mut buffer = [0; 512];
     loop {
         let Ok((_, client)) = udp.recv_from(&mut buffer) else { continue };
-        let text = shared.identity.text(plain(client));
-        println!("UDP from {}", plain(client));
+        let text = shared.identity.text(unmap_ipv4(client));
+        println!("UDP from {}", unmap_ipv4(client));
         let _ = udp.send_to(text.as_bytes(), client);
     }
 }
@@ -150,9 +150,9 @@ fn perform_before(effect: &Effect, shared: &Shared) {
     }
 }
 
-fn bad_request() -> Answer {
+fn bad_request() -> Response {
     let body = "not an HTTP request\n".to_owned();
-    Answer { status: 400, json: false, body, effect: Effect::None }
+    Response { status: 400, json: false, body, effect: Effect::None }
 }
 
 /// Up to the empty line, or as far as it goes.
@@ -184,7 +184,7 @@ fn parse_head(head: &[u8]) -> Option<(&str, &str)> {
     good.then_some((method, target))
 }
 
-fn send(stream: &mut TcpStream, answer: &Answer, head_only: bool) -> io::Result<()> {
+fn send(stream: &mut TcpStream, answer: &Response, head_only: bool) -> io::Result<()> {
     let reason = match answer.status {
         200 => "OK",
         400 => "Bad Request",
@@ -205,7 +205,7 @@ fn send(stream: &mut TcpStream, answer: &Answer, head_only: bool) -> io::Result<
 }
 
 /// An IPv4 client of an IPv6 socket, as IPv4.
-fn plain(address: SocketAddr) -> SocketAddr {
+fn unmap_ipv4(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

@@ -9,7 +9,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use docker_api::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
+use docker_api::{
+    Body, HijackedStream, HttpConnection, SendError, parse_error_response, percent_encode,
+};
 use futures::future::LocalBoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
@@ -27,7 +29,7 @@ pub(crate) const REGISTRY_LOGIN: &str = "x-registry-auth";
 /// A connection to a daemon, for one request at a time.
 pub(crate) struct Daemon {
     host: Host,
-    line: Line,
+    connection: HttpConnection,
 }
 
 /// Filters of a list: several values of a key mean any of them.
@@ -50,10 +52,10 @@ impl ListFilters {
     }
 
     /// Returns `path` with the filters in its query.
-    pub(crate) fn of(&self, path: &str) -> String {
+    pub(crate) fn append_to(&self, path: &str) -> String {
         let sign = if path.contains('?') { '&' } else { '?' };
         let filters = serde_json::to_string(self).unwrap_or_default();
-        format!("{path}{sign}filters={}", escaped(&filters))
+        format!("{path}{sign}filters={}", percent_encode(&filters))
     }
 }
 
@@ -64,22 +66,23 @@ pub(crate) fn request(method: Method, path: &str, body: Body) -> Result<Request<
 
 /// A query of the values that are given.
 pub(crate) fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
-    let pairs =
-        pairs.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", escaped(value?))));
+    let pairs = pairs
+        .into_iter()
+        .filter_map(|(key, value)| Some(format!("{key}={}", percent_encode(value?))));
     pairs.collect::<Vec<_>>().join("&")
 }
 
 impl Daemon {
     /// Sends a request without a body, and ignores the response body.
-    pub(crate) async fn act(&mut self, method: Method, path: &str) -> Result<(), CliError> {
+    pub(crate) async fn execute(&mut self, method: Method, path: &str) -> Result<(), CliError> {
         self.fetch(method, path).await.map(drop)
     }
 
     /// Sends a request without a body, and returns the body of the response. The generic methods
     /// only wrap this and its like, so that little code is compiled for each type.
     async fn fetch(&mut self, method: Method, path: &str) -> Result<Bytes, CliError> {
-        let answer = self.send(request(method, path, Body::default())?).await?;
-        whole(answer.into_body()).await
+        let response = self.send(request(method, path, Body::default())?).await?;
+        read_body(response.into_body()).await
     }
 
     /// The object at `path`.
@@ -99,19 +102,19 @@ impl Daemon {
     where
         T: DeserializeOwned,
     {
-        decode(&self.fetch_list(&wanted.of(path)).await?)
+        decode(&self.fetch_list(&wanted.append_to(path)).await?)
     }
 
     async fn fetch_list(&mut self, path: &str) -> Result<Bytes, CliError> {
-        let answer = self.send(request(Method::GET, path, Body::default())?).await?;
-        warn_when_stale(answer.headers());
-        whole(answer.into_body()).await
+        let response = self.send(request(Method::GET, path, Body::default())?).await?;
+        warn_when_stale(response.headers());
+        read_body(response.into_body()).await
     }
 
     /// Fetches an object as untyped JSON, for printing.
-    pub(crate) async fn show(&mut self, path: &str) -> Result<Json, CliError> {
+    pub(crate) async fn get_raw(&mut self, path: &str) -> Result<Json, CliError> {
         let bytes = self.fetch(Method::GET, path).await?;
-        serde_json::from_slice(&bytes).map_err(|error| CliError::senseless(&error))
+        serde_json::from_slice(&bytes).map_err(|error| CliError::invalid_response(&error))
     }
 
     /// Sends `body` and reads the answer.
@@ -119,11 +122,11 @@ impl Daemon {
     where
         T: DeserializeOwned + Default,
     {
-        self.post_with(path, body, None).await
+        self.post_with_login(path, body, None).await
     }
 
     /// Like [`Self::post`], with registry credentials.
-    pub(crate) async fn post_with<T>(
+    pub(crate) async fn post_with_login<T>(
         &mut self,
         path: &str,
         body: &impl Serialize,
@@ -132,7 +135,7 @@ impl Daemon {
     where
         T: DeserializeOwned + Default,
     {
-        let body = serde_json::to_vec(body).map_err(|error| CliError::senseless(&error))?;
+        let body = serde_json::to_vec(body).map_err(|error| CliError::invalid_response(&error))?;
         decode(&self.post_bytes(path, body, login).await?)
     }
 
@@ -148,11 +151,11 @@ impl Daemon {
         if let Some(login) = login {
             request.headers_mut().insert(REGISTRY_LOGIN, login.clone());
         }
-        whole(self.send(request).await?.into_body()).await
+        read_body(self.send(request).await?.into_body()).await
     }
 
     /// Sends `body` and hijacks the connection. Returns the content type and the raw stream.
-    pub(crate) async fn take_over(
+    pub(crate) async fn hijack(
         &mut self,
         path: &str,
         body: Option<&Json>,
@@ -165,13 +168,16 @@ impl Daemon {
         // A connection of its own: others follow on this one.
         let mut line = match self.host.socket() {
             Some(_) => self.host.open().await?,
-            None => std::mem::replace(&mut self.line, self.host.open().await?),
+            None => std::mem::replace(&mut self.connection, self.host.open().await?),
         };
-        match line.take_over(request).await.map_err(|unsent| lost(&unsent))? {
+        match line.hijack(request).await.map_err(|unsent| lost(&unsent))? {
             Ok(taken) => Ok(taken),
-            Err(answer) => {
-                let (head, body) = answer.into_parts();
-                Err(CliError::refused(fault_of(head.status, &whole(body).await?)))
+            Err(response) => {
+                let (head, body) = response.into_parts();
+                Err(CliError::from_daemon(parse_error_response(
+                    head.status,
+                    &read_body(body).await?,
+                )))
             }
         }
     }
@@ -198,82 +204,82 @@ impl Daemon {
         request: Request<Body>,
     ) -> Result<Response<Body>, CliError> {
         let is_local = self.host.socket().is_some();
-        if is_local && !self.line.ready().await {
-            self.line = self.host.open().await?;
+        if is_local && !self.connection.ready().await {
+            self.connection = self.host.open().await?;
         }
-        let answered = match self.answered(request).await? {
+        let responded = match self.wait_for_response(request).await? {
             // The connection was closed meanwhile, and nothing was sent.
-            Err(Unsent { request: Some(request), .. }) if is_local => {
-                self.line = self.host.open().await?;
-                self.answered(*request).await?
+            Err(SendError { request: Some(request), .. }) if is_local => {
+                self.connection = self.host.open().await?;
+                self.wait_for_response(*request).await?
             }
-            answered => answered,
+            responded => responded,
         };
-        let answer = answered.map_err(|unsent| lost(&unsent))?;
-        if let Some(warning) = answer.headers().get(docker_api::WARNING) {
+        let response = responded.map_err(|unsent| lost(&unsent))?;
+        if let Some(warning) = response.headers().get(docker_api::WARNING_HEADER) {
             eprintln!("{}", String::from_utf8_lossy(warning.as_bytes()));
         }
         // 304: the container is started or stopped already.
-        if answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED {
-            return Ok(answer);
+        if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED {
+            return Ok(response);
         }
-        let (head, body) = answer.into_parts();
-        Err(CliError::refused(fault_of(head.status, &whole(body).await?)))
+        let (head, body) = response.into_parts();
+        Err(CliError::from_daemon(parse_error_response(head.status, &read_body(body).await?)))
     }
 
     /// Waits for the response, as long as the daemon still answers pings.
-    async fn answered(
+    async fn wait_for_response(
         &mut self,
         request: Request<Body>,
-    ) -> Result<Result<Response<Body>, Unsent>, CliError> {
-        let mut answered = pin!(self.line.send(request));
+    ) -> Result<Result<Response<Body>, SendError>, CliError> {
+        let mut responded = pin!(self.connection.send(request));
         loop {
-            if let Ok(answered) = timeout(PATIENCE, &mut answered).await {
-                return Ok(answered);
+            if let Ok(responded) = timeout(PING_INTERVAL, &mut responded).await {
+                return Ok(responded);
             }
-            self.host.check().await?;
+            self.host.ping().await?;
         }
     }
 
     /// Opens a second connection to a local daemon. Returns `None` for other hosts, since ssh may
     /// prompt the user.
-    pub(crate) async fn beside(&self) -> Option<Self> {
+    pub(crate) async fn parallel(&self) -> Option<Self> {
         self.host.socket()?;
-        self.another().await.ok()
+        self.reconnect().await.ok()
     }
 
     /// Opens another connection, to any kind of host.
-    pub(crate) async fn another(&self) -> Result<Self, CliError> {
-        Ok(Self { host: self.host.clone(), line: self.host.open().await? })
+    pub(crate) async fn reconnect(&self) -> Result<Self, CliError> {
+        Ok(Self { host: self.host.clone(), connection: self.host.open().await? })
     }
 }
 
 /// Reads and decodes a response.
-pub(crate) async fn read<T: DeserializeOwned + Default>(
-    answer: Response<Body>,
+pub(crate) async fn read_json<T: DeserializeOwned + Default>(
+    response: Response<Body>,
 ) -> Result<T, CliError> {
-    decode(&whole(answer.into_body()).await?)
+    decode(&read_body(response.into_body()).await?)
 }
 
 fn decode<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, CliError> {
-    docker_api::read(bytes).map_err(|wrong| types::Fault::from(wrong).into())
+    docker_api::decode_json(bytes).map_err(|wrong| types::Fault::from(wrong).into())
 }
 
-async fn whole(body: Body) -> Result<Bytes, CliError> {
-    let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-    let broken = |error| CliError::lost(format!("the daemon's answer breaks off: {error}"));
+async fn read_body(body: Body) -> Result<Bytes, CliError> {
+    let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    let broken = |error| CliError::disconnected(format!("the daemon's answer breaks off: {error}"));
     Ok(collected.map_err(broken)?.to_bytes())
 }
 
 /// Reads a stream of JSON objects, one per line.
-pub(crate) struct Lines {
+pub(crate) struct JsonLines {
     body: Body,
     read: BytesMut,
 }
 
-impl Lines {
-    pub(crate) fn of(answer: Response<Body>) -> Self {
-        Self { body: answer.into_body(), read: BytesMut::new() }
+impl JsonLines {
+    pub(crate) fn new(response: Response<Body>) -> Self {
+        Self { body: response.into_body(), read: BytesMut::new() }
     }
 
     /// The next object; `None` at the end.
@@ -293,37 +299,38 @@ impl Lines {
                 }
                 return Ok(Some(line));
             }
-            match piece(&mut self.body).await? {
+            match next_chunk(&mut self.body).await? {
                 Some(piece) => self.read.extend_from_slice(&piece),
                 None if self.read.trim_ascii().is_empty() => return Ok(None),
                 // The last line may lack its newline.
                 None => self.read.extend_from_slice(b"\n"),
             }
             if self.read.len() > LINE_BYTES_MAX {
-                return Err(CliError::senseless(&"a line without end"));
+                return Err(CliError::invalid_response(&"a line without end"));
             }
         }
     }
 }
 
 /// The next bytes of an answer.
-pub(crate) async fn piece(body: &mut Body) -> Result<Option<Bytes>, CliError> {
+pub(crate) async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, CliError> {
     loop {
         let Some(frame) = body.frame().await else { return Ok(None) };
-        let broken = |error| CliError::lost(format!("the daemon's answer breaks off: {error}"));
+        let broken =
+            |error| CliError::disconnected(format!("the daemon's answer breaks off: {error}"));
         if let Ok(data) = frame.map_err(broken)?.into_data() {
             return Ok(Some(data));
         }
     }
 }
 
-fn lost(unsent: &Unsent) -> CliError {
+fn lost(unsent: &SendError) -> CliError {
     let error = base::chain(&unsent.error);
     if unsent.error.is_parse() || unsent.error.is_incomplete_message() {
-        return CliError::lost(format!("the daemon does not answer as expected: {error}"))
+        return CliError::disconnected(format!("the daemon does not answer as expected: {error}"))
             .hint("it may be older than this command: use the `shoal` of its host");
     }
-    CliError::lost(format!("the connection to the daemon has ended: {error}"))
+    CliError::disconnected(format!("the connection to the daemon has ended: {error}"))
 }
 
 /// Says how old a list is when no leader confirmed it.
@@ -337,7 +344,7 @@ fn warn_when_stale(headers: &HeaderMap) {
 
 /// Connects, within [`CONNECT_TIMEOUT`].
 pub(crate) async fn connect(host: &Host) -> Result<Daemon, CliError> {
-    let mut daemon = Daemon { host: host.clone(), line: host.open().await? };
+    let mut daemon = Daemon { host: host.clone(), connection: host.open().await? };
     if let Host::Ssh { target, .. } = host {
         check_ssh(&mut daemon, target).await?;
     }
@@ -347,11 +354,11 @@ pub(crate) async fn connect(host: &Host) -> Result<Daemon, CliError> {
 /// A running ssh doesn't prove that the daemon is reachable, so ping it once.
 async fn check_ssh(daemon: &mut Daemon, target: &str) -> Result<(), CliError> {
     let asking = async {
-        let answer = daemon.send(request(Method::GET, "/_ping", Body::default())?).await?;
-        whole(answer.into_body()).await
+        let response = daemon.send(request(Method::GET, "/_ping", Body::default())?).await?;
+        read_body(response.into_body()).await
     };
     let problem = match timeout(CONNECT_TIMEOUT, asking).await {
-        Ok(Err(error)) if error.is_lost => "the connection has ended".to_owned(),
+        Ok(Err(error)) if error.is_disconnected => "the connection has ended".to_owned(),
         Ok(_) => return Ok(()),
         Err(_) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
     };
@@ -362,7 +369,7 @@ async fn check_ssh(daemon: &mut Daemon, target: &str) -> Result<(), CliError> {
 /// A local socket answers at once; ssh may ask for a passphrase first.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this long without a response, the daemon must answer a ping.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A list of a million tasks with their specs; the daemon is trusted.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 const LINE_BYTES_MAX: usize = 64 << 20;

@@ -22,7 +22,7 @@ const KINDS: &[(&str, &str, &str)] = &[
     ("VOLUME", "/volumes", "/Name"),
 ];
 
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds name completion to the commands' arguments.
 pub(crate) fn with_names(command: clap::Command) -> clap::Command {
@@ -44,8 +44,8 @@ fn names(path: &str, name: &str) -> Vec<CompletionCandidate> {
     let found = runtime.block_on(async {
         let host = Host::parse(&host(std::env::args())).ok()?;
         host.socket()?;
-        let asked = async { client::connect(&host).await.ok()?.show(path).await.ok() };
-        tokio::time::timeout(ANSWER_MAX, asked).await.ok()?
+        let requested = async { client::connect(&host).await.ok()?.get_raw(path).await.ok() };
+        tokio::time::timeout(TIMEOUT, requested).await.ok()?
     });
     // Volumes are nested one level deeper than other lists.
     let found = found.as_ref().map(|found| found.get("Volumes").unwrap_or(found));
@@ -63,7 +63,7 @@ fn host(mut words: impl Iterator<Item = String>) -> String {
             None => {}
         }
     }
-    std::env::var("SHOAL_HOST").unwrap_or_else(|_| crate::args::HOST.to_owned())
+    std::env::var("SHOAL_HOST").unwrap_or_else(|_| crate::args::DEFAULT_HOST.to_owned())
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
             command.get_subcommands().for_each(|command| values(command, all));
         }
         let mut all = Vec::new();
-        values(&crate::command(crate::Build { version: "0", commit: "0" }), &mut all);
+        values(&crate::command(crate::BuildInfo { version: "0", commit: "0" }), &mut all);
         for (name, ..) in KINDS {
             assert!(all.iter().any(|value| value == name), "{name}");
         }

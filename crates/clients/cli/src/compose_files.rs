@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use compose::{Environment, Options, Project, Target, path};
+use compose::{DeployTarget, Environment, LoadOptions, Project, path};
 
 use crate::error::CliError;
 
@@ -21,15 +21,19 @@ pub(crate) struct ProjectOptions {
     project_directory: Option<String>,
 }
 
-impl From<compose::Error> for CliError {
-    fn from(error: compose::Error) -> Self {
+impl From<compose::ComposeError> for CliError {
+    fn from(error: compose::ComposeError) -> Self {
         Self::failed(error.to_string())
     }
 }
 
 impl ProjectOptions {
     /// Options for the model. Their files are empty where none is named and none is found.
-    pub(crate) fn find(&self, files: &[String], name: Option<&str>) -> Result<Options, CliError> {
+    pub(crate) fn find(
+        &self,
+        files: &[String],
+        name: Option<&str>,
+    ) -> Result<LoadOptions, CliError> {
         let here = std::env::current_dir();
         let here = here.map_err(|error| CliError::failed(format!("no current folder: {error}")))?;
         let absolute = |file: &str| path::clean(&path::join(&here.to_string_lossy(), file));
@@ -53,7 +57,7 @@ impl ProjectOptions {
         let name = name.or(environment.get("COMPOSE_PROJECT_NAME").map(String::as_str));
         let (name, dir) = (name.unwrap_or_default().to_owned(), dir.unwrap_or_default());
         let (profiles, services) = (self.profile.clone(), Vec::new());
-        Ok(Options { files, dir, name, environment, env_files, profiles, services })
+        Ok(LoadOptions { files, dir, name, environment, env_files, profiles, services })
     }
 }
 
@@ -75,7 +79,7 @@ fn default_files(dir: &Path) -> Option<Vec<String>> {
     Some([find("")?].into_iter().chain(find(".override")).collect())
 }
 
-pub(crate) fn load(options: &Options) -> Result<Project, CliError> {
+pub(crate) fn load(options: &LoadOptions) -> Result<Project, CliError> {
     if options.files.is_empty() {
         let error = CliError::failed("no compose.yaml in this folder or above it");
         return Err(error.hint("name a file with -f"));
@@ -86,13 +90,13 @@ pub(crate) fn load(options: &Options) -> Result<Project, CliError> {
 }
 
 /// Fails with all these errors at once, one per line.
-pub(crate) fn refuse(
+pub(crate) fn reject_unsupported(
     project: &Project,
-    target: Target,
-    more: Vec<compose::Error>,
+    target: DeployTarget,
+    more: Vec<compose::ComposeError>,
 ) -> Result<(), CliError> {
-    let mut all = [project.refusals(target), more].concat();
-    all.sort_by_key(|error| (error.place.file.clone(), error.place.line));
+    let mut all = [project.unsupported_fields(target), more].concat();
+    all.sort_by_key(|error| (error.location.file.clone(), error.location.line));
     let lines: Vec<String> = all.iter().map(ToString::to_string).collect();
     if lines.is_empty() { Ok(()) } else { Err(CliError::failed(lines.join("\nshoal: "))) }
 }

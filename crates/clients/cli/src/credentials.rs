@@ -3,7 +3,7 @@
 //! Only the requested registry's credentials are read, and they never appear in a message. A
 //! helper's output is only repeated where its protocol says that it is an error.
 
-mod keep;
+mod store;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ use tokio::process::Command;
 
 use crate::error::CliError;
 
-pub(crate) use keep::{forget, keep, server_of};
+pub(crate) use store::{remove_login, save, server_of};
 
 /// Login for a registry: a password or a token.
 #[derive(Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl fmt::Debug for Credentials {
 /// The user's credentials for `registry` (`docker.io`, `host:port`), where there are any.
 pub(crate) async fn find(registry: &str) -> Result<Option<Credentials>, CliError> {
     let Some(path) = config_path() else { return Ok(None) };
-    let Some(config) = Config::read(&path)? else { return Ok(None) };
+    let Some(config) = DockerConfig::read(&path)? else { return Ok(None) };
     let server = if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
     match config.helper(registry, server) {
         Some(helper) => ask_helper(helper, server).await,
@@ -58,7 +58,7 @@ fn config_path() -> Option<PathBuf> {
 /// The part of Docker's configuration that is about credentials.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Config {
+struct DockerConfig {
     auths: BTreeMap<String, Auth>,
     #[serde(rename = "credsStore")]
     store: String,
@@ -79,7 +79,7 @@ struct Auth {
     registry_token: String,
 }
 
-impl Config {
+impl DockerConfig {
     /// `None` when there is no such file.
     fn read(path: &Path) -> Result<Option<Self>, CliError> {
         let problem = |problem: &dyn fmt::Display| {
@@ -152,7 +152,7 @@ fn decode(text: &str) -> Option<Credentials> {
 
 /// Response of a credential helper.
 #[derive(Deserialize)]
-struct Answer {
+struct HelperResponse {
     #[serde(rename = "Username")]
     username: String,
     #[serde(rename = "Secret")]
@@ -169,9 +169,10 @@ async fn ask_helper(name: &str, server: &str) -> Result<Option<Credentials>, Cli
     if name.contains('/') {
         return Err(failed(&"a helper is named without its directory"));
     }
-    let asked = tokio::time::timeout(HELPER_LIMIT, run_helper(&program, "get", server)).await;
-    let asked = asked.map_err(|_| failed(&format!("no answer within {HELPER_LIMIT:?}")))?;
-    let (success, output) = asked.map_err(|error| failed(&error))?;
+    let requested = tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, "get", server)).await;
+    let requested =
+        requested.map_err(|_| failed(&format!("no answer within {HELPER_TIMEOUT:?}")))?;
+    let (success, output) = requested.map_err(|error| failed(&error))?;
     if !success {
         // The protocol's text for an error; "not found" is an answer.
         let text = String::from_utf8_lossy(&output);
@@ -182,12 +183,12 @@ async fn ask_helper(name: &str, server: &str) -> Result<Option<Credentials>, Cli
             Err(failed(&if line.is_empty() { "ended with an error" } else { line }))
         };
     }
-    let answer: Answer = serde_json::from_slice(&output)
+    let response: HelperResponse = serde_json::from_slice(&output)
         .map_err(|_| failed(&"its answer is not that of a credential helper"))?;
-    Ok(match answer.username.as_str() {
-        "" if answer.secret.is_empty() => None,
-        TOKEN_USER => Some(Credentials::IdentityToken(answer.secret)),
-        _ => Some(Credentials::Password { username: answer.username, password: answer.secret }),
+    Ok(match response.username.as_str() {
+        "" if response.secret.is_empty() => None,
+        TOKEN_USER => Some(Credentials::IdentityToken(response.secret)),
+        _ => Some(Credentials::Password { username: response.username, password: response.secret }),
     })
 }
 
@@ -219,7 +220,7 @@ const TOKEN_USER: &str = "<token>";
 const NOT_FOUND: &str = "credentials not found";
 
 /// A helper may ask its user for a password.
-const HELPER_LIMIT: Duration = Duration::from_secs(60);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(60);
 const HELPER_BYTES_MAX: u64 = 256 * 1024;
 
 #[cfg(test)]
@@ -232,7 +233,7 @@ mod tests {
     }
 
     fn look(config: &str, registry: &str) -> Result<Option<Credentials>, CliError> {
-        let config: Config = serde_json::from_str(config).unwrap();
+        let config: DockerConfig = serde_json::from_str(config).unwrap();
         let found = config.entry(registry);
         found.map_or(Ok(None), |(key, auth)| auth.credentials(Path::new("config.json"), key))
     }
@@ -270,17 +271,17 @@ mod tests {
         }
         let path = std::env::temp_dir().join(format!("shoal-config-{}.json", std::process::id()));
         std::fs::write(&path, r#"{"auths": {"r": {"auth": 7777}}}"#).unwrap();
-        let message = Config::read(&path).err().unwrap().message;
+        let message = DockerConfig::read(&path).err().unwrap().message;
         std::fs::remove_file(&path).unwrap();
         assert!(message.contains("line 1") && !message.contains("7777"), "{message}");
-        assert!(Config::read(&path).unwrap().is_none());
+        assert!(DockerConfig::read(&path).unwrap().is_none());
         let shown = format!("{:?}", password("me", "hush"));
         assert!(!shown.contains("hush"), "{shown}");
     }
 
     #[test]
     fn the_registrys_own_helper_comes_first() {
-        let config: Config = serde_json::from_str(
+        let config: DockerConfig = serde_json::from_str(
             r#"{"credsStore": "all", "credHelpers": {"r.example": "own", "off.example": ""}}"#,
         )
         .unwrap();
@@ -289,7 +290,7 @@ mod tests {
         {
             assert_eq!(config.helper(registry, registry), helper, "{registry}");
         }
-        assert_eq!(Config::default().helper("r", "r"), None);
+        assert_eq!(DockerConfig::default().helper("r", "r"), None);
     }
 
     #[tokio::test]
@@ -303,14 +304,14 @@ mod tests {
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).unwrap();
             path.display().to_string()
         };
-        let answer =
+        let response =
             "echo \"{\\\"ServerURL\\\":\\\"$server\\\",\\\"Username\\\":\\\"$1@$server\\\",";
-        let good = helper("good", &format!("{answer}\\\"Secret\\\":\\\"s\\\"}}\""));
+        let good = helper("good", &format!("{response}\\\"Secret\\\":\\\"s\\\"}}\""));
         let missing = helper("missing", "echo credentials not found in native keychain; exit 1");
         let (success, output) = run_helper(&good, "get", "r.example").await.unwrap();
         assert!(success);
-        let answer: Answer = serde_json::from_slice(&output).unwrap();
-        assert_eq!((answer.username.as_str(), answer.secret.as_str()), ("get@r.example", "s"));
+        let response: HelperResponse = serde_json::from_slice(&output).unwrap();
+        assert_eq!((response.username.as_str(), response.secret.as_str()), ("get@r.example", "s"));
         let (success, output) = run_helper(&missing, "get", "r.example").await.unwrap();
         assert!(!success && String::from_utf8_lossy(&output).contains(NOT_FOUND));
 

@@ -8,8 +8,8 @@ use types::{ErrorCode, Fault};
 
 /// Exit codes, Docker's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
-    Done,
+pub enum ExitKind {
+    Success,
     Failed,
     /// `--wait-timeout` ended before the service was as wanted, as timeout(1).
     WaitTimedOut,
@@ -19,11 +19,11 @@ pub enum Exit {
     Program(u8),
 }
 
-impl Exit {
+impl ExitKind {
     #[must_use]
     pub fn code(self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Done => 0,
+            Self::Success => 0,
             Self::Failed => 1,
             Self::WaitTimedOut => 124,
             Self::Usage => 125,
@@ -39,11 +39,11 @@ pub struct CliError {
     pub message: String,
     /// Advice on what to do next; may be empty.
     pub hint: String,
-    pub exit: Exit,
+    pub exit: ExitKind,
     /// Error code from the daemon, if it was the daemon that refused.
     pub code: Option<ErrorCode>,
     /// The connection to the daemon broke.
-    pub(crate) is_lost: bool,
+    pub(crate) is_disconnected: bool,
 }
 
 impl CliError {
@@ -51,19 +51,19 @@ impl CliError {
         Self {
             message: message.into(),
             hint: String::new(),
-            exit: Exit::Failed,
+            exit: ExitKind::Failed,
             code: None,
-            is_lost: false,
+            is_disconnected: false,
         }
     }
 
     /// The connection to the daemon was lost.
-    pub(crate) fn lost(message: impl Into<String>) -> Self {
-        Self { is_lost: true, ..Self::failed(message) }
+    pub(crate) fn disconnected(message: impl Into<String>) -> Self {
+        Self { is_disconnected: true, ..Self::failed(message) }
     }
 
     /// Converts a fault that the daemon returned.
-    pub(crate) fn refused(fault: Fault) -> Self {
+    pub(crate) fn from_daemon(fault: Fault) -> Self {
         let message = match fault.to_string() {
             text if text.is_empty() => "the daemon refused, and does not say why".to_owned(),
             text => text,
@@ -72,18 +72,18 @@ impl CliError {
     }
 
     /// A response that this CLI can't parse.
-    pub(crate) fn senseless(problem: &dyn std::fmt::Display) -> Self {
+    pub(crate) fn invalid_response(problem: &dyn std::fmt::Display) -> Self {
         Self::failed(format!("the daemon's answer is not understood: {problem}"))
             .hint("use the same version of shoal on both sides")
     }
 
     /// An invalid flag or argument, with what is allowed.
     pub(crate) fn usage(field: &str, message: impl AsRef<str>) -> Self {
-        Self { exit: Exit::Usage, ..Self::failed(format!("{field}: {}", message.as_ref())) }
+        Self { exit: ExitKind::Usage, ..Self::failed(format!("{field}: {}", message.as_ref())) }
     }
 
     pub(crate) fn timed_out(message: impl Into<String>) -> Self {
-        Self { exit: Exit::WaitTimedOut, ..Self::failed(message) }
+        Self { exit: ExitKind::WaitTimedOut, ..Self::failed(message) }
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
@@ -109,7 +109,7 @@ impl CliError {
 impl From<Fault> for CliError {
     /// A response that this CLI can't parse.
     fn from(fault: Fault) -> Self {
-        Self::senseless(&fault)
+        Self::invalid_response(&fault)
     }
 }
 
@@ -118,7 +118,7 @@ impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             // As in `shoal service ls | head`, the reader is gone, which is not a failure.
-            return Self { exit: Exit::Done, ..Self::failed("") };
+            return Self { exit: ExitKind::Success, ..Self::failed("") };
         }
         Self::failed(format!("cannot write the output: {error}"))
     }
@@ -131,9 +131,9 @@ mod tests {
     #[test]
     fn a_fault_names_its_field_once() {
         let fault = Fault::invalid("--limit-memory", "too small").hint("at least 4m");
-        let error = CliError::refused(fault);
+        let error = CliError::from_daemon(fault);
         assert_eq!(error.message, "--limit-memory: too small");
-        assert_eq!((error.hint.as_str(), error.exit), ("at least 4m", Exit::Failed));
+        assert_eq!((error.hint.as_str(), error.exit), ("at least 4m", ExitKind::Failed));
         assert_eq!(error.code, Some(ErrorCode::Invalid));
     }
 }

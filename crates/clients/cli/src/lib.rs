@@ -8,15 +8,15 @@ mod build;
 mod client;
 mod commands;
 mod complete;
+mod compose_files;
 mod credentials;
 mod detach_keys;
 mod error;
 mod flags;
 mod output;
-mod progress;
-mod project;
 mod records;
 pub mod reference;
+mod service_progress;
 mod wait;
 
 use std::ffi::OsString;
@@ -27,7 +27,7 @@ use clap::{CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
 pub use args::daemon::{DaemonArgs, Encryption, LogFormat};
-pub use error::{CliError, Exit};
+pub use error::{CliError, ExitKind};
 
 /// Parsed command line: the daemon, or a client of one.
 pub enum Invocation {
@@ -45,7 +45,7 @@ pub struct Client {
 
 /// Version and commit of this build, for `shoal version`.
 #[derive(Clone, Copy, Debug)]
-pub struct Build {
+pub struct BuildInfo {
     pub version: &'static str,
     pub commit: &'static str,
 }
@@ -58,10 +58,10 @@ const COMPLETE_VAR: &str = "SHOAL_COMPLETE";
 ///
 /// # Errors
 /// The exit code when they ask for help (0) or are wrong (125); the text has been printed.
-pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
+pub fn parse(build: BuildInfo) -> Result<Invocation, ExitCode> {
     // Ends the process when it is the shell that asks.
     CompleteEnv::with_factory(move || command(build)).var(COMPLETE_VAR).complete();
-    match parse_words(build, &std::env::args_os().collect::<Vec<_>>()) {
+    match parse_args(build, &std::env::args_os().collect::<Vec<_>>()) {
         Ok(args::Args { command: args::Command::Daemon(daemon), .. }) => {
             Ok(Invocation::Daemon(daemon))
         }
@@ -70,11 +70,11 @@ pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
             Ok(Invocation::Client(Box::new(client)))
         }
         Err(error) => {
-            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
+            let exit = if error.use_stderr() { ExitKind::Usage } else { ExitKind::Success };
             // Printing fails if the terminal is gone.
             drop(error.print());
             let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-            if let Some(instead) = wrong.as_deref().and_then(instead_of) {
+            if let Some(instead) = wrong.as_deref().and_then(docker_command_hint) {
                 eprintln!("hint: {instead}");
             }
             Err(exit.code())
@@ -82,7 +82,7 @@ pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
     }
 }
 
-fn parse_words(build: Build, words: &[OsString]) -> Result<args::Args, clap::Error> {
+fn parse_args(build: BuildInfo, words: &[OsString]) -> Result<args::Args, clap::Error> {
     if let Some(args) = parse_run(words) {
         return Ok(args);
     }
@@ -119,7 +119,7 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
 }
 
 /// Returns a hint that names Shoal's counterpart of a Docker command.
-fn instead_of(command: &str) -> Option<&'static str> {
+fn docker_command_hint(command: &str) -> Option<&'static str> {
     Some(match command {
         "images" => "`shoal image ls` lists them",
         "pull" => "`shoal image pull NAME` does it",
@@ -132,7 +132,7 @@ fn instead_of(command: &str) -> Option<&'static str> {
 
 /// The definitions of all commands.
 #[must_use]
-pub fn command(build: Build) -> clap::Command {
+pub fn command(build: BuildInfo) -> clap::Command {
     complete::with_names(with_negative_numbers(args::Args::command().version(build.version)))
 }
 
@@ -149,14 +149,14 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
 impl Client {
     /// Runs the command and returns the exit code.
     #[must_use]
-    pub fn run(self, build: Build) -> ExitCode {
+    pub fn run(self, build: BuildInfo) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = match runtime {
             Ok(runtime) => runtime.block_on(commands::run(build, self.options, self.command)),
             Err(source) => Err(CliError::failed(format!("cannot start: {source}"))),
         };
         match result {
-            Ok(()) => Exit::Done.code(),
+            Ok(()) => ExitKind::Success.code(),
             Err(error) => {
                 error.print();
                 error.exit.code()
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_negative_number_is_refused_by_the_name_of_its_flag() {
-        let build = Build { version: "0", commit: "0" };
+        let build = BuildInfo { version: "0", commit: "0" };
         for (line, flag) in [
             ("shoal service create --replicas -1 web", "--replicas"),
             ("shoal service update --restart-delay -1 web", "--restart-delay"),
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn flags_take_true_and_false() {
         let words = ["shoal", "run", "--rm=true", "-it=false", "x"].map(OsString::from);
-        let parsed = parse_words(Build { version: "0", commit: "0" }, &words).unwrap().command;
+        let parsed = parse_args(BuildInfo { version: "0", commit: "0" }, &words).unwrap().command;
         let args::Command::Common(commands::container::Common::Run(run)) = parsed else {
             panic!("not a run")
         };
@@ -200,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_docker_point_to_what_is_there() {
-        let build = Build { version: "0", commit: "0" };
+    fn docker_commands_point_to_their_counterparts() {
+        let build = BuildInfo { version: "0", commit: "0" };
         for line in ["pull nginx", "images", "buildx build"] {
             let words = ["shoal"].into_iter().chain(line.split_whitespace());
             let error = command(build).try_get_matches_from(words).unwrap_err();
             let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();
-            assert!(instead_of(&wrong).is_some(), "{line}: {wrong}");
+            assert!(docker_command_hint(&wrong).is_some(), "{line}: {wrong}");
         }
     }
 }

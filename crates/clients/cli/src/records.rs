@@ -7,22 +7,22 @@ use std::sync::Arc;
 use base::Timestamp;
 use docker_api::object;
 use types::{
-    Endpoint, HostPort, JobRun, Meta, Reason, Service, Slot, Task, TaskSpec, TaskState, TaskStatus,
-    UpdateState, UpdateStatus,
+    HostPort, JobRun, ObjectMeta, Service, ServiceEndpoint, ServiceReason, Slot, Task, TaskSpec,
+    TaskState, TaskStatus, UpdateState, UpdateStatus,
 };
 
 use crate::error::CliError;
 
 fn id<T: FromStr>(text: &str) -> Result<T, CliError> {
-    text.parse().map_err(|_| CliError::senseless(&format!("`{text}` is not an ID")))
+    text.parse().map_err(|_| CliError::invalid_response(&format!("`{text}` is not an ID")))
 }
 
 fn state<T>(found: Option<T>, name: &str) -> Result<T, CliError> {
-    found.ok_or_else(|| CliError::senseless(&format!("`{name}` is not a state")))
+    found.ok_or_else(|| CliError::invalid_response(&format!("`{name}` is not a state")))
 }
 
 pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
-    let reason = |reason: object::Reason| Reason {
+    let reason = |reason: object::Reason| ServiceReason {
         decider: reason.decider,
         code: reason.code,
         message: reason.message,
@@ -40,7 +40,7 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
     let ports = shown.endpoint.ports;
     Ok(Service {
         id: id(&shown.id)?,
-        meta: Meta {
+        meta: ObjectMeta {
             created: shown.created_at,
             updated: shown.updated_at,
             version: shown.version.index,
@@ -51,34 +51,35 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
         revision: shown.revision,
         update: shown.update_status.map(update).transpose()?,
         reasons: shown.reasons.into_iter().map(reason).collect(),
-        endpoint: (!ports.is_empty()).then(|| Arc::new(Endpoint { ports, ..Endpoint::default() })),
+        endpoint: (!ports.is_empty())
+            .then(|| Arc::new(ServiceEndpoint { ports, ..ServiceEndpoint::default() })),
         run: shown.job_status.map(|status| JobRun {
             revision: status.job_iteration.index,
             started: status.last_execution,
             ended: status.completed_at,
             completed: 0,
         }),
-        balance: None,
+        rebalance: None,
     })
 }
 
 /// Returns the task with the template it was created from.
 pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliError> {
-    let said = shown.status;
+    let output = shown.status;
     let port = |port: types::PortSpec| HostPort {
         protocol: port.protocol,
         target: port.target,
         published: port.published,
         host: port.host,
     };
-    let ports: Vec<HostPort> = said.port_status.ports.into_iter().map(port).collect();
+    let ports: Vec<HostPort> = output.port_status.ports.into_iter().map(port).collect();
     let text = |text: String| (!text.is_empty()).then(|| text.into());
-    let container = said.container_status;
+    let container = output.container_status;
     let status = TaskStatus {
-        state: state(TaskState::from_name(&said.state), &said.state)?,
-        at: said.timestamp,
-        message: text(said.message),
-        error: text(said.err),
+        state: state(TaskState::from_name(&output.state), &output.state)?,
+        at: output.timestamp,
+        message: text(output.message),
+        error: text(output.err),
         pid: container.as_ref().map_or(0, |container| container.pid),
         exit_code: container.as_ref().map(|container| container.exit_code),
         oom: container.is_some_and(|container| container.oom_killed),
@@ -87,7 +88,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
     };
     let task = Task {
         id: id(&shown.id)?,
-        meta: Meta {
+        meta: ObjectMeta {
             created: shown.created_at,
             updated: shown.updated_at,
             version: shown.version.index,

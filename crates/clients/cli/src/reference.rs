@@ -132,11 +132,11 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Build, command};
+    use crate::{BuildInfo, command};
 
     #[test]
     fn every_visible_command_is_described() {
-        let page = markdown(&command(Build { version: "0", commit: "0" }));
+        let page = markdown(&command(BuildInfo { version: "0", commit: "0" }));
         for line in [
             "## shoal service create",
             "## shoal swarm join-token",

@@ -1,4 +1,4 @@
-//! Polls a service until it converges, and shows progress like Docker. [`Judge`] decides when to
+//! Polls a service until it converges, and shows progress like Docker. [`ConvergenceTracker`] decides when to
 //! stop waiting.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::commands::{now, print_line};
 use crate::error::CliError;
 use crate::output::status::one_line;
 use crate::records;
-use crate::wait::{Judge, Outcome, TaskView, Verdict};
+use crate::wait::{ConvergenceTracker, Outcome, TaskView, Verdict};
 
 /// Waits for the service `id`, called `name` in the texts.
 pub(crate) async fn wait(
@@ -26,13 +26,13 @@ pub(crate) async fn wait(
     name: &str,
     waiting: &Waiting,
 ) -> Result<(), CliError> {
-    let begun = Instant::now();
-    let mut judge = Judge::new(now());
+    let started = Instant::now();
+    let mut judge = ConvergenceTracker::new(now());
     let mut screen = Screen::new(waiting.quiet);
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         let (service, tasks) = observe(daemon, id).await?;
-        let verdict = judge.look(&service, &tasks, begun.elapsed());
+        let verdict = judge.evaluate(&service, &tasks, started.elapsed());
         screen.show(&verdict, &tasks, &service);
         match verdict.outcome {
             Outcome::Converged => {
@@ -49,7 +49,7 @@ pub(crate) async fn wait(
             Outcome::Wait => {}
         }
         if let Some(limit) = waiting.wait_timeout
-            && begun.elapsed() >= limit.as_duration()
+            && started.elapsed() >= limit.as_duration()
         {
             screen.end();
             return Err(timed_out(name, limit, &verdict.waits_for));
@@ -87,7 +87,7 @@ pub(crate) fn failed(name: &str, reason: &str) -> CliError {
 }
 
 pub(crate) fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
-    let waited = crate::output::human::go_duration(limit);
+    let waited = crate::output::human::format_go_duration(limit);
     CliError::timed_out(format!("service {name} is not as wanted after {waited}: {reason}"))
         .hint(format!("it goes on in the background, see `shoal service ps --no-trunc {name}`"))
 }
@@ -99,10 +99,10 @@ pub(crate) async fn observe(
     let shown: object::Service = daemon.get(&format!("/services/{id}")).await?;
     let mut wanted = ListFilters::default();
     wanted.add("service", id);
-    let list: Vec<object::Task> = daemon.get(&wanted.of("/tasks")).await?;
+    let list: Vec<object::Task> = daemon.get(&wanted.append_to("/tasks")).await?;
     let mut tasks = Vec::new();
     for task in list {
-        let shown = TaskRow::of(task)?;
+        let shown = TaskRow::new(task)?;
         let (name, error) = (shown.name(PsOptions::default()), shown.error().to_owned());
         tasks.push(TaskView { task: shown.task, spec: shown.spec, name, error });
     }
@@ -177,7 +177,7 @@ impl Screen {
             };
             let state = seen.task.status.state;
             let bar = self.slots.entry(key).or_insert_with(|| bars.add(line()));
-            bar.set_message(format!("{head}: {:10} [{}]", state.name(), drawn(state)));
+            bar.set_message(format!("{head}: {:10} [{}]", state.name(), state_bar(state)));
         }
     }
 
@@ -193,7 +193,7 @@ fn line() -> ProgressBar {
 }
 
 /// How far it is to running, [`BAR_WIDTH`] characters wide.
-fn drawn(state: TaskState) -> String {
+fn state_bar(state: TaskState) -> String {
     let width = BAR_WIDTH * step(state) / STEPS;
     let tip = if width < BAR_WIDTH { ">" } else { "" };
     format!("{:BAR_WIDTH$}", "=".repeat(width) + tip)
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registry_that_wants_a_login_is_told_from_a_task_that_fails() {
+    fn a_missing_login_is_distinguished_from_a_failing_task() {
         for (reason, expected) in [
             ("task web.1 keeps failing: pull a/b: Not authorized: url https://r/v2/", true),
             ("requested access to the resource is denied: UNAUTHORIZED", true),

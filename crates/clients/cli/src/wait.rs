@@ -23,8 +23,8 @@ pub(crate) struct TaskView {
 impl TaskView {
     /// `true` if the task matches the service's spec, even if it was created from an earlier
     /// template.
-    fn is_of(&self, service: &Service) -> bool {
-        self.task.revision == service.revision || self.spec.serves_as(&service.spec.task)
+    fn is_up_to_date(&self, service: &Service) -> bool {
+        self.task.revision == service.revision || self.spec.satisfies(&service.spec.task)
     }
 
     fn failure(&self) -> String {
@@ -55,7 +55,7 @@ pub(crate) struct Verdict {
 }
 
 /// Evaluates successive polls of a service, and remembers how long it has been stable or stuck.
-pub(crate) struct Judge {
+pub(crate) struct ConvergenceTracker {
     /// Failures before that belong to an earlier change.
     since: Timestamp,
     stable_from: Option<Duration>,
@@ -66,20 +66,20 @@ pub(crate) struct Judge {
     best: u64,
 }
 
-impl Judge {
+impl ConvergenceTracker {
     pub(crate) fn new(since: Timestamp) -> Self {
         Self { since, stable_from: None, stuck_from: None, leaving_from: None, best: 0 }
     }
 
     /// Evaluates one poll, made `elapsed` after the wait began.
-    pub(crate) fn look(
+    pub(crate) fn evaluate(
         &mut self,
         service: &Service,
         tasks: &[TaskView],
         elapsed: Duration,
     ) -> Verdict {
-        let standing = Standing::of(service, tasks, self.since);
-        let Standing { done, desired, .. } = standing;
+        let status = TaskCounts::of(service, tasks, self.since);
+        let TaskCounts { done, desired, .. } = status;
         let mut verdict = Verdict {
             outcome: Outcome::Wait,
             done,
@@ -88,20 +88,20 @@ impl Judge {
             waits_for: reason(service, tasks, self.since)
                 .unwrap_or_else(|| format!("{done} of {desired} tasks run")),
         };
-        if let Some(watch) = standing.watch {
+        if let Some(watch) = status.watch {
             let from = *self.stable_from.get_or_insert(elapsed);
             let left = watch.saturating_sub(elapsed.saturating_sub(from));
             verdict.verify_secs = Some(left.as_secs_f64().ceil() as u64);
             if left.is_zero() {
                 verdict.outcome = match rolled_back(service, self.since) {
-                    Some(why) => Outcome::Failed(with_failure(why, tasks, self.since)),
+                    Some(cause) => Outcome::Failed(with_failure(cause, tasks, self.since)),
                     None => Outcome::Converged,
                 };
             }
             return verdict;
         }
         self.stable_from = None;
-        if let Some(reason) = self.hopeless(service, tasks, done, elapsed) {
+        if let Some(reason) = self.why_stuck(service, tasks, done, elapsed) {
             verdict.outcome = Outcome::Failed(reason);
         }
         verdict
@@ -109,7 +109,7 @@ impl Judge {
 
     /// `true` while tasks are shutting down, but for no longer than they may take: a lost node does
     /// not report their end.
-    fn leaves(&mut self, tasks: &[TaskView], elapsed: Duration) -> bool {
+    fn is_shutting_down(&mut self, tasks: &[TaskView], elapsed: Duration) -> bool {
         let is_leaving = |seen: &&TaskView| {
             seen.task.desired > TaskState::Running && !seen.task.status.state.is_terminal()
         };
@@ -123,14 +123,15 @@ impl Judge {
     }
 
     /// The reason, when waiting longer would not help.
-    fn hopeless(
+    fn why_stuck(
         &mut self,
         service: &Service,
         tasks: &[TaskView],
         done: u64,
         elapsed: Duration,
     ) -> Option<String> {
-        let outdated = tasks.iter().any(|seen| seen.task.is_active() && !seen.is_of(service));
+        let outdated =
+            tasks.iter().any(|seen| seen.task.is_active() && !seen.is_up_to_date(service));
         let paused = service.update.as_ref().filter(|update| update.state.is_paused());
         if let Some(update) = paused.filter(|_| outdated) {
             return Some(with_failure(update.message.clone(), tasks, self.since));
@@ -155,7 +156,7 @@ impl Judge {
             return None;
         }
         // A pending task may be waiting for the resources of one that is shutting down.
-        if self.leaves(tasks, elapsed) {
+        if self.is_shutting_down(tasks, elapsed) {
             self.stuck_from = None;
             return None;
         }
@@ -168,17 +169,17 @@ impl Judge {
 }
 
 /// How many tasks are as desired, out of how many.
-struct Standing {
+struct TaskCounts {
     done: u64,
     desired: u64,
     /// When all are: how long they must stay so.
     watch: Option<Duration>,
 }
 
-impl Standing {
+impl TaskCounts {
     fn of(service: &Service, tasks: &[TaskView], since: Timestamp) -> Self {
         let spec = &service.spec;
-        let is_current = |seen: &&TaskView| seen.is_of(service);
+        let is_current = |seen: &&TaskView| seen.is_up_to_date(service);
         let active: Vec<&TaskView> = tasks.iter().filter(|seen| seen.task.is_active()).collect();
         let is_job = spec.mode.is_job();
         let restarts_all = !is_job && spec.task.restart.condition == RestartCondition::Any;
@@ -192,16 +193,16 @@ impl Standing {
         let current = active.iter().copied().filter(is_current);
         let running = current.filter(|seen| seen.task.status.state == TaskState::Running);
         let (there, done) = (active.len() as u64 + finished, running.count() as u64 + finished);
-        if let Some(standing) = Self::of_job(service, finished, there) {
-            return standing;
+        if let Some(status) = Self::of_job(service, finished, there) {
+            return status;
         }
         let desired = match spec.mode {
             ServiceMode::Replicated(_) if spec.is_stopped() => 0,
             ServiceMode::Replicated(replicas) => replicas,
             _ => there,
         };
-        let updates = service.update.as_ref().is_some_and(|u| u.state.is_under_way());
-        let moves = service.balance.is_some_and(|balance| balance.moves > 0);
+        let updates = service.update.as_ref().is_some_and(|u| u.state.is_in_progress());
+        let moves = service.rebalance.is_some_and(|balance| balance.moves > 0);
         let monitor = spec.update.clone().unwrap_or_default().monitor.as_millis().as_duration();
         let watch = match active.iter().any(|seen| seen.task.revision != service.revision) {
             _ if active.is_empty() && finished > 0 => Duration::ZERO,
@@ -234,25 +235,26 @@ impl Standing {
 /// Detects a completed rollback. The managers append the reason to Docker's message.
 fn rolled_back(service: &Service, since: Timestamp) -> Option<String> {
     let update = service.update.as_ref().filter(|update| update.completed >= since)?;
-    let (_, why) = update.message.split_once("rollback completed; ")?;
-    Some(why.to_owned())
+    let (_, reason) = update.message.split_once("rollback completed; ")?;
+    Some(reason.to_owned())
 }
 
 /// Appends the error of the newest task that failed during the wait, whatever its template.
-fn with_failure(why: String, tasks: &[TaskView], since: Timestamp) -> String {
+fn with_failure(reason: String, tasks: &[TaskView], since: Timestamp) -> String {
     let failed = tasks.iter().filter(|seen| has_failed(seen, since));
     match failed.max_by_key(|seen| seen.task.status.at) {
-        Some(seen) if !why.contains(&seen.failure()) => {
-            format!("{why}; task {}: {}", seen.name, seen.failure())
+        Some(seen) if !reason.contains(&seen.failure()) => {
+            format!("{reason}; task {}: {}", seen.name, seen.failure())
         }
-        _ => why,
+        _ => reason,
     }
 }
 
 /// `true` if the update that this wait is about has finished.
 fn has_just_ended(service: &Service, since: Timestamp) -> bool {
     let update = service.update.as_ref();
-    update.is_some_and(|u| !u.state.is_under_way() && !u.state.is_paused() && u.completed >= since)
+    update
+        .is_some_and(|u| !u.state.is_in_progress() && !u.state.is_paused() && u.completed >= since)
 }
 
 /// Why the service has not converged: its deciders' reason, or else the newest failure.

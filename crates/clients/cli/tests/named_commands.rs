@@ -27,7 +27,7 @@ fn texts(source: &str) -> String {
     let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
     let whole = lines.fold(String::new(), |text, line| match text.strip_suffix('\\') {
-        Some(begun) => format!("{begun}{}", line.trim_start()),
+        Some(started) => format!("{started}{}", line.trim_start()),
         None => format!("{text}\n{line}"),
     });
     whole.replace("\\\"", "`").replace(": shoal ", "`shoal ")
@@ -54,8 +54,8 @@ fn unknown(root: &Command, words: &str) -> Option<String> {
 }
 
 #[test]
-fn commands_and_flags_that_texts_name_exist() {
-    let root = cli::command(cli::Build { version: "0", commit: "0" });
+fn commands_and_flags_in_messages_exist() {
+    let root = cli::command(cli::BuildInfo { version: "0", commit: "0" });
     let mut all = BTreeSet::from(["--help".to_owned()]);
     flags(&root, &mut all);
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -15,7 +15,7 @@ const FILES: &[(&str, &str)] = embedded!(
     "service.js" "shell.js" "spec.js" "store.js" "style.css" "table.js" "tasks.js" "widgets.js"
 );
 
-static FOLDER: LazyLock<String> = LazyLock::new(|| {
+static ASSET_DIR: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.hash(&mut hasher);
     format!("/{:016x}/", hasher.finish())
@@ -26,7 +26,7 @@ static INDEX: LazyLock<String> = LazyLock::new(|| {
     let modules = FILES.iter().filter(|(name, _)| name.ends_with(".js"));
     let links = modules.map(|(name, _)| format!("<link rel=\"modulepreload\" href=\"./{name}\">"));
     let page = include_str!("../page/index.html");
-    page.replace("<!-- modules -->", &links.collect::<String>()).replace("./", &FOLDER)
+    page.replace("<!-- modules -->", &links.collect::<String>()).replace("./", &ASSET_DIR)
 });
 
 /// Type and content of a file.
@@ -34,7 +34,7 @@ pub(crate) fn find(path: &str) -> Option<(&'static str, &'static str)> {
     if path == "/" {
         return Some(("text/html; charset=utf-8", &INDEX));
     }
-    let wanted = path.strip_prefix(&*FOLDER)?;
+    let wanted = path.strip_prefix(&*ASSET_DIR)?;
     let (name, content) = FILES.iter().find(|(name, _)| *name == wanted)?;
     let kind = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",

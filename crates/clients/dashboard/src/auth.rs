@@ -12,7 +12,7 @@ use http::HeaderMap;
 use subtle::ConstantTimeEq;
 use types::{ErrorCode, Fault};
 
-pub(crate) struct Guard {
+pub(crate) struct SessionAuth {
     pub(crate) port: u16,
     pub(crate) key: String,
     /// For the browser's command line, which every user of the machine can read.
@@ -22,7 +22,7 @@ pub(crate) struct Guard {
     token: String,
 }
 
-impl Guard {
+impl SessionAuth {
     pub(crate) fn new(port: u16) -> io::Result<Self> {
         Ok(Self {
             port,
@@ -50,10 +50,11 @@ impl Guard {
     pub(crate) fn open_session(&self, headers: &HeaderMap) -> Result<(String, &str), Fault> {
         check_origin(headers)?;
         let key = text(headers, "shoal-key");
-        let is_valid = is_same(key, &self.key)
-            || is_same(key, &self.single_use_key) && !self.is_spent.swap(true, Ordering::SeqCst);
+        let is_valid = constant_time_eq(key, &self.key)
+            || constant_time_eq(key, &self.single_use_key)
+                && !self.is_spent.swap(true, Ordering::SeqCst);
         let cookie = format!("{}; Path=/; Secure; HttpOnly; SameSite=Strict", self.cookie);
-        is_valid.then_some((cookie, self.token.as_str())).ok_or_else(stranger)
+        is_valid.then_some((cookie, self.token.as_str())).ok_or_else(unauthenticated)
     }
 
     pub(crate) fn check_session(&self, headers: &HeaderMap) -> Result<(), Fault> {
@@ -61,9 +62,9 @@ impl Guard {
         // As bytes: cookies of other programs on localhost need not be ASCII.
         let cookies = headers.get_all("cookie").iter();
         let mut cookies = cookies.flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
-        let is_valid = cookies.any(|cookie| is_same(cookie.trim_ascii(), &self.cookie))
-            && is_same(text(headers, "shoal-token"), &self.token);
-        is_valid.then_some(()).ok_or_else(stranger)
+        let is_valid = cookies.any(|cookie| constant_time_eq(cookie.trim_ascii(), &self.cookie))
+            && constant_time_eq(text(headers, "shoal-token"), &self.token);
+        is_valid.then_some(()).ok_or_else(unauthenticated)
     }
 }
 
@@ -72,7 +73,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Fault> {
     (text(headers, "sec-fetch-site") == "same-origin").then_some(()).ok_or_else(foreign)
 }
 
-fn stranger() -> Fault {
+fn unauthenticated() -> Fault {
     Fault::new(ErrorCode::Unauthenticated, "open the link that `shoal ui` has printed")
 }
 
@@ -80,7 +81,7 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn is_same(given: impl AsRef<[u8]>, secret: &str) -> bool {
+fn constant_time_eq(given: impl AsRef<[u8]>, secret: &str) -> bool {
     given.as_ref().ct_eq(secret.as_bytes()).into()
 }
 
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_request_needs_host_origin_cookie_and_token() {
-        let guard = Guard::new(7_000).unwrap();
+        let guard = SessionAuth::new(7_000).unwrap();
         let cookies = format!("other=ä; {}", guard.cookie);
         let good = headers(&[
             ("host", "localhost:7000"),
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_browsers_key_works_once_and_the_printed_one_again() {
-        let guard = Guard::new(7_000).unwrap();
+        let guard = SessionAuth::new(7_000).unwrap();
         let opens = |key: &str| {
             let headers = headers(&[("sec-fetch-site", "same-origin"), ("shoal-key", key)]);
             guard.open_session(&headers).is_ok()

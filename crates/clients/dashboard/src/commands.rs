@@ -18,7 +18,7 @@ use types::{ErrorCode, Fault};
 use crate::{lock, unavailable};
 
 /// The program `shoal`, and the value of its `--host`.
-pub struct Program {
+pub struct CliProgram {
     pub path: PathBuf,
     pub host: String,
 }
@@ -63,9 +63,13 @@ const DEPLOY_FLAGS: [&str; 2] = ["--prune", "--with-registry-auth"];
 
 impl Commands {
     /// Starts a command, and returns its number.
-    pub(crate) fn start(&mut self, program: &Program, asked: Invocation) -> Result<u64, Fault> {
-        if !is_allowed(&asked.words) {
-            let message = format!("`{}` is no command of the page", asked.words.join(" "));
+    pub(crate) fn start(
+        &mut self,
+        program: &CliProgram,
+        requested: Invocation,
+    ) -> Result<u64, Fault> {
+        if !is_allowed(&requested.words) {
+            let message = format!("`{}` is no command of the page", requested.words.join(" "));
             return Err(Fault::invalid("words", message));
         }
         while self.running.try_join_next().is_some() {}
@@ -74,10 +78,10 @@ impl Commands {
             return Err(Fault::new(ErrorCode::Unavailable, message));
         }
         let mut command = Command::new(&program.path);
-        command.args(["--host", &program.host]).args(&asked.words).kill_on_drop(true);
+        command.args(["--host", &program.host]).args(&requested.words).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let (child, run) = (command.spawn().map_err(unavailable)?, Arc::default());
-        self.running.spawn(supervise(child, asked.input, Arc::clone(&run)));
+        self.running.spawn(supervise(child, requested.input, Arc::clone(&run)));
         let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
         self.runs.retain(|old, run| old + ENDED_KEPT > number || lock(run).code.is_none());
         self.runs.insert(number, run);
@@ -106,8 +110,11 @@ async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     // A command that doesn't read its input reports its own error.
     let feed = async { stdin?.write_all(input.as_bytes()).await.ok() };
-    let all = async { tokio::join!(child.wait(), feed, keep(stdout, &run), keep(stderr, &run)).0 };
-    let ended = tokio::time::timeout(RUN_LIMIT, all).await;
+    let all = async {
+        tokio::join!(child.wait(), feed, collect_output(stdout, &run), collect_output(stderr, &run))
+            .0
+    };
+    let ended = tokio::time::timeout(RUN_TIMEOUT, all).await;
     let mut run = lock(&run);
     if ended.is_err() {
         run.output.extend(b"\nNot done after 15 minutes. The cluster goes on trying.\n");
@@ -115,7 +122,7 @@ async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
     run.code = Some(ended.ok().and_then(|status| status.ok()?.code()).unwrap_or(1));
 }
 
-async fn keep(pipe: Option<impl AsyncRead + Unpin>, run: &Mutex<Run>) {
+async fn collect_output(pipe: Option<impl AsyncRead + Unpin>, run: &Mutex<Run>) {
     let (Some(mut pipe), mut buffer) = (pipe, [0; 4_096]) else { return };
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
         let output = &mut lock(run).output;
@@ -128,7 +135,7 @@ const RUNNING_MAX: usize = 16;
 const ENDED_KEPT: u64 = 32;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A command waits for its service, which may never find a node.
-const RUN_LIMIT: Duration = Duration::from_secs(15 * 60);
+const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 #[cfg(test)]
 mod tests {

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use docker_api::{Answer, Body, HijackedStream, Line};
+use docker_api::{ApiResult, Body, HijackedStream, HttpConnection};
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use serde_json::Value as Json;
@@ -16,11 +16,11 @@ use types::{ErrorCode, Fault};
 use crate::{lock, unavailable};
 
 /// Opens a connection to the daemon, or says why there is none.
-pub type Dialer = Box<dyn Fn() -> BoxFuture<'static, Result<Line, String>> + Send + Sync>;
+pub type Dialer = Box<dyn Fn() -> BoxFuture<'static, Result<HttpConnection, String>> + Send + Sync>;
 
 pub(crate) struct Daemon {
     dialer: Dialer,
-    idle: Mutex<Vec<Line>>,
+    idle: Mutex<Vec<HttpConnection>>,
 }
 
 impl Daemon {
@@ -30,41 +30,41 @@ impl Daemon {
 
     /// Sends a `GET`, or a `POST` if there is a body, and reads the whole response. An error status
     /// is an error.
-    pub(crate) async fn ask(
+    pub(crate) async fn send(
         &self,
         path: &str,
         body: Option<Json>,
     ) -> Result<Response<Bytes>, Fault> {
-        in_time(async {
-            let mut line = self.line().await?;
-            let answer = line.send(request(path, body)?).await;
-            let answer = read(answer.map_err(|unsent| unavailable(unsent.error))?).await;
+        with_timeout(async {
+            let mut line = self.connection().await?;
+            let response = line.send(request(path, body)?).await;
+            let response = read(response.map_err(|unsent| unavailable(unsent.error))?).await;
             let mut idle = lock(&self.idle);
             if idle.len() < IDLE_MAX {
                 idle.push(line);
             }
-            answer
+            response
         })
         .await
     }
 
     /// Starts a streaming request, which keeps its connection.
-    pub(crate) async fn follow(&self, path: &str) -> Answer {
-        in_time(async {
-            let answer = self.line().await?.send(request(path, None)?).await;
-            answer.map_err(|unsent| unavailable(unsent.error))
+    pub(crate) async fn follow(&self, path: &str) -> ApiResult {
+        with_timeout(async {
+            let response = self.connection().await?.send(request(path, None)?).await;
+            response.map_err(|unsent| unavailable(unsent.error))
         })
         .await
     }
 
-    pub(crate) async fn take_over(&self, path: &str, body: Json) -> Result<HijackedStream, Fault> {
-        in_time(async {
-            let mut line = self.line().await?;
-            let answer = line.take_over(request(path, Some(body))?).await;
-            match answer.map_err(|unsent| unavailable(unsent.error))? {
+    pub(crate) async fn hijack(&self, path: &str, body: Json) -> Result<HijackedStream, Fault> {
+        with_timeout(async {
+            let mut line = self.connection().await?;
+            let response = line.hijack(request(path, Some(body))?).await;
+            match response.map_err(|unsent| unavailable(unsent.error))? {
                 Ok((_, stream)) => Ok(stream),
-                Err(answer) => {
-                    read(answer).await?;
+                Err(response) => {
+                    read(response).await?;
                     Err(Fault::new(ErrorCode::Internal, "the daemon has kept the connection"))
                 }
             }
@@ -72,14 +72,14 @@ impl Daemon {
         .await
     }
 
-    async fn line(&self) -> Result<Line, Fault> {
+    async fn connection(&self) -> Result<HttpConnection, Fault> {
         loop {
             let Some(mut line) = lock(&self.idle).pop() else { break };
             if line.ready().await {
                 return Ok(line);
             }
         }
-        (self.dialer)().await.map_err(|why| Fault::new(ErrorCode::Unavailable, why))
+        (self.dialer)().await.map_err(|reason| Fault::new(ErrorCode::Unavailable, reason))
     }
 }
 
@@ -92,20 +92,22 @@ fn request(path: &str, body: Option<Json>) -> Result<Request<Body>, Fault> {
     request.header(header::ACCEPT, "*/*").body(body).map_err(unavailable)
 }
 
-async fn read(answer: Response<Body>) -> Result<Response<Bytes>, Fault> {
-    let (head, body) = answer.into_parts();
-    let bytes = docker_api::whole(body).await?;
+async fn read(response: Response<Body>) -> Result<Response<Bytes>, Fault> {
+    let (head, body) = response.into_parts();
+    let bytes = docker_api::read_body(body).await?;
     match head.status.is_success() {
         true => Ok(Response::from_parts(head, bytes)),
-        false => Err(docker_api::fault_of(head.status, &bytes)),
+        false => Err(docker_api::parse_error_response(head.status, &bytes)),
     }
 }
 
-pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+pub(crate) async fn with_timeout<T>(
+    work: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
     let late = |_| Fault::new(ErrorCode::TimedOut, "the daemon does not answer");
-    tokio::time::timeout(ANSWER_LIMIT, work).await.map_err(late)?
+    tokio::time::timeout(RESPONSE_TIMEOUT, work).await.map_err(late)?
 }
 
 /// As many as a browser opens.
 const IDLE_MAX: usize = 6;
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

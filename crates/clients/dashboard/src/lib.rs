@@ -3,19 +3,19 @@
 //!
 //! The dashboard only changes the cluster by running the CLI command that it displays.
 
+mod assets;
+mod auth;
 mod commands;
 mod daemon;
-mod files;
-mod guard;
 mod screen;
 mod server;
 mod shells;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use commands::Program;
+pub use commands::CliProgram;
 pub use daemon::Dialer;
-pub use server::{Options, Server};
+pub use server::{DashboardOptions, DashboardServer};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -29,7 +29,7 @@ struct Replies(String);
 
 impl Size {
     /// The nearest size that a window can have.
-    pub(crate) fn fitted([rows, columns]: [u16; 2]) -> Self {
+    pub(crate) fn clamped([rows, columns]: [u16; 2]) -> Self {
         let fit = |count: u16, max| NonZeroU16::MIN.saturating_add(count.clamp(4, max) - 1);
         Self(fit(rows, 200), fit(columns, 500))
     }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn output_becomes_runs_and_questions_are_answered() {
-        let mut screen = Screen::new(Size::fitted([4, 5]));
+        let mut screen = Screen::new(Size::clamped([4, 5]));
         assert_eq!(screen.write(b"ab\x1b[1;38;5;196mcd\x1b[m\x1b[6n"), "\x1b[1;5R");
         let runs = json!([
             ["ab", [null, null, []]],
@@ -162,10 +162,10 @@ mod tests {
                 1..6,
             ),
         ) {
-            let mut screen = Screen::new(Size::fitted([5, 9]));
+            let mut screen = Screen::new(Size::clamped([5, 9]));
             for (output, size, rows) in steps {
                 screen.write(output.as_bytes());
-                screen.resize(Size::fitted(size));
+                screen.resize(Size::clamped(size));
                 screen.scroll(rows);
                 let mut runs = screen.frame().rows.into_iter().flatten();
                 prop_assert!(runs.all(|(text, _)| !text.contains(char::is_control)));

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use docker_api::{Answer, ApiRequest, Body, Origin};
+use docker_api::{ApiRequest, ApiResult, Body, ErrorOrigin};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
@@ -15,41 +15,41 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use types::{ErrorCode, Fault};
 
-use crate::commands::{Commands, Program};
+use crate::auth::{SessionAuth, text};
+use crate::commands::{CliProgram, Commands};
 use crate::daemon::{Daemon, Dialer};
-use crate::guard::{Guard, text};
 use crate::shells::Shells;
-use crate::{files, lock, unavailable};
+use crate::{assets, lock, unavailable};
 
-pub struct Options {
+pub struct DashboardOptions {
     /// Zero: any free one.
     pub port: u16,
     /// Name in the page's header.
     pub title: String,
     /// Beginning of the commands that the page shows, such as `shoal -H ssh://m1`.
     pub prefix: String,
-    pub program: Program,
+    pub program: CliProgram,
 }
 
-pub struct Server {
+pub struct DashboardServer {
     listener: TcpListener,
     site: Arc<Site>,
 }
 
 struct Site {
-    options: Options,
-    guard: Guard,
+    options: DashboardOptions,
+    guard: SessionAuth,
     daemon: Arc<Daemon>,
     commands: Mutex<Commands>,
     shells: Shells,
 }
 
-impl Server {
+impl DashboardServer {
     /// # Errors
     /// The port is taken.
-    pub async fn bind(options: Options, dialer: Dialer) -> io::Result<Self> {
+    pub async fn bind(options: DashboardOptions, dialer: Dialer) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await?;
-        let guard = Guard::new(listener.local_addr()?.port())?;
+        let guard = SessionAuth::new(listener.local_addr()?.port())?;
         let (daemon, (commands, shells)) = (Arc::new(Daemon::new(dialer)), Default::default());
         Ok(Self { listener, site: Arc::new(Site { options, guard, daemon, commands, shells }) })
     }
@@ -85,29 +85,31 @@ impl Server {
             // Without it a shell is only slower.
             let _ = stream.set_nodelay(true);
             let site = Arc::clone(&self.site);
-            connections
-                .spawn(docker_api::serve(stream, move |asked| Arc::clone(&site).answer(asked)));
+            connections.spawn(docker_api::serve(stream, move |requested| {
+                Arc::clone(&site).handle(requested)
+            }));
         }
         connections.shutdown().await;
-        let _ = tokio::time::timeout(HANG_UP_LIMIT, self.site.shells.join()).await;
+        let _ = tokio::time::timeout(HANG_UP_TIMEOUT, self.site.shells.join()).await;
     }
 }
 
 impl Site {
-    async fn answer(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
+    async fn handle(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let answer = self.route(request).await;
-        let mut response = answer.unwrap_or_else(|fault| docker_api::refused(&fault, Origin::Node));
+        let mut response =
+            answer.unwrap_or_else(|fault| docker_api::error_response(&fault, ErrorOrigin::Node));
         for (name, value) in HEADERS {
             response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
         response
     }
 
-    async fn route(&self, request: Request<Body>) -> Answer {
+    async fn route(&self, request: Request<Body>) -> ApiResult {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let headers = request.headers().clone();
         self.guard.check_host(&headers)?;
-        if let Some((kind, content)) = files::find(uri.path()).filter(|_| method == "GET") {
+        if let Some((kind, content)) = assets::find(uri.path()).filter(|_| method == "GET") {
             let keep = if uri.path() == "/" { "no-store" } else { "max-age=31536000, immutable" };
             let response = Response::builder().header(header::CONTENT_TYPE, kind);
             let response = response.header(header::CACHE_CONTROL, keep).body(content);
@@ -123,11 +125,11 @@ impl Site {
         match (method.as_str(), &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
             ("GET", ["events"] | ["shoal", "logs"]) => self.daemon.follow(target).await,
             ("GET", ["shoal", "overview" | "usage" | "explain", ..] | ["services", _]) => {
-                compressed(self.daemon.ask(target, None).await?, &headers)
+                compressed(self.daemon.send(target, None).await?, &headers)
             }
             ("POST", ["commands"]) => {
-                let asked = request.json().await?;
-                Ok(docker_api::json(&lock(&self.commands).start(&self.options.program, asked)?))
+                let requested = request.json().await?;
+                Ok(docker_api::json(&lock(&self.commands).start(&self.options.program, requested)?))
             }
             ("GET", ["commands", number]) => {
                 Ok(docker_api::json(&lock(&self.commands).status(number).ok_or_else(absent)?))
@@ -140,9 +142,9 @@ impl Site {
         }
     }
 
-    fn open_session(&self, headers: &HeaderMap) -> Answer {
+    fn open_session(&self, headers: &HeaderMap) -> ApiResult {
         let (cookie, token) = self.guard.open_session(headers)?;
-        let Options { title, prefix, .. } = &self.options;
+        let DashboardOptions { title, prefix, .. } = &self.options;
         let mut response =
             docker_api::json(&json!({ "token": token, "title": title, "prefix": prefix }));
         response.headers_mut().insert(header::SET_COOKIE, cookie.parse().map_err(unavailable)?);
@@ -151,11 +153,11 @@ impl Site {
 }
 
 /// For a port that is forwarded to another machine.
-fn compressed(response: Response<impl AsRef<[u8]>>, asked: &HeaderMap) -> Answer {
+fn compressed(response: Response<impl AsRef<[u8]>>, requested: &HeaderMap) -> ApiResult {
     let (mut head, content) = response.into_parts();
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.remove(header::TRANSFER_ENCODING);
-    if !text(asked, "accept-encoding").contains("gzip") {
+    if !text(requested, "accept-encoding").contains("gzip") {
         return Ok(Response::from_parts(head, docker_api::full(content.as_ref().to_vec())));
     }
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
@@ -178,4 +180,4 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 const CONNECTIONS_MAX: usize = 128;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const HANG_UP_LIMIT: Duration = Duration::from_secs(3);
+const HANG_UP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use docker_api::object::Created;
-use docker_api::{Answer, HijackedStream, escaped};
+use docker_api::{ApiResult, HijackedStream, percent_encode};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use types::{ErrorCode, Fault};
 
-use crate::daemon::{Daemon, in_time};
+use crate::daemon::{Daemon, with_timeout};
 use crate::screen::{Screen, Size};
 use crate::{lock, unavailable};
 
@@ -31,7 +31,7 @@ pub(crate) struct Shells {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Opening {
+pub(crate) struct OpenRequest {
     task: String,
     size: [u16; 2],
 }
@@ -60,14 +60,14 @@ impl Shells {
     pub(crate) async fn open(
         &self,
         daemon: Arc<Daemon>,
-        Opening { task, size }: Opening,
-    ) -> Answer {
+        OpenRequest { task, size }: OpenRequest,
+    ) -> ApiResult {
         lock(&self.inputs).retain(|_, input| !input.is_closed());
         if lock(&self.inputs).len() >= SHELLS_MAX {
             let message = format!("{SHELLS_MAX} shells are open: close one");
             return Err(Fault::new(ErrorCode::Unavailable, message));
         }
-        let size = Size::fitted(size);
+        let size = Size::clamped(size);
         let exec = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
             "Cmd": ["sh", "-c", START], "Env": ["TERM=xterm-256color"],
@@ -77,22 +77,21 @@ impl Shells {
         });
         let id = create(&daemon, &task, exec).await?;
         let start = json!({ "Tty": true, "ConsoleSize": [size.0, size.1] });
-        let mut stream =
-            BufReader::new(daemon.take_over(&format!("/exec/{id}/start"), start).await?);
-        let pid = in_time(read_pid(&mut stream)).await?;
+        let mut stream = BufReader::new(daemon.hijack(&format!("/exec/{id}/start"), start).await?);
+        let pid = with_timeout(read_pid(&mut stream)).await?;
         let ((input, inputs), (frames, output)) = (mpsc::channel(16), mpsc::channel(1));
         lock(&self.inputs).insert(id.clone(), input);
         let shell = Shell { daemon, task, id, pid, screen: Screen::new(size), inputs, frames };
         let mut running = lock(&self.running);
         while running.try_join_next().is_some() {}
         running.spawn(shell.run(stream));
-        Ok(docker_api::lines(ReceiverStream::new(output)))
+        Ok(docker_api::json_lines(ReceiverStream::new(output)))
     }
 
-    pub(crate) async fn send(&self, id: &str, input: Input) -> Answer {
+    pub(crate) async fn send(&self, id: &str, input: Input) -> ApiResult {
         let ended = || Fault::new(ErrorCode::NotFound, "the shell has ended");
         let shell = lock(&self.inputs).get(id).cloned().ok_or_else(ended)?;
-        in_time(async { shell.send(input).await.map_err(|_| ended()) }).await?;
+        with_timeout(async { shell.send(input).await.map_err(|_| ended()) }).await?;
         Ok(docker_api::no_content())
     }
 
@@ -151,9 +150,9 @@ impl Shell {
 
     async fn adjust(&mut self, input: &Input) {
         self.screen.scroll(if input.keys.is_empty() { input.scroll } else { isize::MIN });
-        let Some(size) = input.size.map(Size::fitted) else { return };
+        let Some(size) = input.size.map(Size::clamped) else { return };
         let path = format!("/exec/{}/resize?h={}&w={}", self.id, size.0, size.1);
-        if self.daemon.ask(&path, Some(json!({}))).await.is_ok() {
+        if self.daemon.send(&path, Some(json!({}))).await.is_ok() {
             self.screen.resize(size);
         }
     }
@@ -161,13 +160,14 @@ impl Shell {
     async fn hang_up(&self) -> Result<(), Fault> {
         let exec = json!({ "Cmd": ["sh", "-c", format!("kill -HUP {}", self.pid)] });
         let path = format!("/exec/{}/start", create(&self.daemon, &self.task, exec).await?);
-        self.daemon.ask(&path, Some(json!({ "Detach": true }))).await.map(drop)
+        self.daemon.send(&path, Some(json!({ "Detach": true }))).await.map(drop)
     }
 }
 
 async fn create(daemon: &Daemon, task: &str, exec: Json) -> Result<String, Fault> {
-    let answer = daemon.ask(&format!("/containers/{}/exec", escaped(task)), Some(exec)).await?;
-    Ok(docker_api::read::<Created>(answer.body())?.id)
+    let response =
+        daemon.send(&format!("/containers/{}/exec", percent_encode(task)), Some(exec)).await?;
+    Ok(docker_api::decode_json::<Created>(response.body())?.id)
 }
 
 /// The first line is the pid, or the reason why no shell has started.

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_is_a_clock() {
+    async fn passes_the_clock_conformance_test() {
         testkit::conformance::clock::check(&SystemClock::new()).await;
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use state::Event;
+use state::StateEvent;
 use tokio::sync::watch;
 
 /// Batches kept for slow watchers. One that falls further behind must rescan.
@@ -33,7 +33,7 @@ struct Ring {
 
 /// One watcher's position in the [`ChangeLog`].
 #[derive(Debug)]
-pub struct Cursor {
+pub struct ChangeCursor {
     shared: Arc<Shared>,
     next: u64,
     published: watch::Receiver<u64>,
@@ -41,7 +41,7 @@ pub struct Cursor {
 
 /// What a watcher receives: events, or a signal to rescan or stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Batch {
+pub enum ChangeBatch {
     Events(Vec<EntryEvents>),
     /// Events were missed, so the watcher must rescan the whole state.
     Resync,
@@ -54,11 +54,11 @@ pub enum Batch {
 pub struct EntryEvents {
     /// Name of the caller who asked for the changes; empty when nobody did.
     pub caller: Arc<str>,
-    events: Arc<[Event]>,
+    events: Arc<[StateEvent]>,
 }
 
 impl EntryEvents {
-    pub fn iter(&self) -> impl Iterator<Item = &Event> {
+    pub fn iter(&self) -> impl Iterator<Item = &StateEvent> {
         self.events.iter()
     }
 }
@@ -72,7 +72,7 @@ impl Default for ChangeLog {
 
 impl ChangeLog {
     /// Publishes the events of one applied entry.
-    pub fn publish(&self, caller: &str, events: &[Event]) {
+    pub fn publish(&self, caller: &str, events: &[StateEvent]) {
         if events.is_empty() {
             return;
         }
@@ -100,28 +100,28 @@ impl ChangeLog {
 
     /// Subscribes to events published from now on.
     #[must_use]
-    pub fn watch(&self) -> Cursor {
+    pub fn watch(&self) -> ChangeCursor {
         let published = self.shared.published.subscribe();
         let next = *published.borrow();
-        Cursor { shared: Arc::clone(&self.shared), next, published }
+        ChangeCursor { shared: Arc::clone(&self.shared), next, published }
     }
 }
 
-impl Cursor {
+impl ChangeCursor {
     /// Waits for the next batches. May be cancelled without losing any.
-    pub async fn next(&mut self) -> Batch {
+    pub async fn next(&mut self) -> ChangeBatch {
         loop {
-            if let Some(batch) = self.take() {
+            if let Some(batch) = self.try_next() {
                 return batch;
             }
             if self.published.changed().await.is_err() {
-                return Batch::Closed;
+                return ChangeBatch::Closed;
             }
         }
     }
 
     /// Returns the pending events without waiting, or `None` if there are none.
-    pub fn take(&mut self) -> Option<Batch> {
+    pub fn try_next(&mut self) -> Option<ChangeBatch> {
         self.published.borrow_and_update();
         let ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let end = ring.first + ring.batches.len() as u64;
@@ -131,9 +131,9 @@ impl Cursor {
         let batch = match self.next.checked_sub(ring.first) {
             Some(skip) => {
                 let skip = usize::try_from(skip).unwrap_or(usize::MAX);
-                Batch::Events(ring.batches.iter().skip(skip).cloned().collect())
+                ChangeBatch::Events(ring.batches.iter().skip(skip).cloned().collect())
             }
-            None => Batch::Resync,
+            None => ChangeBatch::Resync,
         };
         self.next = end;
         Some(batch)
@@ -147,26 +147,26 @@ mod tests {
     #[test]
     fn every_event_is_seen_once() {
         let log = ChangeLog::default();
-        log.publish("", &[Event::Cluster]);
+        log.publish("", &[StateEvent::Cluster]);
         let mut cursor = log.watch();
-        assert_eq!(cursor.take(), None);
-        log.publish("", &[Event::Cluster]);
+        assert_eq!(cursor.try_next(), None);
+        log.publish("", &[StateEvent::Cluster]);
         log.publish("", &[]);
-        let one = EntryEvents { caller: "".into(), events: [Event::Cluster].into() };
-        assert_eq!(cursor.take(), Some(Batch::Events(vec![one])));
-        assert_eq!(cursor.take(), None);
+        let item = EntryEvents { caller: "".into(), events: [StateEvent::Cluster].into() };
+        assert_eq!(cursor.try_next(), Some(ChangeBatch::Events(vec![item])));
+        assert_eq!(cursor.try_next(), None);
     }
 
     #[test]
-    fn a_watcher_too_far_behind_looks_at_everything() {
+    fn a_watcher_too_far_behind_must_rescan() {
         let log = ChangeLog::default();
         let mut cursor = log.watch();
         for _ in 0..=BATCHES_MAX {
-            log.publish("", &[Event::Cluster]);
+            log.publish("", &[StateEvent::Cluster]);
         }
-        assert_eq!(cursor.take(), Some(Batch::Resync));
-        assert_eq!(cursor.take(), None);
+        assert_eq!(cursor.try_next(), Some(ChangeBatch::Resync));
+        assert_eq!(cursor.try_next(), None);
         log.reset();
-        assert_eq!(cursor.take(), Some(Batch::Resync));
+        assert_eq!(cursor.try_next(), Some(ChangeBatch::Resync));
     }
 }

@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use futures::future::BoxFuture;
-use state::{Member, Proposal, Snapshot};
+use state::{Proposal, RaftMember, Snapshot};
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::{Applied, Clock, Cursor, Latencies, Leadership, ProposeError, Store};
+use crate::{AppliedProposal, ChangeCursor, Clock, Latencies, Leadership, ProposeError, Store};
 
 /// A type-erased [`Store`].
 #[derive(Clone)]
-pub struct AnyStore(Arc<dyn StoreObject>);
+pub struct AnyStore(Arc<dyn DynStore>);
 
 /// A type-erased [`Clock`].
 #[derive(Clone)]
-pub struct AnyClock(Arc<dyn ClockObject>);
+pub struct AnyClock(Arc<dyn DynClock>);
 
 impl AnyStore {
     pub fn new(store: impl Store) -> Self {
@@ -34,48 +34,51 @@ impl AnyClock {
     }
 }
 
-type Proposed<T> = Result<T, ProposeError>;
+type ProposeResult<T> = Result<T, ProposeError>;
 
-trait StoreObject: Send + Sync {
+trait DynStore: Send + Sync {
     fn snapshot(&self) -> Snapshot;
-    fn is_whole(&self) -> bool;
-    fn propose_in(&self, term: Option<u64>, proposal: Proposal)
-    -> BoxFuture<'_, Proposed<Applied>>;
-    fn read_barrier(&self) -> BoxFuture<'_, Proposed<()>>;
+    fn is_caught_up(&self) -> bool;
+    fn propose_in(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> BoxFuture<'_, ProposeResult<AppliedProposal>>;
+    fn read_barrier(&self) -> BoxFuture<'_, ProposeResult<()>>;
     fn leadership(&self) -> watch::Receiver<Leadership>;
-    fn watch(&self) -> Cursor;
+    fn watch(&self) -> ChangeCursor;
     fn raft_id(&self) -> u64;
     fn latencies(&self) -> Arc<Latencies>;
-    fn members(&self) -> Vec<Member>;
+    fn members(&self) -> Vec<RaftMember>;
     fn add_learner(
         &self,
         raft_id: u64,
         node: NodeId,
         address: String,
-    ) -> BoxFuture<'_, Proposed<()>>;
-    fn promote(&self, raft_id: u64) -> BoxFuture<'_, Proposed<()>>;
-    fn remove(&self, raft_id: u64) -> BoxFuture<'_, Proposed<()>>;
-    fn transfer_leadership(&self, to: u64) -> BoxFuture<'_, Proposed<()>>;
+    ) -> BoxFuture<'_, ProposeResult<()>>;
+    fn promote(&self, raft_id: u64) -> BoxFuture<'_, ProposeResult<()>>;
+    fn remove(&self, raft_id: u64) -> BoxFuture<'_, ProposeResult<()>>;
+    fn transfer_leadership(&self, to: u64) -> BoxFuture<'_, ProposeResult<()>>;
 }
 
-impl<S: Store> StoreObject for S {
+impl<S: Store> DynStore for S {
     fn snapshot(&self) -> Snapshot {
         Store::snapshot(self)
     }
 
-    fn is_whole(&self) -> bool {
-        Store::is_whole(self)
+    fn is_caught_up(&self) -> bool {
+        Store::is_caught_up(self)
     }
 
     fn propose_in(
         &self,
         term: Option<u64>,
         proposal: Proposal,
-    ) -> BoxFuture<'_, Proposed<Applied>> {
-        Box::pin(Store::propose_in(self, term, proposal))
+    ) -> BoxFuture<'_, ProposeResult<AppliedProposal>> {
+        Box::pin(Store::propose_in_term(self, term, proposal))
     }
 
-    fn read_barrier(&self) -> BoxFuture<'_, Proposed<()>> {
+    fn read_barrier(&self) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::read_barrier(self))
     }
 
@@ -83,7 +86,7 @@ impl<S: Store> StoreObject for S {
         Store::leadership(self)
     }
 
-    fn watch(&self) -> Cursor {
+    fn watch(&self) -> ChangeCursor {
         Store::watch(self)
     }
 
@@ -95,7 +98,7 @@ impl<S: Store> StoreObject for S {
         Store::latencies(self)
     }
 
-    fn members(&self) -> Vec<Member> {
+    fn members(&self) -> Vec<RaftMember> {
         Store::members(self)
     }
 
@@ -104,19 +107,19 @@ impl<S: Store> StoreObject for S {
         raft_id: u64,
         node: NodeId,
         address: String,
-    ) -> BoxFuture<'_, Proposed<()>> {
+    ) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::add_learner(self, raft_id, node, address))
     }
 
-    fn promote(&self, raft_id: u64) -> BoxFuture<'_, Proposed<()>> {
+    fn promote(&self, raft_id: u64) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::promote(self, raft_id))
     }
 
-    fn remove(&self, raft_id: u64) -> BoxFuture<'_, Proposed<()>> {
+    fn remove(&self, raft_id: u64) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::remove(self, raft_id))
     }
 
-    fn transfer_leadership(&self, to: u64) -> BoxFuture<'_, Proposed<()>> {
+    fn transfer_leadership(&self, to: u64) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::transfer_leadership(self, to))
     }
 }
@@ -126,15 +129,19 @@ impl Store for AnyStore {
         self.0.snapshot()
     }
 
-    fn is_whole(&self) -> bool {
-        self.0.is_whole()
+    fn is_caught_up(&self) -> bool {
+        self.0.is_caught_up()
     }
 
-    async fn propose_in(&self, term: Option<u64>, proposal: Proposal) -> Proposed<Applied> {
+    async fn propose_in_term(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> ProposeResult<AppliedProposal> {
         self.0.propose_in(term, proposal).await
     }
 
-    async fn read_barrier(&self) -> Proposed<()> {
+    async fn read_barrier(&self) -> ProposeResult<()> {
         self.0.read_barrier().await
     }
 
@@ -142,7 +149,7 @@ impl Store for AnyStore {
         self.0.leadership()
     }
 
-    fn watch(&self) -> Cursor {
+    fn watch(&self) -> ChangeCursor {
         self.0.watch()
     }
 
@@ -154,34 +161,34 @@ impl Store for AnyStore {
         self.0.latencies()
     }
 
-    fn members(&self) -> Vec<Member> {
+    fn members(&self) -> Vec<RaftMember> {
         self.0.members()
     }
 
-    async fn add_learner(&self, raft_id: u64, node: NodeId, address: String) -> Proposed<()> {
+    async fn add_learner(&self, raft_id: u64, node: NodeId, address: String) -> ProposeResult<()> {
         self.0.add_learner(raft_id, node, address).await
     }
 
-    async fn promote(&self, raft_id: u64) -> Proposed<()> {
+    async fn promote(&self, raft_id: u64) -> ProposeResult<()> {
         self.0.promote(raft_id).await
     }
 
-    async fn remove(&self, raft_id: u64) -> Proposed<()> {
+    async fn remove(&self, raft_id: u64) -> ProposeResult<()> {
         self.0.remove(raft_id).await
     }
 
-    async fn transfer_leadership(&self, to: u64) -> Proposed<()> {
+    async fn transfer_leadership(&self, to: u64) -> ProposeResult<()> {
         self.0.transfer_leadership(to).await
     }
 }
 
-trait ClockObject: Send + Sync {
+trait DynClock: Send + Sync {
     fn now(&self) -> Timestamp;
     fn monotonic(&self) -> Millis;
     fn sleep_until(&self, at: Millis) -> BoxFuture<'_, ()>;
 }
 
-impl<C: Clock> ClockObject for C {
+impl<C: Clock> DynClock for C {
     fn now(&self) -> Timestamp {
         Clock::now(self)
     }

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_counted_below_its_bound() {
+    fn a_sample_is_counted_in_its_bucket() {
         let histogram = Histogram::default();
         for us in [0, 250, 251, 999, 1_000, u64::MAX / 4] {
             histogram.record(Duration::from_micros(us));

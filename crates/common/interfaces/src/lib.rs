@@ -20,11 +20,11 @@ pub mod store;
 pub mod volumes;
 
 pub use blocking::run_blocking;
-pub use changes::{Batch, ChangeLog, Cursor, EntryEvents};
+pub use changes::{ChangeBatch, ChangeCursor, ChangeLog, EntryEvents};
 pub use clock::Clock;
 pub use erased::{AnyClock, AnyStore};
 pub use ids::SharedIds;
 pub use latencies::{Histogram, Latencies};
-pub use link::{Link, LinkError, SessionDialer};
-pub use network::{ContainerNetwork, ContainerSetup, Drain, HostPort, Network};
-pub use store::{Applied, Leadership, ProposeError, Store};
+pub use link::{DialError, SessionDialer, SessionLink};
+pub use network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbox, NodeNetworking};
+pub use store::{AppliedProposal, Leadership, ProposeError, Store};

@@ -8,24 +8,24 @@ use tokio::sync::mpsc;
 
 /// One end of a session.
 #[derive(Debug)]
-pub struct Link<Tx, Rx> {
+pub struct SessionLink<Tx, Rx> {
     pub tx: mpsc::Sender<Tx>,
     pub rx: mpsc::Receiver<Rx>,
 }
 
-impl<Tx, Rx> Link<Tx, Rx> {
+impl<Tx, Rx> SessionLink<Tx, Rx> {
     /// Two connected ends, with room for `capacity` messages in each direction.
     #[must_use]
-    pub fn pair(capacity: usize) -> (Self, Link<Rx, Tx>) {
+    pub fn pair(capacity: usize) -> (Self, SessionLink<Rx, Tx>) {
         let (tx, far_rx) = mpsc::channel(capacity);
         let (far_tx, rx) = mpsc::channel(capacity);
-        (Self { tx, rx }, Link { tx: far_tx, rx: far_rx })
+        (Self { tx, rx }, SessionLink { tx: far_tx, rx: far_rx })
     }
 }
 
 /// Why a session could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LinkError {
+pub enum DialError {
     /// This address doesn't respond. Try another manager.
     #[error("cannot reach {address}: {problem}")]
     Unreachable { address: String, problem: String },
@@ -36,5 +36,8 @@ pub enum LinkError {
 
 /// How a node opens a session with a manager.
 pub trait SessionDialer<Tx, Rx>: Send + Sync + 'static {
-    fn dial(&self, address: &str) -> impl Future<Output = Result<Link<Tx, Rx>, LinkError>> + Send;
+    fn dial(
+        &self,
+        address: &str,
+    ) -> impl Future<Output = Result<SessionLink<Tx, Rx>, DialError>> + Send;
 }

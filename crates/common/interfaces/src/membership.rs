@@ -19,7 +19,7 @@ pub struct MembershipInfo {
     /// The managers have removed this node from the cluster.
     pub removed: bool,
     /// The node is joining, or the daemon has not yet read its membership from disk.
-    pub begins: bool,
+    pub is_starting: bool,
     /// This manager is waiting for the unlock key.
     pub locked: bool,
     pub address: String,

@@ -39,7 +39,7 @@ pub struct ContainerNetwork {
 
 /// The result of attaching a container to its networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ContainerSetup {
+pub struct NetworkSandbox {
     /// The network namespace to join.
     pub netns: PathBuf,
     /// Lines for `/etc/hosts` after those of the loopback.
@@ -52,7 +52,7 @@ pub struct ContainerSetup {
 
 /// How long a container may keep its open connections after it has left the load balancers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drain {
+pub struct DrainLimits {
     /// Wait at least this long, because clients may have cached DNS records that point to it.
     pub min: Millis,
     pub max: Millis,
@@ -60,7 +60,7 @@ pub struct Drain {
 
 /// Container networking on one node. Calls may run concurrently, even for the same container, and
 /// each returns within a minute.
-pub trait Network: Send + Sync + 'static {
+pub trait NodeNetworking: Send + Sync + 'static {
     /// Applies a network map update from the managers, and returns once the data path and DNS
     /// reflect it. Updates must not overlap.
     fn update(
@@ -73,10 +73,10 @@ pub trait Network: Send + Sync + 'static {
     fn attach(
         &self,
         wanted: &ContainerNetwork,
-    ) -> impl Future<Output = Result<ContainerSetup, RuntimeError>> + Send;
+    ) -> impl Future<Output = Result<NetworkSandbox, RuntimeError>> + Send;
 
     /// Waits until the container has no open connections, or the limit is reached.
-    fn drain(&self, id: &str, limit: Drain) -> impl Future<Output = ()> + Send;
+    fn drain(&self, id: &str, limit: DrainLimits) -> impl Future<Output = ()> + Send;
 
     /// Removes the namespace and everything that routes to it. A missing namespace is not an error.
     fn detach(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
@@ -87,11 +87,11 @@ pub trait Network: Send + Sync + 'static {
 
     /// Checks one network's setup on this node, and probes the paths to its peers. Takes several
     /// seconds.
-    fn examine(
+    fn diagnose(
         &self,
         network: NetworkId,
     ) -> impl Future<Output = Result<NetworkCheck, RuntimeError>> + Send;
 
     /// Lists the containers that have a namespace on this node.
-    fn observe(&self) -> impl Future<Output = Result<Vec<String>, RuntimeError>> + Send;
+    fn list_attached(&self) -> impl Future<Output = Result<Vec<String>, RuntimeError>> + Send;
 }

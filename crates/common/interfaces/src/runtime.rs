@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
-use types::{ContainerSpec, DataContent, Labels, LogDriver, TaskResources};
+use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskResources};
 
 use crate::volumes::VolumeLease;
 
@@ -46,16 +46,16 @@ pub struct ContainerConfig {
 
 /// A secret or config as a file that only one container can see.
 #[derive(Clone, PartialEq, Eq)]
-pub struct MountedDataFile {
+pub struct MountedSecretOrConfig {
     /// Its index among the spec's secrets, followed by its configs.
     pub number: u32,
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
-    pub content: Arc<DataContent>,
+    pub content: Arc<SensitiveBytes>,
 }
 
-impl std::fmt::Debug for MountedDataFile {
+impl std::fmt::Debug for MountedSecretOrConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?}", self.content)
     }
@@ -64,7 +64,7 @@ impl std::fmt::Debug for MountedDataFile {
 /// The results of a container's health checks so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HealthCounts {
-    pub failures_in_row: u32,
+    pub consecutive_failures: u32,
     pub ever_succeeded: bool,
     /// This many consecutive failures make it unhealthy.
     pub retries: u32,
@@ -73,7 +73,7 @@ pub struct HealthCounts {
 impl HealthCounts {
     #[must_use]
     pub fn health(&self) -> Health {
-        lifecycle::judge_health(self.failures_in_row, self.ever_succeeded, self.retries)
+        lifecycle::health_from_checks(self.consecutive_failures, self.ever_succeeded, self.retries)
     }
 }
 
@@ -88,14 +88,14 @@ pub enum ContainerState {
         /// `None` if it has no health check.
         health: Option<HealthCounts>,
     },
-    Exited(Exit),
+    Exited(ContainerExit),
     /// The shim vanished without leaving an exit record (killed, or the machine went down).
     Lost,
 }
 
 /// How a container exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exit {
+pub struct ContainerExit {
     /// Exit code; 128 + n when ended by signal n.
     pub code: i32,
     /// The OOM killer killed a process of this container.
@@ -155,16 +155,16 @@ impl RegistryAuth {
     /// Decodes the base64 credentials that Docker's clients send. As in Docker, unreadable
     /// credentials count as none.
     #[must_use]
-    pub fn read(header: &[u8]) -> Option<Self> {
+    pub fn from_header(header: &[u8]) -> Option<Self> {
         let bytes = [URL_SAFE, URL_SAFE_NO_PAD, STANDARD]
             .iter()
             .find_map(|form| form.decode(header).ok())?;
-        Self::of_json(&bytes)
+        Self::from_json(&bytes)
     }
 
     /// Parses decoded credentials. docker-py writes keys in any case, and bollard sends nulls.
     #[must_use]
-    pub fn of_json(json: &[u8]) -> Option<Self> {
+    pub fn from_json(json: &[u8]) -> Option<Self> {
         let login: serde_json::Map<_, _> = serde_json::from_slice(json).ok()?;
         let field = |name| {
             let mut named = login.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -241,7 +241,7 @@ pub type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 /// The containers and images of one node. Calls may run concurrently, even for the same container.
 /// A pull may take 30 minutes but may not stall for more than one; every other call returns within
 /// a minute.
-pub trait Runtime: Send + Sync + 'static {
+pub trait ContainerBackend: Send + Sync + 'static {
     /// Finds `reference` (name, name@digest or image id) among the images of this node.
     fn find_image(
         &self,
@@ -280,15 +280,15 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Provides a container's secrets and configs: all of them before it starts, or replacements
     /// while it runs.
-    fn give(
+    fn set_secrets_and_configs(
         &self,
         id: &str,
-        files: Vec<MountedDataFile>,
+        files: Vec<MountedSecretOrConfig>,
     ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     /// Waits until the health check results differ from `seen`. Never returns if the container has
     /// no health check or is not running.
-    fn health_changed(
+    fn wait_for_health_change(
         &self,
         id: &str,
         seen: Option<HealthCounts>,
@@ -296,7 +296,7 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Waits until all these TCP ports are listening in the container's network namespace. Never
     /// returns if the container is not running.
-    fn listens(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;
+    fn wait_until_listening(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;
 
     /// Starts a created container and returns once its program has been executed.
     /// A container that runs or has ended is left alone.
@@ -312,11 +312,16 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Allows a container that must not run without managers to start, or keep running, until
     /// `until` on `Clock::monotonic`. Has no effect on other containers.
-    fn prolong(&self, id: &str, until: Millis) -> impl Future<Output = ()> + Send;
+    fn extend_isolation_deadline(&self, id: &str, until: Millis)
+    -> impl Future<Output = ()> + Send;
 
     /// Sets or lifts the deadlines of a container with replicated volumes. They are enforced even
-    /// while the daemon is down, and are independent of [`Self::prolong`].
-    fn lease(&self, id: &str, lease: Option<VolumeLease>) -> impl Future<Output = ()> + Send;
+    /// while the daemon is down, and are independent of [`Self::extend_isolation_deadline`].
+    fn set_volume_lease(
+        &self,
+        id: &str,
+        lease: Option<VolumeLease>,
+    ) -> impl Future<Output = ()> + Send;
 
     /// Waits until the container has exited or is `Lost`.
     fn wait(&self, id: &str) -> impl Future<Output = Result<ContainerState, RuntimeError>> + Send;
@@ -346,11 +351,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logins_are_read_as_each_client_writes_them() {
+    fn credentials_from_each_client_are_parsed() {
         let json = r#"{"Username":"a","PASSWORD":"??????","identitytoken":null}"#;
         let login = RegistryAuth::Password { username: "a".into(), password: "??????".into() };
         for form in [URL_SAFE, URL_SAFE_NO_PAD, STANDARD] {
-            assert_eq!(RegistryAuth::read(form.encode(json).as_bytes()), Some(login.clone()));
+            assert_eq!(
+                RegistryAuth::from_header(form.encode(json).as_bytes()),
+                Some(login.clone())
+            );
         }
     }
 }

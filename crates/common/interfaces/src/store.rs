@@ -6,18 +6,18 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use state::{Member, Proposal, Refusal, Snapshot};
+use state::{ApplyError, Proposal, RaftMember, Snapshot};
 use tokio::sync::watch;
 
-use crate::{Cursor, Latencies};
+use crate::{ChangeCursor, Latencies};
 
 /// Result of a proposal that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedProposal {
     /// Raft index of the entry.
     pub index: u64,
     /// One result per change set, in order.
-    pub results: Vec<Result<(), Refusal>>,
+    pub results: Vec<Result<(), ApplyError>>,
 }
 
 /// Leader of the managers, and its term.
@@ -67,23 +67,23 @@ pub trait Store: Clone + Send + Sync + 'static {
 
     /// `true` if the snapshot includes everything that this manager has ever served. Until then it
     /// must not answer reads by itself, since missing objects would appear not to exist.
-    fn is_whole(&self) -> bool;
+    fn is_caught_up(&self) -> bool;
 
     /// Replicates and applies; returns once this manager has applied it. On the leader only.
     fn propose(
         &self,
         proposal: Proposal,
-    ) -> impl Future<Output = Result<Applied, ProposeError>> + Send {
-        self.propose_in(None, proposal)
+    ) -> impl Future<Output = Result<AppliedProposal, ProposeError>> + Send {
+        self.propose_in_term(None, proposal)
     }
 
     /// Like [`Self::propose`], for a decision based on leader state from `term`. In any other term
     /// it fails with [`ProposeError::NotLeader`], even if this manager leads again.
-    fn propose_in(
+    fn propose_in_term(
         &self,
         term: Option<u64>,
         proposal: Proposal,
-    ) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
+    ) -> impl Future<Output = Result<AppliedProposal, ProposeError>> + Send;
 
     /// Waits until the snapshot holds everything acknowledged before the call. On the leader only.
     fn read_barrier(&self) -> impl Future<Output = Result<(), ProposeError>> + Send;
@@ -91,7 +91,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
     /// Subscribes to events from now on.
-    fn watch(&self) -> Cursor;
+    fn watch(&self) -> ChangeCursor;
 
     /// This manager's Raft ID.
     fn raft_id(&self) -> u64;
@@ -100,7 +100,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     fn latencies(&self) -> Arc<Latencies>;
 
     /// The members, as the leader sees them; empty on others.
-    fn members(&self) -> Vec<Member>;
+    fn members(&self) -> Vec<RaftMember>;
 
     fn add_learner(
         &self,

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use base::Millis;
 use futures::future::BoxFuture;
-pub use lifecycle::directory::Directory;
-pub use lifecycle::word::Word;
+pub use lifecycle::lease::LeasePromise;
+pub use lifecycle::volume_dir::VolumeDirState;
 use tokio::sync::{mpsc, oneshot, watch};
-use types::{NodeId, NodeVolumes, Secret, Volume, VolumeId};
+use types::{NodeId, NodeVolumes, RedactedString, Volume, VolumeId};
 
 use crate::peers::PeerStream;
 
@@ -20,7 +20,7 @@ use crate::peers::PeerStream;
 pub struct VolumeOrder {
     pub volume: Volume,
     /// The standby's address, if it is a manager.
-    pub holder_address: Option<String>,
+    pub standby_address: Option<String>,
     /// Never stored on a node's disk, so this is `None` after a restart until a manager sends it.
     pub backup_keys: Option<BackupKeys>,
     /// The volumes that share a task with this one, itself included, in ascending order. Empty if
@@ -31,20 +31,20 @@ pub struct VolumeOrder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupKeys {
     /// The cluster's password of repositories.
-    pub password: Secret,
+    pub password: RedactedString,
     /// Content of the secret that `shoal.backup-secret` names; `None`: there is no such secret.
-    pub target_secret: Option<Secret>,
+    pub target_secret: Option<RedactedString>,
     /// Sent during a verification, if this node may run `shoal.backup-verify-command`.
     pub verify: Option<types::VerifyContainer>,
 }
 
 /// A reply from the standby, which extends the lease of the primary's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HolderAnswer {
-    pub holder: NodeId,
+pub struct StandbyAck {
+    pub standby: NodeId,
     pub generation: u64,
     /// When the request was sent, by `Clock::monotonic`.
-    pub asked: Millis,
+    pub sent_at: Millis,
     /// The moment of the last sync that this standby confirmed, by the same clock.
     pub synced: Option<Millis>,
 }
@@ -62,12 +62,12 @@ pub struct VolumeLease {
 pub type OpenPeer = Arc<dyn Fn(NodeId) -> BoxFuture<'static, io::Result<PeerStream>> + Send + Sync>;
 
 /// The volume workers' ends of the channels. They close when the node leaves or the daemon stops.
-pub struct VolumeLinks {
+pub struct VolumeWorkerChannels {
     pub node: NodeId,
     pub orders: watch::Receiver<Vec<VolumeOrder>>,
     /// `None` until the disk has been read. Ages count from the sending: renew it every second.
     pub report: watch::Sender<Option<NodeVolumes>>,
-    pub answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
+    pub acks: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
     pub open: OpenPeer,
     /// Streams that other nodes have opened.
     pub incoming: mpsc::Receiver<(NodeId, PeerStream)>,

@@ -83,7 +83,7 @@ mod tests {
     }
 
     /// `None` if the database is empty.
-    fn count_sound_rows(database: &Database) -> Option<usize> {
+    fn count_intact_rows(database: &Database) -> Option<usize> {
         let table = database.begin_read().unwrap().open_table(ROWS).ok()?;
         Some(
             table.iter().unwrap().filter(|row| row.as_ref().unwrap().1.value() == [7; 300]).count(),
@@ -105,7 +105,7 @@ mod tests {
         for (number, bytes) in damaged.iter().enumerate() {
             let path = dir.path().join(number.to_string());
             fs::write(&path, bytes).unwrap();
-            let rows = count_sound_rows(&open(&path).unwrap());
+            let rows = count_intact_rows(&open(&path).unwrap());
             assert!(rows.is_none_or(|rows| rows == 100), "damage {number}: {rows:?}");
             replaced += usize::from(path.with_added_extension("damaged").exists());
         }
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_file_stays_even_while_it_is_in_use() {
+    fn an_intact_file_stays_even_while_it_is_in_use() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         fill(&path);
         let database = open(&path).unwrap();
         assert!(matches!(open(&path), Err(Error::DatabaseAlreadyOpen)));
-        assert_eq!(count_sound_rows(&database), Some(100));
+        assert_eq!(count_intact_rows(&database), Some(100));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

@@ -24,21 +24,21 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use crate::divert::Divert;
-use crate::identity::Identity;
+use crate::deadline::{AnonymousSlots, ConnectionDeadline};
+use crate::divert::ProtocolDivert;
+use crate::identity::NodeIdentity;
 use crate::limits::{ACCEPT_PAUSE, HANDSHAKE_EVICT_AGE, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
-use crate::patience::{Patience, Strangers};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
 
 /// Serves `listener` with this node's certificate. Fails only if the build lacks TLS 1.3.
-pub fn accept_stream(listener: TcpListener, tls: &Arc<NodeTls>) -> Result<Incoming, TlsError> {
-    Ok(Incoming {
+pub fn accept_stream(listener: TcpListener, tls: &Arc<NodeTls>) -> Result<TlsIncoming, TlsError> {
+    Ok(TlsIncoming {
         listener,
         config: tls.server_config(PROTOCOL_HTTP)?,
         diverts: Vec::new(),
         handshakes: JoinSet::new(),
-        places: VecDeque::new(),
-        strangers: Strangers::default(),
+        slots: VecDeque::new(),
+        anonymous: AnonymousSlots::default(),
         timer: None,
     })
 }
@@ -47,7 +47,7 @@ pub fn accept_stream(listener: TcpListener, tls: &Arc<NodeTls>) -> Result<Incomi
 #[derive(Debug, Clone)]
 pub struct PeerInfo {
     /// `None` when the peer showed no certificate.
-    pub identity: Option<Arc<Identity>>,
+    pub identity: Option<Arc<NodeIdentity>>,
     pub addr: SocketAddr,
 }
 
@@ -56,33 +56,33 @@ pub struct PeerInfo {
 pub struct TlsConn {
     stream: TlsStream<TcpStream>,
     peer: PeerInfo,
-    patience: Patience,
+    deadline: ConnectionDeadline,
 }
 
 /// The endless stream of accepted connections.
-pub struct Incoming {
+pub struct TlsIncoming {
     listener: TcpListener,
     config: Arc<ServerConfig>,
-    diverts: Vec<Divert>,
+    diverts: Vec<ProtocolDivert>,
     handshakes: JoinSet<Option<TlsConn>>,
     /// Unfinished handshakes by age, the oldest first; finished ones are swept out now and then.
-    places: VecDeque<(Instant, AbortHandle)>,
+    slots: VecDeque<(Instant, AbortHandle)>,
     /// Connections of clients without a certificate.
-    strangers: Strangers,
+    anonymous: AnonymousSlots,
     /// Wakes the stream when the oldest may be evicted, or when `accept` may be tried again.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Incoming {
+impl TlsIncoming {
     /// Hands connections of one ALPN protocol to another thread before their handshake completes.
     #[must_use]
-    pub fn divert(mut self, divert: Divert) -> Self {
+    pub fn divert(mut self, divert: ProtocolDivert) -> Self {
         self.diverts.push(divert);
         self
     }
 
     fn accept(&mut self, cx: &mut Context<'_>) {
-        while self.timer_has_fired(cx) && self.has_place(cx) {
+        while self.timer_has_fired(cx) && self.has_free_slot(cx) {
             match self.listener.poll_accept(cx) {
                 Poll::Pending => return,
                 Poll::Ready(Ok((tcp, addr))) => {
@@ -90,7 +90,7 @@ impl Incoming {
                     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
                     let (config, diverts) = (Arc::clone(&self.config), self.diverts.clone());
                     let handle = self.handshakes.spawn(handshake(config, diverts, tcp, addr));
-                    self.places.push_back((Instant::now(), handle));
+                    self.slots.push_back((Instant::now(), handle));
                 }
                 Poll::Ready(Err(error)) => {
                     tracing::warn!(%error, "connection could not be accepted");
@@ -113,24 +113,24 @@ impl Incoming {
     }
 
     /// Makes room by evicting the oldest handshake, or sets the timer for when that is allowed.
-    fn has_place(&mut self, cx: &mut Context<'_>) -> bool {
+    fn has_free_slot(&mut self, cx: &mut Context<'_>) -> bool {
         if self.handshakes.len() < HANDSHAKES_MAX {
-            if self.places.len() > 2 * HANDSHAKES_MAX {
-                self.places.retain(|(_, handle)| !handle.is_finished());
+            if self.slots.len() > 2 * HANDSHAKES_MAX {
+                self.slots.retain(|(_, handle)| !handle.is_finished());
             }
             return true;
         }
-        while self.places.front().is_some_and(|(_, handle)| handle.is_finished()) {
-            self.places.pop_front();
+        while self.slots.front().is_some_and(|(_, handle)| handle.is_finished()) {
+            self.slots.pop_front();
         }
-        let Some((begun, handle)) = self.places.front() else { return false };
-        if begun.elapsed() >= HANDSHAKE_EVICT_AGE {
+        let Some((started, handle)) = self.slots.front() else { return false };
+        if started.elapsed() >= HANDSHAKE_EVICT_AGE {
             handle.abort();
-            self.places.pop_front();
+            self.slots.pop_front();
             tracing::debug!("oldest unfinished handshake evicted");
             return true;
         }
-        let mut timer = Box::pin(tokio::time::sleep_until(*begun + HANDSHAKE_EVICT_AGE));
+        let mut timer = Box::pin(tokio::time::sleep_until(*started + HANDSHAKE_EVICT_AGE));
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
@@ -139,7 +139,7 @@ impl Incoming {
     }
 }
 
-impl Stream for Incoming {
+impl Stream for TlsIncoming {
     type Item = io::Result<TlsConn>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -149,7 +149,7 @@ impl Stream for Incoming {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(mut connection)) => {
                     if connection.peer.identity.is_none() {
-                        connection.patience.hold(self.strangers.enter());
+                        connection.deadline.hold(self.anonymous.acquire());
                     }
                     return Poll::Ready(Some(Ok(connection)));
                 }
@@ -171,7 +171,7 @@ fn ready_or_empty<E>(joined: Poll<Option<Result<Option<TlsConn>, E>>>) -> Poll<O
 
 async fn handshake(
     config: Arc<ServerConfig>,
-    diverts: Vec<Divert>,
+    diverts: Vec<ProtocolDivert>,
     tcp: TcpStream,
     addr: SocketAddr,
 ) -> Option<TlsConn> {
@@ -205,11 +205,11 @@ pub(crate) fn finish(
         }
     };
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    match leaf.map(|leaf| Identity::from_der(leaf)).transpose() {
+    match leaf.map(|leaf| NodeIdentity::from_der(leaf)).transpose() {
         Ok(identity) => {
-            let patience = Patience::new(identity.is_none());
+            let deadline = ConnectionDeadline::new(identity.is_none());
             let peer = PeerInfo { identity: identity.map(Arc::new), addr };
-            Some(TlsConn { stream, peer, patience })
+            Some(TlsConn { stream, peer, deadline })
         }
         Err(error) => {
             tracing::debug!(%addr, %error, "peer certificate refused");
@@ -232,13 +232,13 @@ impl AsyncRead for TlsConn {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Poll::Ready(error) = self.patience.poll_end(cx) {
+        if let Poll::Ready(error) = self.deadline.poll_end(cx) {
             tracing::debug!(addr = %self.peer.addr, %error, "connection ended");
             return Poll::Ready(Err(error));
         }
         let before = buf.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
-        self.patience.heard(buf.filled().len() - before);
+        self.deadline.on_read(buf.filled().len() - before);
         Poll::Ready(read)
     }
 }

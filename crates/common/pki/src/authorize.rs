@@ -7,11 +7,11 @@ use base::Timestamp;
 use tonic::{Request, Status};
 
 use crate::accept::PeerInfo;
-use crate::identity::{Identity, Role};
+use crate::identity::{CertificateRole, NodeIdentity};
 
 /// Which roles a call is open to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Roles {
+pub enum AllowedRoles {
     /// Managers only.
     Manager,
     /// Workers only.
@@ -20,11 +20,11 @@ pub enum Roles {
     AnyNode,
 }
 
-impl Roles {
-    const fn include(self, role: Role) -> bool {
+impl AllowedRoles {
+    const fn include(self, role: CertificateRole) -> bool {
         match self {
-            Self::Manager => matches!(role, Role::Manager),
-            Self::Worker => matches!(role, Role::Worker),
+            Self::Manager => matches!(role, CertificateRole::Manager),
+            Self::Worker => matches!(role, CertificateRole::Worker),
             Self::AnyNode => true,
         }
     }
@@ -46,7 +46,7 @@ pub fn peer_info<T>(request: &Request<T>) -> Option<&PeerInfo> {
 
 /// The identity shown on the connection; `None` without certificate. It may have expired since.
 #[must_use]
-pub fn peer_identity<T>(request: &Request<T>) -> Option<&Identity> {
+pub fn peer_identity<T>(request: &Request<T>) -> Option<&NodeIdentity> {
     peer_info(request)?.identity.as_deref()
 }
 
@@ -55,7 +55,11 @@ pub fn peer_identity<T>(request: &Request<T>) -> Option<&Identity> {
 ///
 /// # Errors
 /// Unauthenticated without certificate, PermissionDenied with one that does not suffice.
-pub fn require<T>(request: &Request<T>, roles: Roles, now: Timestamp) -> Result<&Identity, Status> {
+pub fn require_role<T>(
+    request: &Request<T>,
+    roles: AllowedRoles,
+    now: Timestamp,
+) -> Result<&NodeIdentity, Status> {
     let Some(identity) = peer_identity(request) else {
         return Err(Status::unauthenticated(format!(
             "this call needs the certificate of {}",
@@ -88,9 +92,9 @@ mod tests {
 
     use super::*;
 
-    fn request(role: Option<Role>) -> Request<()> {
+    fn request(role: Option<CertificateRole>) -> Request<()> {
         let identity = role.map(|role| {
-            Arc::new(Identity {
+            Arc::new(NodeIdentity {
                 node: Id::from_u128(1).unwrap(),
                 role,
                 cluster: Id::from_u128(2).unwrap(),
@@ -106,21 +110,21 @@ mod tests {
 
     #[test]
     fn role_and_expiry_decide() {
-        let (manager, worker) = (Some(Role::Manager), Some(Role::Worker));
+        let (manager, worker) = (Some(CertificateRole::Manager), Some(CertificateRole::Worker));
         for (peer, roles, now, code) in [
-            (None, Roles::AnyNode, 5_000, Some(Code::Unauthenticated)),
-            (None, Roles::Manager, 5_000, Some(Code::Unauthenticated)),
-            (worker, Roles::Manager, 5_000, Some(Code::PermissionDenied)),
-            (manager, Roles::Worker, 5_000, Some(Code::PermissionDenied)),
-            (worker, Roles::Worker, 5_000, None),
-            (manager, Roles::Manager, 5_000, None),
-            (worker, Roles::AnyNode, 5_000, None),
-            (manager, Roles::Manager, 500, Some(Code::Unauthenticated)),
-            (manager, Roles::Manager, 9_999, None),
-            (manager, Roles::Manager, 10_000, Some(Code::Unauthenticated)),
+            (None, AllowedRoles::AnyNode, 5_000, Some(Code::Unauthenticated)),
+            (None, AllowedRoles::Manager, 5_000, Some(Code::Unauthenticated)),
+            (worker, AllowedRoles::Manager, 5_000, Some(Code::PermissionDenied)),
+            (manager, AllowedRoles::Worker, 5_000, Some(Code::PermissionDenied)),
+            (worker, AllowedRoles::Worker, 5_000, None),
+            (manager, AllowedRoles::Manager, 5_000, None),
+            (worker, AllowedRoles::AnyNode, 5_000, None),
+            (manager, AllowedRoles::Manager, 500, Some(Code::Unauthenticated)),
+            (manager, AllowedRoles::Manager, 9_999, None),
+            (manager, AllowedRoles::Manager, 10_000, Some(Code::Unauthenticated)),
         ] {
             let request = request(peer);
-            let answer = require(&request, roles, Timestamp(0) + Millis(now));
+            let answer = require_role(&request, roles, Timestamp(0) + Millis(now));
             assert_eq!(answer.err().map(|s| s.code()), code, "{peer:?} {roles:?} {now}");
         }
     }
@@ -128,7 +132,7 @@ mod tests {
     #[test]
     fn a_request_of_another_transport_has_no_identity() {
         let request = Request::new(());
-        let status = require(&request, Roles::AnyNode, Timestamp(1)).unwrap_err();
+        let status = require_role(&request, AllowedRoles::AnyNode, Timestamp(1)).unwrap_err();
         assert_eq!(status.code(), Code::Unauthenticated);
         assert!(status.message().contains("a node of the cluster"), "{status}");
     }

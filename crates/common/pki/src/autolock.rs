@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::files::{FilesError, read_private, write_atomic};
+use crate::files::{IdentityFilesError, read_private, write_atomic};
 use crate::token::random;
 
 /// The key that an administrator keeps, in Swarm's text format.
@@ -53,7 +53,7 @@ impl UnlockKey {
         let mut sealed = Vec::with_capacity(text.len() + AES_256_GCM.tag_len());
         sealed.extend_from_slice(text.as_bytes());
         let once = Nonce::assume_unique_for_key(nonce);
-        self.cipher().seal_in_place_append_tag(once, bound(path), &mut sealed).ok()?;
+        self.cipher().seal_in_place_append_tag(once, associated_data(path), &mut sealed).ok()?;
         Some(STANDARD_NO_PAD.encode([&nonce[..], &sealed].concat()))
     }
 
@@ -61,23 +61,23 @@ impl UnlockKey {
         let mut bytes = Zeroizing::new(STANDARD_NO_PAD.decode(line.trim_end()).ok()?);
         let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let text = self.cipher().open_in_place(nonce, bound(path), sealed).ok()?;
+        let text = self.cipher().open_in_place(nonce, associated_data(path), sealed).ok()?;
         std::str::from_utf8(text).ok().map(|text| Zeroizing::new(text.to_owned()))
     }
 }
 
 /// Binds the ciphertext to its file name, so that swapped files don't open.
-fn bound(path: &Path) -> Aad<&[u8]> {
+fn associated_data(path: &Path) -> Aad<&[u8]> {
     Aad::from(path.file_name().map_or(&[][..], std::ffi::OsStr::as_encoded_bytes))
 }
 
 impl FromStr for UnlockKey {
-    type Err = NoUnlockKey;
+    type Err = InvalidUnlockKey;
 
-    fn from_str(text: &str) -> Result<Self, NoUnlockKey> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(NoUnlockKey)?;
-        let bytes = Zeroizing::new(STANDARD_NO_PAD.decode(encoded).map_err(|_| NoUnlockKey)?);
-        bytes.as_slice().try_into().map(Self).map_err(|_| NoUnlockKey)
+    fn from_str(text: &str) -> Result<Self, InvalidUnlockKey> {
+        let encoded = text.trim().strip_prefix(PREFIX).ok_or(InvalidUnlockKey)?;
+        let bytes = Zeroizing::new(STANDARD_NO_PAD.decode(encoded).map_err(|_| InvalidUnlockKey)?);
+        bytes.as_slice().try_into().map(Self).map_err(|_| InvalidUnlockKey)
     }
 }
 
@@ -90,7 +90,7 @@ impl Debug for UnlockKey {
 /// The text is not an unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an unlock key begins with SWMKEY-1- and has 43 letters and digits more")]
-pub struct NoUnlockKey;
+pub struct InvalidUnlockKey;
 
 /// The keys that encrypt a node's secret files, shared by all their readers and writers.
 #[derive(Debug, Clone, Default)]
@@ -99,7 +99,7 @@ pub struct DiskLock(Arc<Mutex<Keys>>);
 #[derive(Debug, Default)]
 struct Keys {
     /// Keys that each file is locked with when it is written; with none it is in clear.
-    locks: Vec<UnlockKey>,
+    current: Vec<UnlockKey>,
     /// Others that files may still be locked with.
     earlier: Vec<UnlockKey>,
 }
@@ -111,19 +111,19 @@ impl DiskLock {
 
     /// `true` if files are written with this key, or unencrypted for `None`.
     #[must_use]
-    pub fn is(&self, key: Option<&UnlockKey>) -> bool {
-        self.keys().locks.iter().eq(key)
+    pub fn uses_key(&self, key: Option<&UnlockKey>) -> bool {
+        self.keys().current.iter().eq(key)
     }
 
     /// Adopts the key if it opens all these files, and returns whether it did.
     ///
     /// # Errors
     /// When a file cannot be read.
-    pub fn unlock(&self, key: UnlockKey, files: &[PathBuf]) -> Result<bool, FilesError> {
-        let keys = Keys { locks: vec![key], earlier: Vec::new() };
+    pub fn unlock(&self, key: UnlockKey, files: &[PathBuf]) -> Result<bool, IdentityFilesError> {
+        let keys = Keys { current: vec![key], earlier: Vec::new() };
         for path in files {
             match keys.read(path) {
-                Err(FilesError::Locked(_)) => return Ok(false),
+                Err(IdentityFilesError::Locked(_)) => return Ok(false),
                 read => drop(read?),
             }
         }
@@ -132,20 +132,24 @@ impl DiskLock {
     }
 
     /// Re-encrypts these files with another key, or decrypts them. Safe to retry after a failure.
-    pub fn change(&self, key: Option<UnlockKey>, files: &[PathBuf]) -> Result<(), FilesError> {
+    pub fn change_key(
+        &self,
+        key: Option<UnlockKey>,
+        files: &[PathBuf],
+    ) -> Result<(), IdentityFilesError> {
         let mut keys = self.keys();
-        let old = keys.locks.clone();
+        let old = keys.current.clone();
         keys.earlier.extend(old.iter().cloned());
         // Write both keys first, so that after a crash a single key still opens all files.
         if let (Some(new), false) = (&key, old.is_empty()) {
-            keys.locks = [std::slice::from_ref(new), &old].concat();
+            keys.current = [std::slice::from_ref(new), &old].concat();
             keys.rewrite(files)?;
         }
-        let last = std::mem::replace(&mut keys.locks, key.into_iter().collect());
+        let last = std::mem::replace(&mut keys.current, key.into_iter().collect());
         let rewritten = keys.rewrite(files);
         match rewritten {
             Ok(()) => keys.earlier.clear(),
-            Err(_) => keys.locks = last,
+            Err(_) => keys.current = last,
         }
         rewritten
     }
@@ -155,40 +159,46 @@ impl DiskLock {
         *self.keys() = Keys::default();
     }
 
-    pub(crate) fn read(&self, path: &Path) -> Result<Option<Zeroizing<String>>, FilesError> {
+    pub(crate) fn read(
+        &self,
+        path: &Path,
+    ) -> Result<Option<Zeroizing<String>>, IdentityFilesError> {
         self.keys().read(path)
     }
 
-    pub(crate) fn write(&self, path: &Path, text: &str) -> Result<(), FilesError> {
+    pub(crate) fn write(&self, path: &Path, text: &str) -> Result<(), IdentityFilesError> {
         self.keys().write(path, text)
     }
 }
 
 impl Keys {
-    fn read(&self, path: &Path) -> Result<Option<Zeroizing<String>>, FilesError> {
+    fn read(&self, path: &Path) -> Result<Option<Zeroizing<String>>, IdentityFilesError> {
         let Some(text) = read_private(path)? else { return Ok(None) };
         let Some(lines) = text.strip_prefix(MAGIC) else { return Ok(Some(text)) };
-        let known = || self.locks.iter().chain(&self.earlier);
+        let known = || self.current.iter().chain(&self.earlier);
         let opened = lines.lines().find_map(|line| known().find_map(|key| key.open(path, line)));
-        opened.map(Some).ok_or_else(|| FilesError::Locked(path.to_owned()))
+        opened.map(Some).ok_or_else(|| IdentityFilesError::Locked(path.to_owned()))
     }
 
-    fn write(&self, path: &Path, text: &str) -> Result<(), FilesError> {
-        if self.locks.is_empty() {
+    fn write(&self, path: &Path, text: &str) -> Result<(), IdentityFilesError> {
+        if self.current.is_empty() {
             return write_atomic(path, text.as_bytes(), 0o600);
         }
         let mut locked = MAGIC.to_owned();
-        for key in &self.locks {
+        for key in &self.current {
             let line = key.seal(path, text);
             let line = line.ok_or_else(|| {
-                FilesError::write(path, std::io::Error::other("the system gives no entropy"))
+                IdentityFilesError::write(
+                    path,
+                    std::io::Error::other("the system gives no entropy"),
+                )
             })?;
             locked = locked + &line + "\n";
         }
         write_atomic(path, locked.as_bytes(), 0o600)
     }
 
-    fn rewrite(&self, files: &[PathBuf]) -> Result<(), FilesError> {
+    fn rewrite(&self, files: &[PathBuf]) -> Result<(), IdentityFilesError> {
         files.iter().try_for_each(|path| match self.read(path)? {
             Some(text) => self.write(path, &text),
             None => Ok(()),
@@ -221,13 +231,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_comes_back_from_its_text() {
+    fn a_key_round_trips_through_its_text() {
         let key = UnlockKey::generate().unwrap();
         assert!(key.text().starts_with("SWMKEY-1-"));
         assert_eq!(format!(" {}\r\n", *key.text()).parse(), Ok(key.clone()));
         assert_eq!(format!("{key:?}"), "UnlockKey(redacted)");
         for text in ["", "SWMKEY-1-", "SWMKEY-1-AAAA", "SWMKEY-2-AAAA", &key.text()[..40]] {
-            assert_eq!(text.parse::<UnlockKey>(), Err(NoUnlockKey), "{text}");
+            assert_eq!(text.parse::<UnlockKey>(), Err(InvalidUnlockKey), "{text}");
         }
     }
 
@@ -236,14 +246,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path());
         let lock = DiskLock::default();
-        lock.change(Some(key(1)), &files).unwrap();
-        assert!(lock.is(Some(&key(1))) && !lock.is(None));
+        lock.change_key(Some(key(1)), &files).unwrap();
+        assert!(lock.uses_key(Some(&key(1))) && !lock.uses_key(None));
         for path in &files {
             assert!(!std::fs::read_to_string(path).unwrap().contains("secret"));
             assert_eq!(lock.read(path).unwrap().unwrap().as_str(), "a secret\n");
         }
         let stranger = DiskLock::default();
-        assert!(matches!(stranger.read(&files[0]), Err(FilesError::Locked(_))));
+        assert!(matches!(stranger.read(&files[0]), Err(IdentityFilesError::Locked(_))));
         assert!(!stranger.unlock(key(2), &files).unwrap());
         assert!(stranger.unlock(key(1), &files).unwrap());
         assert_eq!(stranger.read(&files[1]).unwrap().unwrap().as_str(), "a secret\n");
@@ -253,32 +263,32 @@ mod tests {
     }
 
     #[test]
-    fn another_key_takes_the_place_of_the_first_and_none_opens_them() {
+    fn the_key_can_be_rotated_or_removed() {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path());
         let lock = DiskLock::default();
-        lock.change(Some(key(1)), &files).unwrap();
-        lock.change(Some(key(2)), &files).unwrap();
+        lock.change_key(Some(key(1)), &files).unwrap();
+        lock.change_key(Some(key(2)), &files).unwrap();
         assert!(opens(&files, key(2)) && !opens(&files, key(1)));
-        lock.change(None, &files).unwrap();
+        lock.change_key(None, &files).unwrap();
         assert_eq!(std::fs::read_to_string(&files[0]).unwrap(), "a secret\n");
     }
 
     #[test]
-    fn a_change_that_breaks_off_leaves_files_that_one_key_opens() {
+    fn an_interrupted_rotation_leaves_files_that_one_key_opens() {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path());
         let lock = DiskLock::default();
-        lock.change(Some(key(1)), &files).unwrap();
+        lock.change_key(Some(key(1)), &files).unwrap();
         // The second file cannot be replaced.
         let blocked = dir.path().join(".b.tmp");
         std::fs::create_dir(&blocked).unwrap();
-        lock.change(Some(key(2)), &files).unwrap_err();
+        lock.change_key(Some(key(2)), &files).unwrap_err();
         assert!(opens(&files, key(1)));
-        assert!(!lock.is(Some(&key(2))));
+        assert!(!lock.uses_key(Some(&key(2))));
         assert_eq!(lock.read(&files[0]).unwrap().unwrap().as_str(), "a secret\n");
         std::fs::remove_dir(&blocked).unwrap();
-        lock.change(Some(key(2)), &files).unwrap();
+        lock.change_key(Some(key(2)), &files).unwrap();
         assert!(opens(&files, key(2)) && !opens(&files, key(1)));
     }
 }

@@ -77,7 +77,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn comes_back(bytes: [u8; 32]) {
+        fn round_trips(bytes: [u8; 32]) {
             let text = encode(&bytes, 50);
             proptest::prop_assert_eq!(text.len(), 50);
             proptest::prop_assert_eq!(decode::<32>(&text, 50), Some(bytes));

@@ -13,7 +13,7 @@ use rcgen::{
 };
 use rustls_pki_types::CertificateDer;
 
-use crate::identity::{self, Identity, IdentityError, Role};
+use crate::identity::{self, CertificateRole, IdentityError, NodeIdentity};
 use crate::key::{KeyError, NodeKey};
 use crate::limits;
 use crate::token::CaDigest;
@@ -28,9 +28,9 @@ pub struct RootCa {
 
 /// Node that a certificate is for, with its role and cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subject {
+pub struct CertificateSubject {
     pub node: Id,
-    pub role: Role,
+    pub role: CertificateRole,
     pub cluster: Id,
 }
 
@@ -40,7 +40,7 @@ pub struct IssuedCertificate {
     /// The node's certificate, PEM; the root is not part of it.
     pub chain_pem: String,
     /// Identity that the certificate states.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
 }
 
 impl RootCa {
@@ -51,7 +51,7 @@ impl RootCa {
     pub fn generate(now: Timestamp) -> Result<Self, CaError> {
         let key = NodeKey::generate()?;
         // Allow one intermediate, for the cross-signed certificate of the next CA.
-        let params = authority_params(now + limits::ROOT_EXPIRY, 1, now)?;
+        let params = ca_params(now + limits::ROOT_EXPIRY, 1, now)?;
         let certificate = params.self_signed(&key.pair()?).map_err(CaError::Sign)?;
         Self::new(key, certificate.der().clone())
     }
@@ -67,7 +67,7 @@ impl RootCa {
     fn new(key: NodeKey, certificate: CertificateDer<'static>) -> Result<Self, CaError> {
         let parsed = identity::parse(&certificate)?;
         if !parsed.is_ca() {
-            return Err(CaError::NotAnAuthority);
+            return Err(CaError::NotACa);
         }
         if parsed.public_key().subject_public_key.data.as_ref() != key.public() {
             return Err(CaError::KeyMismatch);
@@ -108,7 +108,7 @@ impl RootCa {
     pub fn issue(
         &self,
         request_pem: &str,
-        subject: &Subject,
+        subject: &CertificateSubject,
         expiry: Millis,
         now: Timestamp,
     ) -> Result<IssuedCertificate, CaError> {
@@ -127,7 +127,7 @@ impl RootCa {
         request.params = leaf_params(subject, (now + expiry).min(self.not_after), now)?;
         let issuer = self.issuer()?;
         let certificate = request.signed_by(&issuer).map_err(CaError::Sign)?;
-        let identity = Identity::from_der(certificate.der())?;
+        let identity = NodeIdentity::from_der(certificate.der())?;
         Ok(IssuedCertificate { chain_pem: certificate.pem(), identity })
     }
 
@@ -154,7 +154,7 @@ pub enum CaError {
     Pem,
     /// The certificate may not sign others.
     #[error("CA certificate is not a certificate authority")]
-    NotAnAuthority,
+    NotACa,
     /// Key and certificate are of different pairs.
     #[error("CA key does not belong to the CA certificate")]
     KeyMismatch,
@@ -208,12 +208,12 @@ fn single_certificate(pem_text: &str) -> Result<CertificateDer<'static>, CaError
 }
 
 /// The fields of a CA certificate. All CAs have the same name, and differ by their keys.
-pub(crate) fn authority_params(
+pub(crate) fn ca_params(
     not_after: Timestamp,
     steps: u8,
     now: Timestamp,
 ) -> Result<CertificateParams, CaError> {
-    let mut params = nameless_params(not_after, now)?;
+    let mut params = common_params(not_after, now)?;
     params.distinguished_name.push(DnType::CommonName, "swarm-ca");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(steps));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -222,16 +222,16 @@ pub(crate) fn authority_params(
 
 /// Every field of a node certificate, decided here and nowhere else.
 fn leaf_params(
-    subject: &Subject,
+    subject: &CertificateSubject,
     not_after: Timestamp,
     now: Timestamp,
 ) -> Result<CertificateParams, CaError> {
-    let mut params = nameless_params(not_after, now)?;
+    let mut params = common_params(not_after, now)?;
     let name = &mut params.distinguished_name;
     name.push(DnType::OrganizationName, subject.cluster.to_string());
-    name.push(DnType::OrganizationalUnitName, subject.role.unit());
+    name.push(DnType::OrganizationalUnitName, subject.role.organizational_unit());
     name.push(DnType::CommonName, subject.node.to_string());
-    for dns in [subject.role.unit().to_owned(), subject.node.to_string()] {
+    for dns in [subject.role.organizational_unit().to_owned(), subject.node.to_string()] {
         params.subject_alt_names.push(SanType::DnsName(dns.try_into().map_err(CaError::Sign)?));
     }
     params.is_ca = IsCa::ExplicitNoCa;
@@ -243,7 +243,7 @@ fn leaf_params(
 }
 
 /// Returns the parameters that every certificate has: its validity and its serial number.
-fn nameless_params(not_after: Timestamp, now: Timestamp) -> Result<CertificateParams, CaError> {
+fn common_params(not_after: Timestamp, now: Timestamp) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     set_validity(&mut params, now, not_after);
     params.serial_number = Some(serial()?);
@@ -275,30 +275,35 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_795_000_000_000);
 
-    fn subject(role: Role) -> Subject {
+    fn subject(role: CertificateRole) -> CertificateSubject {
         let id = |number| Id::from_u128(number).unwrap();
-        Subject { node: id(7), role, cluster: id(9) }
+        CertificateSubject { node: id(7), role, cluster: id(9) }
     }
 
     fn issue(request: &str, expiry: Millis) -> Result<IssuedCertificate, CaError> {
-        RootCa::generate(NOW).unwrap().issue(request, &subject(Role::Worker), expiry, NOW)
+        RootCa::generate(NOW).unwrap().issue(
+            request,
+            &subject(CertificateRole::Worker),
+            expiry,
+            NOW,
+        )
     }
 
     #[test]
-    fn a_certificate_says_what_the_authority_decided() {
+    fn a_certificate_has_the_fields_that_the_ca_chose() {
         let root = RootCa::generate(NOW).unwrap();
-        let request = NodeKey::generate().unwrap().request().unwrap();
+        let request = NodeKey::generate().unwrap().signing_request().unwrap();
         let day = Millis::from_secs(86_400);
-        let issued = root.issue(&request, &subject(Role::Worker), day, NOW).unwrap();
+        let issued = root.issue(&request, &subject(CertificateRole::Worker), day, NOW).unwrap();
         let found = &issued.identity;
         assert_eq!(
             (found.node, found.cluster),
-            (subject(Role::Worker).node, subject(Role::Worker).cluster)
+            (subject(CertificateRole::Worker).node, subject(CertificateRole::Worker).cluster)
         );
-        assert_eq!(found.role, Role::Worker);
+        assert_eq!(found.role, CertificateRole::Worker);
         assert_eq!(found.not_before, NOW - limits::CERTIFICATE_BACKDATE);
         assert_eq!(found.not_after, NOW + day);
-        let again = root.issue(&request, &subject(Role::Worker), day, NOW).unwrap();
+        let again = root.issue(&request, &subject(CertificateRole::Worker), day, NOW).unwrap();
         assert_ne!(found.serial, again.identity.serial);
     }
 
@@ -315,7 +320,7 @@ mod tests {
         let der = certificates(&issued.chain_pem).unwrap().remove(0);
         let parsed = identity::parse(&der).unwrap();
         assert!(!parsed.is_ca());
-        assert_eq!(issued.identity.role, Role::Worker);
+        assert_eq!(issued.identity.role, CertificateRole::Worker);
         let usage = parsed.extended_key_usage().unwrap().unwrap().value;
         assert!(usage.client_auth && usage.server_auth && !usage.code_signing);
         assert!(!parsed.key_usage().unwrap().unwrap().value.key_cert_sign());
@@ -325,7 +330,7 @@ mod tests {
 
     #[test]
     fn bad_requests_are_refused_with_the_reason() {
-        let good = NodeKey::generate().unwrap().request().unwrap();
+        let good = NodeKey::generate().unwrap().signing_request().unwrap();
         let long = Millis::from_secs(7_200);
         let tampered = {
             let block = pem::parse(&good).unwrap();
@@ -351,15 +356,16 @@ mod tests {
     #[test]
     fn a_certificate_never_outlives_its_root() {
         let root = RootCa::generate(NOW).unwrap();
-        let request = NodeKey::generate().unwrap().request().unwrap();
+        let request = NodeKey::generate().unwrap().signing_request().unwrap();
         let late = root.not_after() - Millis::from_secs(7_200);
         let expiry = limits::CERTIFICATE_EXPIRY_DEFAULT;
-        let issued = root.issue(&request, &subject(Role::Manager), expiry, late).unwrap();
+        let issued =
+            root.issue(&request, &subject(CertificateRole::Manager), expiry, late).unwrap();
         assert_eq!(issued.identity.not_after, root.not_after());
     }
 
     #[test]
-    fn a_root_comes_back_and_mixed_up_parts_are_refused() {
+    fn a_root_round_trips_and_mismatched_parts_are_rejected() {
         let (a, b) = (RootCa::generate(NOW).unwrap(), RootCa::generate(NOW).unwrap());
         let back = RootCa::from_pem(&a.certificate_pem(), a.key_pem()).unwrap();
         assert_eq!(back.digest(), a.digest());
@@ -368,9 +374,14 @@ mod tests {
         assert!(matches!(mixed, CaError::KeyMismatch), "{mixed}");
         let key = NodeKey::generate().unwrap();
         let expiry = limits::CERTIFICATE_EXPIRY_DEFAULT;
-        let leaf = a.issue(&key.request().unwrap(), &subject(Role::Manager), expiry, NOW);
+        let leaf = a.issue(
+            &key.signing_request().unwrap(),
+            &subject(CertificateRole::Manager),
+            expiry,
+            NOW,
+        );
         let no_ca = RootCa::from_pem(&leaf.unwrap().chain_pem, key.pem()).unwrap_err();
-        assert!(matches!(no_ca, CaError::NotAnAuthority), "{no_ca}");
+        assert!(matches!(no_ca, CaError::NotACa), "{no_ca}");
         assert!(!format!("{a:?}").contains("KEY"));
     }
 }

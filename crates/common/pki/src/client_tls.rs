@@ -24,7 +24,7 @@ use crate::verify::provider;
 
 /// PEM files: `ca.pem`, `cert.pem` and `key.pem` of Docker's clients and daemons.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientFiles {
+pub struct ClientTlsFiles {
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -44,9 +44,9 @@ pub enum ClientTlsError {
     #[error("{path} must hold a private key in PEM, without a passphrase")]
     Key { path: String },
     #[error("the certificate, its key and the authority cannot be used together")]
-    Together(#[source] rustls::Error),
+    Mismatch(#[source] rustls::Error),
     #[error("the authority cannot be used")]
-    Authority(#[source] rustls::client::VerifierBuilderError),
+    Ca(#[source] rustls::client::VerifierBuilderError),
 }
 
 fn read(path: &Path) -> Result<String, ClientTlsError> {
@@ -60,7 +60,7 @@ fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
     if chain.is_empty() { Err(wrong()) } else { Ok(chain) }
 }
 
-impl ClientFiles {
+impl ClientTlsFiles {
     fn key(&self) -> Result<PrivateKeyDer<'static>, ClientTlsError> {
         let wrong = |_| ClientTlsError::Key { path: self.key.display().to_string() };
         PrivateKeyDer::from_pem_slice(read(&self.key)?.as_bytes()).map_err(wrong)
@@ -69,7 +69,7 @@ impl ClientFiles {
     fn roots(&self) -> Result<Arc<RootCertStore>, ClientTlsError> {
         let mut roots = RootCertStore::empty();
         for root in chain(&self.ca)? {
-            roots.add(root).map_err(ClientTlsError::Together)?;
+            roots.add(root).map_err(ClientTlsError::Mismatch)?;
         }
         Ok(Arc::new(roots))
     }
@@ -79,10 +79,10 @@ impl ClientFiles {
         let clients = WebPkiClientVerifier::builder_with_provider(self.roots()?, provider());
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(ClientTlsError::Together)?
-            .with_client_cert_verifier(clients.build().map_err(ClientTlsError::Authority)?)
+            .map_err(ClientTlsError::Mismatch)?
+            .with_client_cert_verifier(clients.build().map_err(ClientTlsError::Ca)?)
             .with_single_cert(chain(&self.cert)?, self.key()?)
-            .map_err(ClientTlsError::Together)?;
+            .map_err(ClientTlsError::Mismatch)?;
         Ok(ClientAcceptor(TlsAcceptor::from(Arc::new(config))))
     }
 
@@ -91,10 +91,10 @@ impl ClientFiles {
         let servers = WebPkiServerVerifier::builder_with_provider(self.roots()?, provider());
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(ClientTlsError::Together)?
-            .with_webpki_verifier(servers.build().map_err(ClientTlsError::Authority)?)
+            .map_err(ClientTlsError::Mismatch)?
+            .with_webpki_verifier(servers.build().map_err(ClientTlsError::Ca)?)
             .with_client_auth_cert(chain(&self.cert)?, self.key()?)
-            .map_err(ClientTlsError::Together)?;
+            .map_err(ClientTlsError::Mismatch)?;
         Ok(ClientConnector(TlsConnector::from(Arc::new(config))))
     }
 }

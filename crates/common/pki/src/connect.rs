@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::identity::Role;
+use crate::identity::CertificateRole;
 use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, KEEP_ALIVE_PERIOD, KEEP_ALIVE_TIMEOUT};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
 
@@ -26,11 +26,11 @@ pub use crate::verify::{ExpectedPeer, PeerMismatch};
 
 /// Opens one connection per call, to the address in the URI.
 #[derive(Debug, Clone)]
-pub struct Connector {
+pub struct TlsDialer {
     config: Arc<ClientConfig>,
 }
 
-impl Connector {
+impl TlsDialer {
     pub(crate) fn from_config(config: Arc<ClientConfig>) -> Self {
         Self { config }
     }
@@ -38,7 +38,7 @@ impl Connector {
 
 /// Returns a dialer that presents this node's certificate and expects a manager of its cluster.
 /// Fails only if the build lacks TLS 1.3.
-pub fn connector(tls: &Arc<NodeTls>, expected: ExpectedPeer) -> Result<Connector, TlsError> {
+pub fn connector(tls: &Arc<NodeTls>, expected: ExpectedPeer) -> Result<TlsDialer, TlsError> {
     connector_for(tls, expected, PROTOCOL_HTTP)
 }
 
@@ -50,15 +50,15 @@ pub fn connector_for(
     tls: &Arc<NodeTls>,
     expected: ExpectedPeer,
     protocol: &[u8],
-) -> Result<Connector, TlsError> {
-    tls.client_config(expected, protocol).map(Connector::from_config)
+) -> Result<TlsDialer, TlsError> {
+    tls.client_config(expected, protocol).map(TlsDialer::from_config)
 }
 
 /// A channel to `address` (`host:port`), dialled at the first call and again after each break.
 ///
 /// # Errors
 /// When `address` is not `host:port`.
-pub fn channel(address: &str, connector: Connector) -> Result<Channel, AddressError> {
+pub fn channel(address: &str, connector: TlsDialer) -> Result<Channel, AddressError> {
     let wrong = || AddressError(address.to_owned());
     if address.rsplit_once(':').is_none_or(|(host, _)| host.is_empty()) {
         return Err(wrong());
@@ -79,7 +79,7 @@ pub fn channel(address: &str, connector: Connector) -> Result<Channel, AddressEr
 #[error("address must be host:port, not {0:?}")]
 pub struct AddressError(String);
 
-impl Connector {
+impl TlsDialer {
     /// Opens a plain TLS stream to `address`, for protocols other than gRPC. Fails on a timeout, or
     /// if the peer is not the expected one.
     pub async fn open(
@@ -94,12 +94,12 @@ impl Connector {
 /// of an older release.
 #[must_use]
 pub fn is_unknown_protocol(error: &(dyn std::error::Error + 'static)) -> bool {
-    let refused = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
+    let rejected = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
     let mut next = Some(error);
     while let Some(error) = next {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        if inner.or_else(|| error.downcast_ref()) == Some(&refused) {
+        if inner.or_else(|| error.downcast_ref()) == Some(&rejected) {
             return true;
         }
         next = error.source();
@@ -107,7 +107,7 @@ pub fn is_unknown_protocol(error: &(dyn std::error::Error + 'static)) -> bool {
     false
 }
 
-impl tower::Service<Uri> for Connector {
+impl tower::Service<Uri> for TlsDialer {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -119,20 +119,21 @@ impl tower::Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let config = Arc::clone(&self.config);
         Box::pin(async move {
-            let authority = uri.authority().map_or("", http::uri::Authority::as_str);
-            dial(config, authority).await.map(TokioIo::new)
+            let ca = uri.authority().map_or("", http::uri::Authority::as_str);
+            dial(config, ca).await.map(TokioIo::new)
         })
     }
 }
 
-async fn dial(config: Arc<ClientConfig>, authority: &str) -> io::Result<TlsStream<TcpStream>> {
-    let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("{what} {authority}"));
-    let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(authority))
+async fn dial(config: Arc<ClientConfig>, ca: &str) -> io::Result<TlsStream<TcpStream>> {
+    let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("{what} {ca}"));
+    let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(ca))
         .await
         .map_err(|_| late("no connection to"))??;
     tcp.set_nodelay(true)?;
     // The name is fixed. The verifier reads the peer's identity from its subject.
-    let name = ServerName::try_from(Role::Manager.unit()).map_err(io::Error::other)?;
+    let name = ServerName::try_from(CertificateRole::Manager.organizational_unit())
+        .map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
         .await
         .map_err(|_| late("no tls handshake with"))?

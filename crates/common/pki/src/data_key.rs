@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::files::FilesError;
-use crate::lock::DiskLock;
+use crate::autolock::DiskLock;
+use crate::files::IdentityFilesError;
 use crate::token::random;
 
 /// A manager's own data key.
@@ -61,9 +61,9 @@ impl DataKey {
     /// # Errors
     /// When the file exists or cannot be written.
     pub fn save_new(&self, path: &Path, lock: &DiskLock) -> Result<(), DataKeyError> {
-        if path.try_exists().map_err(|source| FilesError::read(path, source))? {
+        if path.try_exists().map_err(|source| IdentityFilesError::read(path, source))? {
             let source = io::Error::from(io::ErrorKind::AlreadyExists);
-            return Err(FilesError::write(path, source).into());
+            return Err(IdentityFilesError::write(path, source).into());
         }
         let mut text = Zeroizing::new(format!("{MAGIC}{FORMAT}\n"));
         for byte in self.0 {
@@ -95,7 +95,7 @@ pub enum DataKeyError {
     Format { path: PathBuf, format: String },
     /// Reading or writing failed.
     #[error(transparent)]
-    Files(#[from] FilesError),
+    Files(#[from] IdentityFilesError),
 }
 
 const MAGIC: &str = "shoal-data-key ";
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn comes_back_and_is_private() {
+    fn round_trips_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data.key");
         assert_eq!(DataKey::load(&path, &clear()).unwrap(), None);

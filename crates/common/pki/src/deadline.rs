@@ -12,41 +12,43 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::limits::{GREETING_BYTES, GREETING_TIMEOUT, STRANGER_LIFE, STRANGERS_MAX};
+use crate::limits::{
+    ANONYMOUS_CONNECTIONS_MAX, ANONYMOUS_LIFETIME, PREFACE_BYTES, PREFACE_TIMEOUT,
+};
 
 /// Decides when a connection must be closed.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ConnectionDeadline {
     begun: Instant,
     /// Bytes that are still missing in the peer's greeting.
     missing: usize,
-    is_stranger: bool,
+    is_anonymous: bool,
     /// `None` when the connection may last.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Resolves when newer anonymous connections need the slot.
-    place: Option<oneshot::Receiver<()>>,
+    slot: Option<oneshot::Receiver<()>>,
 }
 
-impl Patience {
-    pub(crate) fn new(is_stranger: bool) -> Self {
-        let begun = Instant::now();
-        let deadline = Some(Box::pin(sleep_until(begun + GREETING_TIMEOUT)));
-        Self { begun, missing: GREETING_BYTES, is_stranger, deadline, place: None }
+impl ConnectionDeadline {
+    pub(crate) fn new(is_anonymous: bool) -> Self {
+        let started = Instant::now();
+        let deadline = Some(Box::pin(sleep_until(started + PREFACE_TIMEOUT)));
+        Self { begun: started, missing: PREFACE_BYTES, is_anonymous, deadline, slot: None }
     }
 
     pub(crate) fn hold(&mut self, place: oneshot::Receiver<()>) {
-        self.place = Some(place);
+        self.slot = Some(place);
     }
 
     /// Counts bytes received from the peer.
-    pub(crate) fn heard(&mut self, bytes: usize) {
+    pub(crate) fn on_read(&mut self, bytes: usize) {
         if self.missing == 0 {
             return;
         }
         self.missing = self.missing.saturating_sub(bytes);
         if self.missing == 0 {
-            let life = self.begun + STRANGER_LIFE;
-            self.deadline = self.is_stranger.then(|| Box::pin(sleep_until(life)));
+            let life = self.begun + ANONYMOUS_LIFETIME;
+            self.deadline = self.is_anonymous.then(|| Box::pin(sleep_until(life)));
         }
     }
 
@@ -58,7 +60,7 @@ impl Patience {
         {
             return Poll::Ready(io::ErrorKind::TimedOut.into());
         }
-        if let Some(place) = &mut self.place
+        if let Some(place) = &mut self.slot
             && Pin::new(place).poll(cx).is_ready()
         {
             return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
@@ -69,22 +71,22 @@ impl Patience {
 
 /// The open connections without a certificate, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Strangers {
-    places: VecDeque<oneshot::Sender<()>>,
+pub(crate) struct AnonymousSlots {
+    slots: VecDeque<oneshot::Sender<()>>,
 }
 
-impl Strangers {
+impl AnonymousSlots {
     /// Takes a slot, evicting the oldest connection if none is free.
-    pub(crate) fn enter(&mut self) -> oneshot::Receiver<()> {
-        if self.places.len() >= STRANGERS_MAX {
-            self.places.retain(|place| !place.is_closed());
+    pub(crate) fn acquire(&mut self) -> oneshot::Receiver<()> {
+        if self.slots.len() >= ANONYMOUS_CONNECTIONS_MAX {
+            self.slots.retain(|place| !place.is_closed());
         }
-        if self.places.len() >= STRANGERS_MAX {
-            self.places.pop_front();
+        if self.slots.len() >= ANONYMOUS_CONNECTIONS_MAX {
+            self.slots.pop_front();
             tracing::debug!("oldest connection without certificate ended");
         }
         let (held, place) = oneshot::channel();
-        self.places.push_back(held);
+        self.slots.push_back(held);
         place
     }
 }

@@ -15,7 +15,7 @@ use tonic::transport::server::Connected;
 
 use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::tls::PROTOCOL_HTTP;
-use crate::{ExpectedPeer, NodeTls, Role, TlsConn, accept_stream};
+use crate::{CertificateRole, ExpectedPeer, NodeTls, TlsConn, accept_stream};
 
 /// Waits for `node` to connect, then closes the port. Connections from others are dropped.
 ///
@@ -41,6 +41,7 @@ pub async fn connect(
     let config = tls.client_config_for(ExpectedPeer { node: Some(node) }, None, PROTOCOL_HTTP);
     let connector = TlsConnector::from(config.map_err(io::Error::other)?);
     // The verifier reads the subject, not this name.
-    let name = ServerName::try_from(Role::Worker.unit()).map_err(io::Error::other)?;
+    let name = ServerName::try_from(CertificateRole::Worker.organizational_unit())
+        .map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, connector.connect(name, tcp)).await?
 }

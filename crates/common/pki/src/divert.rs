@@ -22,9 +22,9 @@ use crate::tls::{NodeTls, TlsError};
 
 /// Routes the connections of one protocol to a channel.
 #[derive(Debug, Clone)]
-pub struct Divert {
+pub struct ProtocolDivert {
     protocol: &'static [u8],
-    taker: mpsc::Sender<DivertedConnection>,
+    receiver: mpsc::Sender<DivertedConnection>,
 }
 
 /// A connection whose ClientHello has been read, but whose handshake is not complete.
@@ -34,16 +34,16 @@ pub struct DivertedConnection {
     addr: SocketAddr,
 }
 
-impl Divert {
+impl ProtocolDivert {
     /// Connections whose client asks for `protocol` go to `taker`.
     #[must_use]
-    pub const fn new(protocol: &'static [u8], taker: mpsc::Sender<DivertedConnection>) -> Self {
-        Self { protocol, taker }
+    pub const fn new(protocol: &'static [u8], receiver: mpsc::Sender<DivertedConnection>) -> Self {
+        Self { protocol, receiver }
     }
 
     pub(crate) fn wants(&self, start: &StartHandshake<TcpStream>) -> bool {
-        let asked = start.client_hello().alpn();
-        asked.is_some_and(|mut asked| asked.any(|protocol| protocol == self.protocol))
+        let requested = start.client_hello().alpn();
+        requested.is_some_and(|mut requested| requested.any(|protocol| protocol == self.protocol))
     }
 
     pub(crate) fn hand_over(
@@ -53,7 +53,7 @@ impl Divert {
     ) -> io::Result<()> {
         let StartHandshake { accepted, io, .. } = start;
         let diverted = DivertedConnection { accepted, tcp: io.into_std()?, addr };
-        self.taker.try_send(diverted).map_err(|_| io::Error::other("nobody takes it over"))
+        self.receiver.try_send(diverted).map_err(|_| io::Error::other("nobody takes it over"))
     }
 }
 

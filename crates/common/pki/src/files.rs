@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use crate::autolock::DiskLock;
 use crate::ca;
 use crate::identity::{self, IdentityError};
 use crate::key::NodeKey;
 use crate::limits::KEY_FILE_BYTES_MAX;
-use crate::lock::DiskLock;
 
 /// The directory of a node's identity.
 #[derive(Debug, Clone)]
@@ -51,14 +51,15 @@ impl IdentityFiles {
     ///
     /// # Errors
     /// When a file cannot be read, is damaged, or no key fits the certificate.
-    pub fn load(&self) -> Result<Option<StoredIdentity>, FilesError> {
+    pub fn load(&self) -> Result<Option<StoredIdentity>, IdentityFilesError> {
         let Some(chain) = read_private(&self.certificate())? else { return Ok(None) };
-        let missing = |path: PathBuf| FilesError::read(&path, io::ErrorKind::NotFound.into());
+        let missing =
+            |path: PathBuf| IdentityFilesError::read(&path, io::ErrorKind::NotFound.into());
         let keys = self.lock.read(&self.key())?.ok_or_else(|| missing(self.key()))?;
         let roots = read_private(&self.roots())?.ok_or_else(|| missing(self.roots()))?;
         let public = self.public_key(&chain)?;
         let key = keys_of(&keys).into_iter().find(|key| key.public() == public);
-        let key = key.ok_or_else(|| FilesError::NoKey(self.key()))?;
+        let key = key.ok_or_else(|| IdentityFilesError::NoKey(self.key()))?;
         Ok(Some(StoredIdentity { key, chain_pem: chain.to_string(), roots_pem: roots.to_string() }))
     }
 
@@ -66,10 +67,10 @@ impl IdentityFiles {
     ///
     /// # Errors
     /// When a file cannot be written, or the key does not fit the certificate.
-    pub fn save(&self, new: &StoredIdentity) -> Result<(), FilesError> {
+    pub fn save(&self, new: &StoredIdentity) -> Result<(), IdentityFilesError> {
         self.create_dir()?;
         if self.public_key(&new.chain_pem)? != new.key.public() {
-            return Err(FilesError::NoKey(self.key()));
+            return Err(IdentityFilesError::NoKey(self.key()));
         }
         let mut keys = Zeroizing::new(new.key.pem().to_owned());
         if let Ok(Some(old)) = self.load()
@@ -84,14 +85,14 @@ impl IdentityFiles {
     }
 
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-    fn create_dir(&self) -> Result<(), FilesError> {
-        private_dir(&self.dir)?;
+    fn create_dir(&self) -> Result<(), IdentityFilesError> {
+        create_private_dir(&self.dir)?;
         std::fs::set_permissions(&self.dir, PermissionsExt::from_mode(0o700))
-            .map_err(|source| FilesError::write(&self.dir, source))
+            .map_err(|source| IdentityFilesError::write(&self.dir, source))
     }
 
-    fn public_key(&self, chain_pem: &str) -> Result<Vec<u8>, FilesError> {
-        let damaged = |source| FilesError::Certificate { path: self.certificate(), source };
+    fn public_key(&self, chain_pem: &str) -> Result<Vec<u8>, IdentityFilesError> {
+        let damaged = |source| IdentityFilesError::Certificate { path: self.certificate(), source };
         let chain = ca::certificates(chain_pem);
         let chain = chain.map_err(|_| damaged(IdentityError::Certificate))?;
         let leaf = chain.first().ok_or_else(|| damaged(IdentityError::Certificate))?;
@@ -116,7 +117,7 @@ impl IdentityFiles {
 
 /// The identity files could not be read or written.
 #[derive(Debug, thiserror::Error)]
-pub enum FilesError {
+pub enum IdentityFilesError {
     /// Look at the path's permissions and at the disk.
     #[error("{path} could not be read")]
     Read {
@@ -146,7 +147,7 @@ pub enum FilesError {
     NoKey(PathBuf),
 }
 
-impl FilesError {
+impl IdentityFilesError {
     pub(crate) fn read(path: &Path, source: io::Error) -> Self {
         Self::Read { path: path.to_owned(), source }
     }
@@ -161,30 +162,30 @@ impl FilesError {
 ///
 /// # Errors
 /// When it cannot be made.
-pub fn private_dir(path: &Path) -> Result<(), FilesError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| FilesError::write(path, source))
+pub fn create_private_dir(path: &Path) -> Result<(), IdentityFilesError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|source| IdentityFilesError::write(path, source))
 }
 
 /// Replaces `path` with `bytes`: temporary file beside it, fsync, rename, fsync of the directory.
 ///
 /// # Errors
 /// When any step fails; `path` is then as it was, or already new.
-pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FilesError> {
+pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IdentityFilesError> {
     safefs::write_atomic_with_mode(path, bytes, mode)
-        .map_err(|source| FilesError::write(path, source))
+        .map_err(|source| IdentityFilesError::write(path, source))
 }
 
 /// The text of a small file; `None` when there is none.
-pub(crate) fn read_private(path: &Path) -> Result<Option<Zeroizing<String>>, FilesError> {
+pub(crate) fn read_private(path: &Path) -> Result<Option<Zeroizing<String>>, IdentityFilesError> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(|source| FilesError::read(path, source))?,
+        opened => opened.map_err(|source| IdentityFilesError::read(path, source))?,
     };
     let mut text = Zeroizing::new(String::new());
     file.take(KEY_FILE_BYTES_MAX)
         .read_to_string(&mut text)
-        .map_err(|source| FilesError::read(path, source))?;
+        .map_err(|source| IdentityFilesError::read(path, source))?;
     Ok(Some(text))
 }
 
@@ -199,19 +200,20 @@ mod tests {
     use base::{Id, Timestamp};
 
     use super::*;
-    use crate::{Role, RootCa, Subject, limits, wall_now};
+    use crate::{CertificateRole, CertificateSubject, RootCa, limits, wall_now};
 
     fn stored(root: &RootCa) -> StoredIdentity {
         let key = NodeKey::generate().unwrap();
         let (node, cluster) = (Id::from_u128(1).unwrap(), Id::from_u128(2).unwrap());
-        let subject = Subject { node, role: Role::Worker, cluster };
+        let subject = CertificateSubject { node, role: CertificateRole::Worker, cluster };
         let expiry = limits::CERTIFICATE_EXPIRY_DEFAULT;
-        let issued = root.issue(&key.request().unwrap(), &subject, expiry, wall_now()).unwrap();
+        let issued =
+            root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now()).unwrap();
         StoredIdentity { key, chain_pem: issued.chain_pem, roots_pem: root.certificate_pem() }
     }
 
     #[test]
-    fn comes_back_private() {
+    fn round_trips_with_private_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let files = IdentityFiles::new(dir.path().join("certificates"));
         assert!(files.load().unwrap().is_none());
@@ -259,9 +261,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = IdentityFiles::new(dir.path());
         let mixed = StoredIdentity { key: b.key.clone(), ..a.clone() };
-        assert!(matches!(files.save(&mixed), Err(FilesError::NoKey(_))));
+        assert!(matches!(files.save(&mixed), Err(IdentityFilesError::NoKey(_))));
         files.save(&a).unwrap();
         write_atomic(&files.key(), b.key.pem().as_bytes(), 0o600).unwrap();
-        assert!(matches!(files.load(), Err(FilesError::NoKey(_))));
+        assert!(matches!(files.load(), Err(IdentityFilesError::NoKey(_))));
     }
 }

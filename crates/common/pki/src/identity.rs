@@ -12,15 +12,15 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
 /// Role of a node, as the organisational unit of its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Role {
+pub enum CertificateRole {
     Manager,
     Worker,
 }
 
-impl Role {
+impl CertificateRole {
     /// The organizational unit for this role.
     #[must_use]
-    pub const fn unit(self) -> &'static str {
+    pub const fn organizational_unit(self) -> &'static str {
         match self {
             Self::Manager => "swarm-manager",
             Self::Worker => "swarm-worker",
@@ -28,7 +28,7 @@ impl Role {
     }
 }
 
-impl Display for Role {
+impl Display for CertificateRole {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Manager => "manager",
@@ -37,7 +37,7 @@ impl Display for Role {
     }
 }
 
-impl FromStr for Role {
+impl FromStr for CertificateRole {
     type Err = IdentityError;
 
     /// Reads the organisational unit.
@@ -52,11 +52,11 @@ impl FromStr for Role {
 
 /// A node as its certificate names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentity {
     /// Subject CN.
     pub node: Id,
     /// Subject OU.
-    pub role: Role,
+    pub role: CertificateRole,
     /// Subject O.
     pub cluster: Id,
     /// Serial number, lower-case hexadecimal.
@@ -67,7 +67,7 @@ pub struct Identity {
     pub not_after: Timestamp,
 }
 
-impl Identity {
+impl NodeIdentity {
     /// Reads the identity out of one DER certificate.
     ///
     /// # Errors

@@ -49,7 +49,7 @@ impl NodeKey {
     ///
     /// # Errors
     /// When signing fails, which only a broken provider does.
-    pub fn request(&self) -> Result<String, KeyError> {
+    pub fn signing_request(&self) -> Result<String, KeyError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         let request = params.serialize_request(&self.pair()?).map_err(KeyError::Request)?;

@@ -31,14 +31,14 @@ pub const HANDSHAKE_EVICT_AGE: Duration = Duration::from_millis(500);
 /// From accept or dial to a finished handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// From the end of the handshake to the HTTP/2 preface, which clients send at once.
-pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 preface. None of that protocol's own limits apply before it.
-pub const GREETING_BYTES: usize = 24;
+pub const PREFACE_BYTES: usize = 24;
 /// Concurrent connections without a certificate. Only joining nodes need one, briefly.
-pub const STRANGERS_MAX: usize = 512;
+pub const ANONYMOUS_CONNECTIONS_MAX: usize = 512;
 /// A connection without a certificate is closed after this long. A join makes one request of at
 /// most 10 s.
-pub const STRANGER_LIFE: Duration = Duration::from_secs(30);
+pub const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(30);
 /// Pause after `accept` failed (no file descriptors left), before the next attempt.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// From dial to an established TCP connection.

@@ -17,7 +17,7 @@ const BACKLOG: u32 = 1_024;
 /// When the address is not this host's, or somebody listens there.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.is_ipv4() && address.ip().is_unspecified() {
-        match listen_on_both(address.port()) {
+        match listen_dual_stack(address.port()) {
             // The kernel has no IPv6, or it is switched off.
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}
             done => return done,
@@ -26,7 +26,7 @@ pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-fn listen_on_both(port: u16) -> io::Result<TcpListener> {
+fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
     socket.set_reuseaddr(true)?;
     setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_address_is_both_families_and_one_address_is_one() {
+    async fn the_wildcard_address_is_dual_stack() {
         let any = listen("0.0.0.0:0".parse().unwrap()).await.unwrap();
         let port = any.local_addr().unwrap().port();
         TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -50,7 +50,7 @@ mod tests {
         }
         let taken = listen(SocketAddr::from(([0, 0, 0, 0], port))).await.unwrap_err();
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
-        let one = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        assert!(one.local_addr().unwrap().is_ipv4());
+        let item = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        assert!(item.local_addr().unwrap().is_ipv4());
     }
 }

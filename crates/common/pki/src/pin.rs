@@ -9,15 +9,15 @@ use rustls::client::Resumption;
 use rustls_pki_types::CertificateDer;
 
 use crate::ca;
-use crate::connect::Connector;
+use crate::connect::TlsDialer;
 use crate::tls::{PROTOCOL_HTTP, TlsError};
 use crate::token::CaDigest;
-use crate::verify::{PeerMismatch, PinCheck, provider};
+use crate::verify::{PeerMismatch, PinVerifier, provider};
 
 /// Dials managers that chain up to one pinned root, showing no certificate.
 #[derive(Debug, Clone)]
 pub struct PinnedConnector {
-    pin: Arc<Pin>,
+    pin: Arc<RootPin>,
     config: Arc<ClientConfig>,
 }
 
@@ -27,12 +27,12 @@ impl PinnedConnector {
     /// # Errors
     /// Only when the provider lacks TLS 1.3, which a build decides.
     pub fn new(digest: CaDigest) -> Result<Self, TlsError> {
-        let pin = Arc::new(Pin { digest, outcome: Mutex::new(None) });
+        let pin = Arc::new(RootPin { digest, outcome: Mutex::new(None) });
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Provider)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(PinCheck { pin: Arc::clone(&pin) }))
+            .with_custom_certificate_verifier(Arc::new(PinVerifier { pin: Arc::clone(&pin) }))
             .with_no_client_auth();
         config.alpn_protocols = vec![PROTOCOL_HTTP.to_vec()];
         config.resumption = Resumption::disabled();
@@ -41,8 +41,8 @@ impl PinnedConnector {
 
     /// For `Endpoint::connect_with_connector_lazy`; see [`crate::channel`].
     #[must_use]
-    pub fn connector(&self) -> Connector {
-        Connector::from_config(Arc::clone(&self.config))
+    pub fn connector(&self) -> TlsDialer {
+        TlsDialer::from_config(Arc::clone(&self.config))
     }
 
     /// The root of the cluster, PEM, once a handshake was done.
@@ -72,12 +72,12 @@ pub enum PinError {
 
 /// Root digest that is looked for, and the result of the last handshake.
 #[derive(Debug)]
-pub(crate) struct Pin {
+pub(crate) struct RootPin {
     digest: CaDigest,
     outcome: Mutex<Option<Result<CertificateDer<'static>, PeerMismatch>>>,
 }
 
-impl Pin {
+impl RootPin {
     pub(crate) fn digest(&self) -> CaDigest {
         self.digest
     }

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renews_between_half_and_four_fifths_of_life() {
+    fn renews_between_half_and_four_fifths_of_the_lifetime() {
         let issued = Timestamp(1_000_000_000_000);
         let begin = issued - CERTIFICATE_BACKDATE;
         let end = issued + Millis(1_000_000);

@@ -14,8 +14,8 @@ impl RootCa {
     ///
     /// # Errors
     /// When the system has no entropy, or the provider refuses to sign.
-    pub fn link_to(&self, next: &Self, now: Timestamp) -> Result<String, CaError> {
-        let params = ca::authority_params(self.not_after().min(next.not_after()), 0, now)?;
+    pub fn cross_sign(&self, next: &Self, now: Timestamp) -> Result<String, CaError> {
+        let params = ca::ca_params(self.not_after().min(next.not_after()), 0, now)?;
         let linked = params.signed_by(&next.key().pair()?, &self.issuer()?);
         Ok(linked.map_err(CaError::Sign)?.pem())
     }
@@ -26,11 +26,11 @@ impl RootCa {
 ///
 /// # Errors
 /// When the text does not hold certificates.
-pub fn trust_of(roots_pem: &str) -> Result<String, CaError> {
-    Ok(name_of(&ca::certificates(roots_pem)?))
+pub fn trust_digest(roots_pem: &str) -> Result<String, CaError> {
+    Ok(digest_of(&ca::certificates(roots_pem)?))
 }
 
-pub(crate) fn name_of(roots: &[CertificateDer<'_>]) -> String {
+pub(crate) fn digest_of(roots: &[CertificateDer<'_>]) -> String {
     let mut digests: Vec<String> =
         roots.iter().map(|root| CaDigest::of(root).to_string()).collect();
     digests.sort();
@@ -43,30 +43,33 @@ mod tests {
     use rustls_pki_types::UnixTime;
 
     use super::*;
-    use crate::Subject;
-    use crate::identity::{Role, wall_now};
+    use crate::CertificateSubject;
+    use crate::identity::{CertificateRole, wall_now};
     use crate::key::NodeKey;
     use crate::verify::Trust;
 
     /// `true` if a node with these roots accepts a server with this chain.
-    fn is_believed(chain: &str, roots: &str) -> bool {
+    fn is_trusted(chain: &str, roots: &str) -> bool {
         let (chain, roots) = (ca::certificates(chain).unwrap(), ca::certificates(roots).unwrap());
         let trust = Trust::new(&roots).unwrap();
-        trust.check_server(&chain[0], &chain[1..], Role::Manager, UnixTime::now()).is_ok()
+        trust
+            .check_server(&chain[0], &chain[1..], CertificateRole::Manager, UnixTime::now())
+            .is_ok()
     }
 
     #[test]
-    fn with_the_link_each_side_is_believed_by_nodes_that_know_either_authority() {
+    fn a_cross_signed_chain_is_trusted_under_either_ca() {
         let now = wall_now();
         let (old, new) = (RootCa::generate(now).unwrap(), RootCa::generate(now).unwrap());
         let id = |number| Id::from_u128(number).unwrap();
-        let subject = Subject { node: id(7), role: Role::Manager, cluster: id(9) };
+        let subject =
+            CertificateSubject { node: id(7), role: CertificateRole::Manager, cluster: id(9) };
         let issued = |root: &RootCa| {
-            let request = NodeKey::generate().unwrap().request().unwrap();
+            let request = NodeKey::generate().unwrap().signing_request().unwrap();
             root.issue(&request, &subject, Millis::from_secs(7_200), now).unwrap().chain_pem
         };
         let (before, bare) = (issued(&old), issued(&new));
-        let linked = bare.clone() + &old.link_to(&new, now).unwrap();
+        let linked = bare.clone() + &old.cross_sign(&new, now).unwrap();
         let (old, new) = (old.certificate_pem(), new.certificate_pem());
         let both = old.clone() + &new;
         for (chain, roots, expected) in [
@@ -79,17 +82,17 @@ mod tests {
             (&bare, &old, false),
             (&bare, &new, true),
         ] {
-            assert_eq!(is_believed(chain, roots), expected);
+            assert_eq!(is_trusted(chain, roots), expected);
         }
     }
 
     #[test]
-    fn a_trust_is_named_by_its_roots_alone() {
+    fn the_trust_digest_depends_only_on_the_roots() {
         let root = || RootCa::generate(wall_now()).unwrap().certificate_pem();
-        let (one, two) = (root(), root());
-        let named = |text: &str| trust_of(text).unwrap();
-        assert_eq!(named(&format!("{one}{two}")), named(&format!("\n{two}\n\n{one}")));
-        assert_ne!(named(&one), named(&two));
-        assert_ne!(named(&one), named(&format!("{one}{two}")));
+        let (item, two) = (root(), root());
+        let named = |text: &str| trust_digest(text).unwrap();
+        assert_eq!(named(&format!("{item}{two}")), named(&format!("\n{two}\n\n{item}")));
+        assert_ne!(named(&item), named(&two));
+        assert_ne!(named(&item), named(&format!("{item}{two}")));
     }
 }

@@ -15,21 +15,21 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::ca::{self, CaError};
-use crate::identity::{Identity, IdentityError};
+use crate::identity::{IdentityError, NodeIdentity};
 use crate::key::NodeKey;
-use crate::succession::name_of;
-use crate::verify::{ClientCheck, ExpectedPeer, ServerCheck, Trust, provider};
+use crate::rotation::digest_of;
+use crate::verify::{ClientVerifier, ExpectedPeer, ServerVerifier, Trust, provider};
 
 /// Certificate and trust of this node.
 pub struct NodeTls {
-    own: ArcSwap<Own>,
+    own: ArcSwap<OwnCertificate>,
     trust: ArcSwap<Trust>,
 }
 
-struct Own {
-    identity: Identity,
+struct OwnCertificate {
+    identity: NodeIdentity,
     /// The digest of the trusted roots.
-    trust_name: String,
+    trust_digest: String,
     /// Shown to servers: the chain alone.
     client: Arc<CertifiedKey>,
     /// Shown to clients: with the roots, of which a joining node looks for the pinned one.
@@ -62,18 +62,18 @@ impl NodeTls {
 
     /// Returns this node's identity by its newest certificate.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NodeIdentity {
         self.own.load().identity.clone()
     }
 
-    /// The digest of the trusted roots. See [`crate::trust_of`].
+    /// The digest of the trusted roots. See [`crate::trust_digest`].
     #[must_use]
-    pub fn trust_name(&self) -> String {
-        self.own.load().trust_name.clone()
+    pub fn trust_digest(&self) -> String {
+        self.own.load().trust_digest.clone()
     }
 
     /// For the listening side, speaking `protocol` (ALPN). Clients may come without a
-    /// certificate: see [`crate::require`].
+    /// certificate: see [`crate::require_role`].
     ///
     /// # Errors
     /// Only when the provider lacks TLS 1.3, which a build decides.
@@ -81,7 +81,7 @@ impl NodeTls {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Provider)?
-            .with_client_cert_verifier(Arc::new(ClientCheck { tls: Arc::clone(self) }))
+            .with_client_cert_verifier(Arc::new(ClientVerifier { tls: Arc::clone(self) }))
             .with_cert_resolver(Arc::new(CertificateResolver(Arc::clone(self))));
         config.alpn_protocols = vec![protocol.to_vec()];
         config.send_tls13_tickets = 0;
@@ -98,16 +98,16 @@ impl NodeTls {
         expected: ExpectedPeer,
         protocol: &[u8],
     ) -> Result<Arc<ClientConfig>, TlsError> {
-        self.client_config_for(expected, Some(crate::Role::Manager), protocol)
+        self.client_config_for(expected, Some(crate::CertificateRole::Manager), protocol)
     }
 
     pub(crate) fn client_config_for(
         self: &Arc<Self>,
         expected: ExpectedPeer,
-        role: Option<crate::Role>,
+        role: Option<crate::CertificateRole>,
         protocol: &[u8],
     ) -> Result<Arc<ClientConfig>, TlsError> {
-        let check = ServerCheck { tls: Arc::clone(self), expected, role };
+        let check = ServerVerifier { tls: Arc::clone(self), expected, role };
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Provider)?
@@ -187,20 +187,24 @@ impl ResolvesClientCert for CertificateResolver {
 /// ALPN protocol name of ordinary connections.
 pub const PROTOCOL_HTTP: &[u8] = b"h2";
 
-fn load(key: &NodeKey, chain_pem: &str, roots_pem: &str) -> Result<(Own, Trust), TlsError> {
+fn load(
+    key: &NodeKey,
+    chain_pem: &str,
+    roots_pem: &str,
+) -> Result<(OwnCertificate, Trust), TlsError> {
     let chain = ca::certificates(chain_pem)?;
     let roots = ca::certificates(roots_pem)?;
-    let identity = Identity::from_der(chain.first().ok_or(TlsError::EmptyChain)?)?;
+    let identity = NodeIdentity::from_der(chain.first().ok_or(TlsError::EmptyChain)?)?;
     if roots.is_empty() {
         return Err(TlsError::Roots);
     }
     let trust = Trust::new(&roots).ok_or(TlsError::Roots)?;
-    let trust_name = name_of(&roots);
+    let trust_digest = digest_of(&roots);
     let mut with_roots = chain.clone();
     with_roots.extend(roots.into_iter().filter(|root| !chain.contains(root)));
-    let own = Own {
+    let own = OwnCertificate {
         identity,
-        trust_name,
+        trust_digest,
         client: certified(chain, key)?,
         server: certified(with_roots, key)?,
     };

@@ -47,7 +47,7 @@ impl TokenSecret {
     ///
     /// # Errors
     /// When the system has no entropy.
-    pub fn mint() -> Result<Self, TokenError> {
+    pub fn generate() -> Result<Self, TokenError> {
         random().map(Self).ok_or(TokenError::Entropy)
     }
 
@@ -97,8 +97,8 @@ impl JoinToken {
     ///
     /// # Errors
     /// When the system has no entropy.
-    pub fn mint(digest: CaDigest) -> Result<Self, TokenError> {
-        Ok(Self { digest, secret: TokenSecret::mint()? })
+    pub fn generate(digest: CaDigest) -> Result<Self, TokenError> {
+        Ok(Self { digest, secret: TokenSecret::generate()? })
     }
 
     /// The token's text; a secret. There is no `Display`, so that it cannot slip into a log.
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn text_has_dockers_shape_and_comes_back() {
+    fn text_has_dockers_format_and_round_trips() {
         let text = sample().text();
         assert_eq!(text.len(), "SWMTKN-1-".len() + 50 + 1 + 25);
         assert_eq!(text.parse::<JoinToken>(), Ok(sample()));

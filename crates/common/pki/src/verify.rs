@@ -16,8 +16,8 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::identity::{Identity, IdentityError, Role};
-use crate::pin::Pin;
+use crate::identity::{CertificateRole, IdentityError, NodeIdentity};
+use crate::pin::RootPin;
 use crate::tls::NodeTls;
 use crate::token::CaDigest;
 
@@ -46,10 +46,10 @@ impl Trust {
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        role: Role,
+        role: CertificateRole,
         now: UnixTime,
-    ) -> Result<Identity, Error> {
-        let name = ServerName::try_from(role.unit())
+    ) -> Result<NodeIdentity, Error> {
+        let name = ServerName::try_from(role.organizational_unit())
             .map_err(|_| Error::General("server name".to_owned()))?;
         self.server.verify_server_cert(leaf, chain, &name, &[], now)?;
         identity(leaf)
@@ -65,14 +65,14 @@ pub struct ExpectedPeer {
 
 /// Accepts a server of this node's cluster.
 #[derive(Debug)]
-pub(crate) struct ServerCheck {
+pub(crate) struct ServerVerifier {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) expected: ExpectedPeer,
     /// `None`: any role.
-    pub(crate) role: Option<Role>,
+    pub(crate) role: Option<CertificateRole>,
 }
 
-impl ServerCertVerifier for ServerCheck {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -81,7 +81,7 @@ impl ServerCertVerifier for ServerCheck {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let role = self.role.map_or_else(|| identity(end_entity).map(|said| said.role), Ok)?;
+        let role = self.role.map_or_else(|| identity(end_entity).map(|output| output.role), Ok)?;
         let found = self.tls.trust().check_server(end_entity, intermediates, role, now)?;
         let own = self.tls.identity();
         if found.role != role {
@@ -123,11 +123,11 @@ impl ServerCertVerifier for ServerCheck {
 
 /// Accepts a client of this node's cluster, or one without a certificate.
 #[derive(Debug)]
-pub(crate) struct ClientCheck {
+pub(crate) struct ClientVerifier {
     pub(crate) tls: Arc<NodeTls>,
 }
 
-impl ClientCertVerifier for ClientCheck {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -176,11 +176,11 @@ impl ClientCertVerifier for ClientCheck {
 
 /// Accepts a manager whose root matches a join token's digest, and records the result in `pin`.
 #[derive(Debug)]
-pub(crate) struct PinCheck {
-    pub(crate) pin: Arc<Pin>,
+pub(crate) struct PinVerifier {
+    pub(crate) pin: Arc<RootPin>,
 }
 
-impl PinCheck {
+impl PinVerifier {
     fn check(
         &self,
         leaf: &CertificateDer<'_>,
@@ -192,16 +192,16 @@ impl PinCheck {
         let root = root.clone().into_owned();
         let trust = Trust::new(std::slice::from_ref(&root)).ok_or(PeerMismatch::Root)?;
         let found = trust
-            .check_server(leaf, chain, Role::Manager, now)
+            .check_server(leaf, chain, CertificateRole::Manager, now)
             .map_err(|error| mismatch_of(error, now))?;
-        if found.role != Role::Manager {
+        if found.role != CertificateRole::Manager {
             return Err(PeerMismatch::Role(found.role));
         }
         Ok(root)
     }
 }
 
-impl ServerCertVerifier for PinCheck {
+impl ServerCertVerifier for PinVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -247,7 +247,7 @@ impl ServerCertVerifier for PinCheck {
 pub enum PeerMismatch {
     /// A worker answered where a manager was expected.
     #[error("peer must be a manager, its certificate says {0}")]
-    Role(Role),
+    Role(CertificateRole),
     /// The address belongs to another cluster.
     #[error("peer belongs to another cluster, {0}")]
     Cluster(Id),
@@ -287,8 +287,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     rustls::crypto::ring::default_provider().signature_verification_algorithms
 }
 
-fn identity(leaf: &CertificateDer<'_>) -> Result<Identity, Error> {
-    Identity::from_der(leaf).map_err(|error: IdentityError| {
+fn identity(leaf: &CertificateDer<'_>) -> Result<NodeIdentity, Error> {
+    NodeIdentity::from_der(leaf).map_err(|error: IdentityError| {
         Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
     })
 }

@@ -11,9 +11,9 @@ use base::{Id, Millis, Timestamp};
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
 use pki::{
-    Connector, Divert, ExpectedPeer, IdentityFiles, NodeKey, NodeTls, PeerInfo, PinError,
-    PinnedConnector, Role, RootCa, Subject, TlsConn, accept_stream, connector, connector_for,
-    diverted_stream, limits, wall_now,
+    CertificateRole, CertificateSubject, ExpectedPeer, IdentityFiles, NodeKey, NodeTls, PeerInfo,
+    PinError, PinnedConnector, ProtocolDivert, RootCa, TlsConn, TlsDialer, accept_stream,
+    connector, connector_for, diverted_stream, limits, wall_now,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -37,19 +37,31 @@ struct Material {
     chain: String,
 }
 
-fn material(root: &RootCa, node: u128, role: Role, cluster: u128, now: Timestamp) -> Material {
+fn material(
+    root: &RootCa,
+    node: u128,
+    role: CertificateRole,
+    cluster: u128,
+    now: Timestamp,
+) -> Material {
     let key = NodeKey::generate().unwrap();
-    let subject = Subject { node: id(node), role, cluster: id(cluster) };
+    let subject = CertificateSubject { node: id(node), role, cluster: id(cluster) };
     let expiry = Millis::from_secs(7_200);
-    let issued = root.issue(&key.request().unwrap(), &subject, expiry, now).unwrap();
+    let issued = root.issue(&key.signing_request().unwrap(), &subject, expiry, now).unwrap();
     Material { key, chain: issued.chain_pem }
 }
 
-fn tls(root: &RootCa, node: u128, role: Role, cluster: u128) -> Arc<NodeTls> {
+fn tls(root: &RootCa, node: u128, role: CertificateRole, cluster: u128) -> Arc<NodeTls> {
     tls_at(root, node, role, cluster, wall_now())
 }
 
-fn tls_at(root: &RootCa, node: u128, role: Role, cluster: u128, now: Timestamp) -> Arc<NodeTls> {
+fn tls_at(
+    root: &RootCa,
+    node: u128,
+    role: CertificateRole,
+    cluster: u128,
+    now: Timestamp,
+) -> Arc<NodeTls> {
     let material = material(root, node, role, cluster, now);
     NodeTls::new(&material.key, &material.chain, &root.certificate_pem()).unwrap()
 }
@@ -80,7 +92,7 @@ async fn echo(mut connection: TlsConn) {
 
 /// Dials and proves that the connection carries data: under TLS 1.3 a refused client certificate
 /// shows on the first read.
-async fn talk(connector: Connector, addr: SocketAddr) -> std::io::Result<Client> {
+async fn talk(connector: TlsDialer, addr: SocketAddr) -> std::io::Result<Client> {
     let uri: http::Uri = format!("http://{addr}").parse().unwrap();
     let mut client = connector.oneshot(uri).await?;
     ping(&mut client).await?;
@@ -96,8 +108,8 @@ async fn ping(client: &mut Client) -> std::io::Result<()> {
 }
 
 /// Sends as many bytes as the HTTP/2 preface has. A client that sends fewer is disconnected.
-async fn greet(client: &mut Client) {
-    for _ in 0..limits::GREETING_BYTES.div_ceil(4) {
+async fn send_preface(client: &mut Client) {
+    for _ in 0..limits::PREFACE_BYTES.div_ceil(4) {
         ping(client).await.unwrap();
     }
 }
@@ -105,17 +117,19 @@ async fn greet(client: &mut Client) {
 #[tokio::test]
 async fn both_sides_know_each_other() {
     let root = root();
-    let (addr, mut seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (addr, mut seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     let expected = ExpectedPeer { node: Some(id(1)) };
-    talk(connector(&tls(&root, 2, Role::Worker, 9), expected).unwrap(), addr).await.unwrap();
+    talk(connector(&tls(&root, 2, CertificateRole::Worker, 9), expected).unwrap(), addr)
+        .await
+        .unwrap();
     let peer = seen.recv().await.unwrap().identity.unwrap();
-    assert_eq!((peer.node, peer.role, peer.cluster), (id(2), Role::Worker, id(9)));
+    assert_eq!((peer.node, peer.role, peer.cluster), (id(2), CertificateRole::Worker, id(9)));
 }
 
 #[tokio::test]
 async fn an_eavesdropper_cannot_read_what_nodes_exchange() {
     let root = root();
-    let (server, _seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (server, _seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     let tap = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let tapped = tap.local_addr().unwrap();
     let record = async |mut from: OwnedReadHalf, mut to: OwnedWriteHalf| {
@@ -130,7 +144,8 @@ async fn an_eavesdropper_cannot_read_what_nodes_exchange() {
         let (from_server, to_server) = TcpStream::connect(server).await.unwrap().into_split();
         tokio::join!(record(from_client, to_server), record(from_server, to_client))
     };
-    let worker = connector(&tls(&root, 2, Role::Worker, 9), ExpectedPeer { node: None }).unwrap();
+    let worker =
+        connector(&tls(&root, 2, CertificateRole::Worker, 9), ExpectedPeer { node: None }).unwrap();
     let ((up, down), ()) = tokio::join!(relay, async { drop(talk(worker, tapped).await.unwrap()) });
     for recorded in [up, down] {
         assert!(!recorded.is_empty() && !recorded.contains("ping"));
@@ -140,7 +155,7 @@ async fn an_eavesdropper_cannot_read_what_nodes_exchange() {
 #[tokio::test]
 async fn foreign_expired_and_mistaken_peers_are_refused() {
     let (root, other) = (root(), RootCa::generate(wall_now()).unwrap());
-    let worker = || tls(&root, 2, Role::Worker, 9);
+    let worker = || tls(&root, 2, CertificateRole::Worker, 9);
     let expired = |node, role| {
         let long_ago = wall_now() - Millis::from_secs(3 * 3_600);
         let material = material(&root, node, role, 9, long_ago);
@@ -149,18 +164,23 @@ async fn foreign_expired_and_mistaken_peers_are_refused() {
     let anyone = ExpectedPeer::default();
     let node_3 = ExpectedPeer { node: Some(id(3)) };
     for (case, server, client, expected) in [
-        ("server of another CA", tls(&other, 1, Role::Manager, 9), worker(), anyone),
+        ("server of another CA", tls(&other, 1, CertificateRole::Manager, 9), worker(), anyone),
         (
             "client of another CA",
-            tls(&root, 1, Role::Manager, 9),
-            tls(&other, 2, Role::Worker, 9),
+            tls(&root, 1, CertificateRole::Manager, 9),
+            tls(&other, 2, CertificateRole::Worker, 9),
             anyone,
         ),
-        ("server is a worker", tls(&root, 1, Role::Worker, 9), worker(), anyone),
-        ("server of another cluster", tls(&root, 1, Role::Manager, 8), worker(), anyone),
-        ("server is another node", tls(&root, 1, Role::Manager, 9), worker(), node_3),
-        ("server has expired", expired(1, Role::Manager), worker(), anyone),
-        ("client has expired", tls(&root, 1, Role::Manager, 9), expired(2, Role::Worker), anyone),
+        ("server is a worker", tls(&root, 1, CertificateRole::Worker, 9), worker(), anyone),
+        ("server of another cluster", tls(&root, 1, CertificateRole::Manager, 8), worker(), anyone),
+        ("server is another node", tls(&root, 1, CertificateRole::Manager, 9), worker(), node_3),
+        ("server has expired", expired(1, CertificateRole::Manager), worker(), anyone),
+        (
+            "client has expired",
+            tls(&root, 1, CertificateRole::Manager, 9),
+            expired(2, CertificateRole::Worker),
+            anyone,
+        ),
     ] {
         let (addr, _seen) = serve(&server).await;
         let outcome = talk(connector(&client, expected).unwrap(), addr).await;
@@ -171,12 +191,15 @@ async fn foreign_expired_and_mistaken_peers_are_refused() {
 #[tokio::test]
 async fn a_new_certificate_shows_at_the_next_handshake_and_breaks_none() {
     let root = root();
-    let (server, client) = (tls(&root, 1, Role::Manager, 9), tls(&root, 2, Role::Worker, 9));
+    let (server, client) =
+        (tls(&root, 1, CertificateRole::Manager, 9), tls(&root, 2, CertificateRole::Worker, 9));
     let (addr, mut seen) = serve(&server).await;
     let connector = connector(&client, ExpectedPeer::default()).unwrap();
     let mut open = talk(connector.clone(), addr).await.unwrap();
     let before = seen.recv().await.unwrap().identity.unwrap();
-    for (tls, node, role) in [(&server, 1, Role::Manager), (&client, 2, Role::Manager)] {
+    for (tls, node, role) in
+        [(&server, 1, CertificateRole::Manager), (&client, 2, CertificateRole::Manager)]
+    {
         let new = material(&root, node, role, 9, wall_now());
         tls.replace(&new.key, &new.chain, &root.certificate_pem()).unwrap();
     }
@@ -184,17 +207,17 @@ async fn a_new_certificate_shows_at_the_next_handshake_and_breaks_none() {
     talk(connector, addr).await.unwrap();
     let after = seen.recv().await.unwrap().identity.unwrap();
     assert_ne!(before.serial, after.serial);
-    assert_eq!((before.role, after.role), (Role::Worker, Role::Manager));
+    assert_eq!((before.role, after.role), (CertificateRole::Worker, CertificateRole::Manager));
 }
 
 #[tokio::test]
 async fn a_replacement_for_another_node_or_with_another_key_changes_nothing() {
     let root = root();
-    let tls = tls(&root, 1, Role::Manager, 9);
+    let tls = tls(&root, 1, CertificateRole::Manager, 9);
     let before = tls.identity();
-    let other = material(&root, 3, Role::Manager, 9, wall_now());
+    let other = material(&root, 3, CertificateRole::Manager, 9, wall_now());
     assert!(tls.replace(&other.key, &other.chain, &root.certificate_pem()).is_err());
-    let same = material(&root, 1, Role::Manager, 9, wall_now());
+    let same = material(&root, 1, CertificateRole::Manager, 9, wall_now());
     assert!(tls.replace(&other.key, &same.chain, &root.certificate_pem()).is_err());
     assert!(tls.replace(&same.key, &same.chain, "").is_err());
     assert_eq!(tls.identity(), before);
@@ -203,7 +226,7 @@ async fn a_replacement_for_another_node_or_with_another_key_changes_nothing() {
 #[tokio::test]
 async fn a_pinned_client_learns_the_root_and_comes_without_certificate() {
     let root = root();
-    let (addr, mut seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (addr, mut seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     let pinned = PinnedConnector::new(root.digest()).unwrap();
     assert_eq!(pinned.root_pem(), Err(PinError::NoHandshake));
     talk(pinned.connector(), addr).await.unwrap();
@@ -215,11 +238,11 @@ async fn a_pinned_client_learns_the_root_and_comes_without_certificate() {
 async fn a_pinned_client_refuses_another_cluster_and_a_worker() {
     let (root, other) = (root(), RootCa::generate(wall_now()).unwrap());
     for (server, text) in [
-        (tls(&other, 1, Role::Manager, 9), "remote CA does not match fingerprint"),
-        (tls(&root, 1, Role::Worker, 9), "certificate is refused"),
+        (tls(&other, 1, CertificateRole::Manager, 9), "remote CA does not match fingerprint"),
+        (tls(&root, 1, CertificateRole::Worker, 9), "certificate is refused"),
         // One of the two clocks is wrong, not the token.
         (
-            tls_at(&root, 1, Role::Manager, 9, wall_now() + Millis(9 << 30)),
+            tls_at(&root, 1, CertificateRole::Manager, 9, wall_now() + Millis(9 << 30)),
             "this host's clock says",
         ),
     ] {
@@ -234,7 +257,7 @@ async fn a_pinned_client_refuses_another_cluster_and_a_worker() {
 #[tokio::test]
 async fn a_forged_chain_that_only_carries_the_pinned_root_is_refused() {
     let (root, forger) = (root(), RootCa::generate(wall_now()).unwrap());
-    let mut forged = material(&forger, 1, Role::Manager, 9, wall_now());
+    let mut forged = material(&forger, 1, CertificateRole::Manager, 9, wall_now());
     forged.chain.push_str(&root.certificate_pem());
     let server = NodeTls::new(&forged.key, &forged.chain, &forger.certificate_pem()).unwrap();
     let (addr, _seen) = serve(&server).await;
@@ -244,9 +267,9 @@ async fn a_forged_chain_that_only_carries_the_pinned_root_is_refused() {
 }
 
 #[tokio::test]
-async fn silent_and_talkative_strangers_keep_nobody_out() {
+async fn stalled_and_garbage_handshakes_block_nobody() {
     let root = root();
-    let (addr, _seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (addr, _seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     let mut strangers = Vec::new();
     for number in 0..limits::HANDSHAKES_MAX + 100 {
         let mut stranger = TcpStream::connect(addr).await.unwrap();
@@ -255,22 +278,24 @@ async fn silent_and_talkative_strangers_keep_nobody_out() {
         }
         strangers.push(stranger);
     }
-    let client = connector(&tls(&root, 2, Role::Worker, 9), ExpectedPeer::default()).unwrap();
+    let client =
+        connector(&tls(&root, 2, CertificateRole::Worker, 9), ExpectedPeer::default()).unwrap();
     timeout(Duration::from_secs(5), talk(client, addr)).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn strangers_with_a_handshake_lose_their_place_to_newer_ones() {
+async fn anonymous_connections_are_evicted_by_newer_ones() {
     let root = root();
-    let (addr, mut seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (addr, mut seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     tokio::spawn(async move { while seen.recv().await.is_some() {} });
-    let known = connector(&tls(&root, 2, Role::Worker, 9), ExpectedPeer::default()).unwrap();
+    let known =
+        connector(&tls(&root, 2, CertificateRole::Worker, 9), ExpectedPeer::default()).unwrap();
     let mut known = talk(known, addr).await.unwrap();
-    greet(&mut known).await;
+    send_preface(&mut known).await;
     let stranger = || talk(PinnedConnector::new(root.digest()).unwrap().connector(), addr);
     let mut oldest = stranger().await.unwrap();
     let mut others = Vec::new();
-    for _ in 0..limits::STRANGERS_MAX {
+    for _ in 0..limits::ANONYMOUS_CONNECTIONS_MAX {
         others.push(stranger().await.unwrap());
     }
     let ended = timeout(Duration::from_secs(5), oldest.inner_mut().read(&mut [0; 4])).await;
@@ -280,12 +305,12 @@ async fn strangers_with_a_handshake_lose_their_place_to_newer_ones() {
 }
 
 #[tokio::test]
-async fn a_stranger_that_says_nothing_is_not_borne_for_long() {
+async fn a_silent_anonymous_client_is_disconnected() {
     let root = root();
-    let (addr, _seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let (addr, _seen) = serve(&tls(&root, 1, CertificateRole::Manager, 9)).await;
     let mut silent =
         talk(PinnedConnector::new(root.digest()).unwrap().connector(), addr).await.unwrap();
-    let limit = limits::GREETING_TIMEOUT + Duration::from_secs(5);
+    let limit = limits::PREFACE_TIMEOUT + Duration::from_secs(5);
     let ended = timeout(limit, silent.inner_mut().read(&mut [0; 4])).await;
     assert!(!matches!(ended, Ok(Ok(1..)) | Err(_)), "{ended:?}");
 }
@@ -293,14 +318,14 @@ async fn a_stranger_that_says_nothing_is_not_borne_for_long() {
 #[tokio::test]
 async fn connections_of_another_protocol_are_handed_over() {
     let root = root();
-    let server = tls(&root, 1, Role::Manager, 9);
+    let server = tls(&root, 1, CertificateRole::Manager, 9);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (taker, diverted) = tokio::sync::mpsc::channel(4);
-    let divert = Divert::new(b"special", taker);
+    let divert = ProtocolDivert::new(b"special", taker);
     let mut ordinary = accept_stream(listener, &server).unwrap().divert(divert);
     let mut special = Box::pin(diverted_stream(diverted, &server, b"special").unwrap());
-    let client = tls(&root, 2, Role::Manager, 9);
+    let client = tls(&root, 2, CertificateRole::Manager, 9);
     for protocol in [&b"special"[..], b"h2", b"unknown"] {
         let connector = connector_for(&client, ExpectedPeer::default(), protocol).unwrap();
         let dial = tokio::spawn(talk(connector, addr));
@@ -328,7 +353,8 @@ async fn connections_of_another_protocol_are_handed_over() {
 #[tokio::test]
 async fn a_channel_needs_host_and_port() {
     let root = root();
-    let connector = connector(&tls(&root, 2, Role::Worker, 9), ExpectedPeer::default()).unwrap();
+    let connector =
+        connector(&tls(&root, 2, CertificateRole::Worker, 9), ExpectedPeer::default()).unwrap();
     for address in ["", "10.0.0.1", ":2377", "a b:1"] {
         let error = pki::channel(address, connector.clone()).unwrap_err().to_string();
         assert!(error.contains("host:port"), "{address}: {error}");
@@ -341,7 +367,7 @@ fn stored_files_make_a_tls_identity() {
     let root = root();
     let dir = tempfile::tempdir().unwrap();
     let files = IdentityFiles::new(dir.path());
-    let new = material(&root, 1, Role::Manager, 9, wall_now());
+    let new = material(&root, 1, CertificateRole::Manager, 9, wall_now());
     let stored = pki::files::StoredIdentity {
         key: new.key,
         chain_pem: new.chain,

@@ -14,7 +14,7 @@ pub struct MountOptions {
     /// The propagation flags, in the order in which they were given.
     pub propagation: Vec<MsFlags>,
     /// Submounts are read-only too. This needs Linux 5.12.
-    pub readonly_below: bool,
+    pub recursive_readonly: bool,
     /// The options that are passed to the file system.
     pub data: String,
 }
@@ -24,17 +24,17 @@ impl MountOptions {
         let mut all = Self {
             flags: MsFlags::empty(),
             propagation: Vec::new(),
-            readonly_below: false,
+            recursive_readonly: false,
             data: String::new(),
         };
         for word in words {
             if let Some((_, set, flag)) = FLAGS.iter().find(|(name, ..)| name == word) {
                 all.flags.set(*flag, *set);
-            } else if let Some(flag) = propagation(word) {
+            } else if let Some(flag) = parse_propagation(word) {
                 all.propagation.push(flag);
             } else if word == "rro" {
                 all.flags.insert(MsFlags::MS_RDONLY);
-                all.readonly_below = true;
+                all.recursive_readonly = true;
             } else if word != "defaults" {
                 if !all.data.is_empty() {
                     all.data.push(',');
@@ -50,7 +50,7 @@ impl MountOptions {
     }
 
     /// Returns the flags that a bind mount only accepts in a second, remounting call.
-    pub fn of_itself(&self) -> MsFlags {
+    pub fn remount_flags(&self) -> MsFlags {
         self.flags - MsFlags::MS_BIND - MsFlags::MS_REC - MsFlags::MS_REMOUNT
     }
 }
@@ -66,7 +66,7 @@ pub fn mount_at(target: &Path, kind: &str, device: &str, words: &[String]) -> io
 
 /// Returns the flags for a propagation option such as `shared` or `rslave`.
 #[must_use]
-pub fn propagation(word: &str) -> Option<MsFlags> {
+pub fn parse_propagation(word: &str) -> Option<MsFlags> {
     let (kind, below) = match word.strip_prefix('r') {
         Some(kind) => (kind, MsFlags::MS_REC),
         None => (word, MsFlags::empty()),
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_become_flags_or_the_file_systems_data() {
+    fn options_become_flags_or_file_system_data() {
         let parse = |text: &str| {
             MountOptions::parse(&text.split(',').map(str::to_owned).collect::<Vec<_>>())
         };
@@ -127,9 +127,9 @@ mod tests {
         assert_eq!((tmpfs.data.as_str(), tmpfs.is_bind()), ("mode=755,size=64k", false));
         let bind = parse("rbind,ro,rprivate,rw,noexec");
         assert!(bind.is_bind());
-        assert_eq!(bind.of_itself(), MsFlags::MS_NOEXEC);
+        assert_eq!(bind.remount_flags(), MsFlags::MS_NOEXEC);
         assert_eq!(bind.propagation, [MsFlags::MS_PRIVATE | MsFlags::MS_REC]);
-        assert!(parse("bind,rro").readonly_below);
-        assert_eq!(propagation("relatime"), None);
+        assert!(parse("bind,rro").recursive_readonly);
+        assert_eq!(parse_propagation("relatime"), None);
     }
 }

@@ -5,7 +5,7 @@
 
 /// The IDs of the user that a container runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct User {
+pub struct ResolvedUser {
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,
@@ -34,7 +34,7 @@ pub fn resolve_user(
     groups: &[String],
     passwd: &str,
     group: &str,
-) -> Result<User, UserError> {
+) -> Result<ResolvedUser, UserError> {
     let mut parts = user.split(':');
     let (name, primary) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let name = if name.is_empty() { "0" } else { name };
@@ -46,9 +46,9 @@ pub fn resolve_user(
     let mut resolved = match (&entry, number) {
         (Some(entry), _) => {
             let home = entry.home.to_owned();
-            User { uid: entry.uid, gid: entry.gid, groups: Vec::new(), home }
+            ResolvedUser { uid: entry.uid, gid: entry.gid, groups: Vec::new(), home }
         }
-        (None, Some(uid)) => User { uid, gid: 0, groups: Vec::new(), home: "/".into() },
+        (None, Some(uid)) => ResolvedUser { uid, gid: 0, groups: Vec::new(), home: "/".into() },
         (None, None) => return Err(UserError::NoUser(name.to_owned())),
     };
     if primary.is_empty() {
@@ -144,9 +144,9 @@ mod tests {
                 1000 => "/home/app",
                 _ => "/",
             };
-            Ok(User { uid, gid, groups: groups.to_vec(), home: home.into() })
+            Ok(ResolvedUser { uid, gid, groups: groups.to_vec(), home: home.into() })
         };
-        let cases: Vec<(&str, &[&str], Result<User, UserError>)> = vec![
+        let cases: Vec<(&str, &[&str], Result<ResolvedUser, UserError>)> = vec![
             ("", &[], user(0, 0, &[0])),
             ("app", &[], user(1000, 1001, &[29, 44, 1001])),
             ("1000", &[], user(1000, 1001, &[29, 44, 1001])),

@@ -27,12 +27,12 @@ impl Root {
     }
 
     /// Opens a subdirectory as a new root.
-    pub fn below(&self, path: &Path) -> io::Result<Self> {
+    pub fn subdir(&self, path: &Path) -> io::Result<Self> {
         self.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Self)
     }
 
     /// Opens a second descriptor for the root.
-    pub fn duplicate(&self) -> io::Result<OwnedFd> {
+    pub fn try_clone(&self) -> io::Result<OwnedFd> {
         self.0.try_clone()
     }
 
@@ -42,7 +42,7 @@ impl Root {
     }
 
     /// Opens `path` below the root, and fails if any component is a symlink.
-    pub fn open_plain(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+    pub fn open_no_symlinks(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
         self.open_how(path, flags, ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS)
     }
 
@@ -55,7 +55,7 @@ impl Root {
         let not_a_name = || TreeError::NotAName { name: path.display().to_string() };
         let name = path.file_name().ok_or_else(not_a_name)?;
         let parent = path.parent().unwrap_or(Path::new(""));
-        let dir = match self.open_plain(parent, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+        let dir = match self.open_no_symlinks(parent, OFlag::O_PATH | OFlag::O_DIRECTORY) {
             // Old seccomp profiles answer unknown system calls with EPERM.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
                 self.open_dir_stepwise(parent)?
@@ -67,7 +67,7 @@ impl Root {
 
     pub(crate) fn open_dir_stepwise(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        path.iter().try_fold(self.duplicate()?, |dir, name| {
+        path.iter().try_fold(self.try_clone()?, |dir, name| {
             check_name(name)?;
             Ok(openat(&dir, name, flags, Mode::empty())?)
         })
@@ -99,23 +99,23 @@ impl Root {
 
     /// Opens the directory `path`, and creates missing components with mode 0755, owned by root.
     /// Dangling symlinks are followed too.
-    pub fn open_or_make_dir(&self, path: &Path) -> io::Result<OwnedFd> {
+    pub fn open_or_create_dir(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
         match self.open_at(path, flags) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
         }
         let mut walked = PathBuf::new();
-        let mut parent = self.open_plain(Path::new("."), flags)?;
-        for name in &resolve(path, |path| self.link_at(path))? {
+        let mut parent = self.open_no_symlinks(Path::new("."), flags)?;
+        for name in &resolve(path, |path| self.read_link(path))? {
             walked.push(name);
-            parent = match self.open_plain(&walked, flags) {
+            parent = match self.open_no_symlinks(&walked, flags) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
                         Ok(()) | Err(nix::Error::EEXIST) => {}
                         Err(error) => return Err(error.into()),
                     }
-                    self.open_plain(&walked, flags)?
+                    self.open_no_symlinks(&walked, flags)?
                 }
                 other => other?,
             };
@@ -130,17 +130,17 @@ impl Root {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other.map(drop),
         }
-        let path = resolve(path, |path| self.link_at(path))?;
+        let path = resolve(path, |path| self.read_link(path))?;
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-        let parent = self.open_or_make_dir(parent)?;
+        let parent = self.open_or_create_dir(parent)?;
         let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
         openat(&parent, name, flags, Mode::from_bits_truncate(0o644))?;
         Ok(())
     }
 
     /// Returns the target of `path` if it is a symlink.
-    fn link_at(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        match self.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+    fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        match self.open_no_symlinks(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => match readlinkat(&fd, "") {
                 Ok(target) => Ok(Some(target.into())),
                 // It is none.

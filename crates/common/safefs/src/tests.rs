@@ -191,7 +191,7 @@ fn a_special_file_is_never_opened_for_reading() {
 #[test]
 fn a_path_that_is_too_long_is_refused_with_the_limit() {
     let dir = scratch();
-    let error = Root::open(dir.path()).unwrap().open_or_make_dir("d/".repeat(25_000).as_ref());
+    let error = Root::open(dir.path()).unwrap().open_or_create_dir("d/".repeat(25_000).as_ref());
     let error = error.unwrap_err().to_string();
     assert!(error.ends_with("is longer than the limit of 4095 bytes") && error.len() < 200);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -223,8 +223,8 @@ fn files_are_made_where_dangling_links_lead() {
         root.ensure_file(&Path::new("/etc").join(name)).unwrap();
     }
     assert!(root.ensure_file(Path::new("/etc/c")).is_err(), "it leads to itself");
-    for made in ["run/x/stub", "run/b", "etc/plain"] {
-        assert!(dir.join(made).is_file(), "{made}");
+    for created in ["run/x/stub", "run/b", "etc/plain"] {
+        assert!(dir.join(created).is_file(), "{created}");
     }
 }
 
@@ -238,8 +238,8 @@ fn links_do_not_lead_out_of_the_root() {
     let root = Root::open(dir).unwrap();
     assert_eq!(root.read_text(Path::new("link/passwd")).unwrap(), None);
     assert_eq!(root.read_text(Path::new("/inside/up")).unwrap(), None);
-    root.open_or_make_dir(Path::new("/inside/a/b")).unwrap();
+    root.open_or_create_dir(Path::new("/inside/a/b")).unwrap();
     assert!(dir.join("inside/a/b").is_dir());
-    root.open_or_make_dir(Path::new("/link/evil")).unwrap();
+    root.open_or_create_dir(Path::new("/link/evil")).unwrap();
     assert!(dir.join("etc/evil").is_dir() && !Path::new("/etc/evil").exists());
 }

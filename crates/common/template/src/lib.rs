@@ -11,7 +11,7 @@ use types::{ContainerSpec, Fault, Labels};
 
 /// The values that a template can refer to.
 #[derive(Clone, Debug, Default)]
-pub struct Scope {
+pub struct TemplateContext {
     pub service_id: String,
     pub service_name: String,
     pub service_labels: Labels,
@@ -27,13 +27,13 @@ pub struct Scope {
 
 /// The secrets, configs and variables that a templated secret or config can include by name.
 #[derive(Default)]
-pub struct Quotes {
+pub struct TemplateSources {
     pub secrets: BTreeMap<String, String>,
     pub configs: BTreeMap<String, String>,
     pub env: BTreeMap<String, String>,
 }
 
-impl Scope {
+impl TemplateContext {
     /// A context with every name set, for validating a template before there is a task.
     #[must_use]
     pub fn sample() -> Self {
@@ -101,12 +101,12 @@ impl Scope {
 
     /// Expands the content of a secret or config. Fails if it includes something that the task
     /// doesn't have.
-    pub fn expand_content(&self, text: &str, quotes: Quotes) -> Result<String, String> {
-        QUOTES.with_borrow_mut(|known| *known = quotes);
+    pub fn expand_content(&self, text: &str, quotes: TemplateSources) -> Result<String, String> {
+        SOURCES.with_borrow_mut(|known| *known = quotes);
         let functions: [(&str, Func); 4] =
             [("join", join), ("secret", secret), ("config", config), ("env", env)];
         let filled = self.render(text, &functions);
-        QUOTES.with_borrow_mut(|known| *known = Quotes::default());
+        SOURCES.with_borrow_mut(|known| *known = TemplateSources::default());
         filled
     }
 
@@ -124,7 +124,7 @@ impl Scope {
     }
 
     /// Expands environment values, the host name and mounts. The error names the field.
-    pub fn fill(&self, spec: &mut ContainerSpec) -> Result<(), Fault> {
+    pub fn expand_spec(&self, spec: &mut ContainerSpec) -> Result<(), Fault> {
         let wrong = |field: &'static str, what: &'static str| {
             move |error: String| Fault::invalid(field, format!("expanding {what} failed: {error}"))
         };
@@ -153,32 +153,32 @@ impl Scope {
 
 thread_local! {
     /// Template functions receive nothing but their arguments, so they read their data from here.
-    static QUOTES: RefCell<Quotes> = RefCell::default();
+    static SOURCES: RefCell<TemplateSources> = RefCell::default();
 }
 
-fn quoted(
+fn lookup(
     kind: &str,
     args: &[Value],
-    of: fn(&Quotes) -> &BTreeMap<String, String>,
+    of: fn(&TemplateSources) -> &BTreeMap<String, String>,
 ) -> Result<Value, FuncError> {
     let Some(Value::String(name)) = args.first() else {
         return Err(FuncError::ExactlyXArgs(kind.to_owned(), 1));
     };
-    let found = QUOTES.with_borrow(|quotes| of(quotes).get(name).cloned());
+    let found = SOURCES.with_borrow(|quotes| of(quotes).get(name).cloned());
     let missing = || FuncError::Generic(format!("{kind} {name} is not available to this task"));
     found.map(Value::from).ok_or_else(missing)
 }
 
 fn secret(args: &[Value]) -> Result<Value, FuncError> {
-    quoted("secret", args, |quotes| &quotes.secrets)
+    lookup("secret", args, |quotes| &quotes.secrets)
 }
 
 fn config(args: &[Value]) -> Result<Value, FuncError> {
-    quoted("config", args, |quotes| &quotes.configs)
+    lookup("config", args, |quotes| &quotes.configs)
 }
 
 fn env(args: &[Value]) -> Result<Value, FuncError> {
-    quoted("env", args, |quotes| &quotes.env)
+    lookup("env", args, |quotes| &quotes.env)
 }
 
 /// As in Go, a missing label is the empty string.
@@ -202,13 +202,13 @@ mod tests {
 
     use super::*;
 
-    fn scope() -> Scope {
-        Scope {
+    fn scope() -> TemplateContext {
+        TemplateContext {
             service_name: "db".into(),
             service_labels: Labels::from([("tier".into(), "one".into())]),
             node_hostname: "host-7".into(),
             slot: "3".into(),
-            ..Scope::sample()
+            ..TemplateContext::sample()
         }
     }
 
@@ -247,20 +247,20 @@ mod tests {
             }],
             ..ContainerSpec::default()
         };
-        scope().fill(&mut spec).unwrap();
+        scope().expand_spec(&mut spec).unwrap();
         assert_eq!((spec.env[0].as_str(), spec.hostname.as_str()), ("A=3", "db-3"));
         assert_eq!(spec.mounts[0].source, "data-3");
         assert_eq!(spec.mounts[0].volume.as_ref().unwrap().labels["slot"], "3");
         spec.hostname = "{{.X}}".into();
-        assert_eq!(scope().fill(&mut spec).unwrap_err().field, "--hostname");
+        assert_eq!(scope().expand_spec(&mut spec).unwrap_err().field, "--hostname");
     }
 
     #[test]
-    fn contents_quote_what_the_task_has() {
-        let quotes = || Quotes {
+    fn contents_can_include_the_tasks_secrets_and_configs() {
+        let quotes = || TemplateSources {
             secrets: BTreeMap::from([("key".into(), "s3".into())]),
             env: BTreeMap::from([("A".into(), "b".into())]),
-            ..Quotes::default()
+            ..TemplateSources::default()
         };
         let text = "{{secret \"key\"}} {{env \"A\"}} {{.Task.Slot}}";
         assert_eq!(scope().expand_content(text, quotes()).as_deref(), Ok("s3 b 3"));

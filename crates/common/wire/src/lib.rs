@@ -30,15 +30,16 @@ pub mod fuzzing;
 mod log;
 
 pub use convert::{
-    ERROR_KEY, bad_paths, fault_of, id, ids, names_from_wire, names_to_wire, optional_id, status_of,
+    ERROR_KEY, bad_paths, fault_to_status, id, ids, names_from_wire, names_to_wire, optional_id,
+    status_to_fault,
 };
 pub use generated::agent::v1 as agent_v1;
 pub use generated::raft::v1 as raft_v1;
 pub use generated::store::v1 as store_v1;
 pub use generated::v1;
 pub use log::{
-    FORMAT, RECORD_BYTES_MAX, StoredError, decode_proposal, decode_snapshot, encode_proposal,
-    encode_snapshot,
+    FORMAT, RECORD_BYTES_MAX, StorageFormatError, decode_proposal, decode_snapshot,
+    encode_proposal, encode_snapshot,
 };
 
 /// Without the credentials, which no log may hold.
@@ -51,10 +52,10 @@ impl std::fmt::Debug for v1::PullImageRequest {
 }
 
 /// The version of the node protocol that this build speaks.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 1;
 /// The kind number of registry credentials among the secrets and configs that a node is sent. The
-/// others are those of [`types::DataKind`].
-pub const LOGIN: u32 = 3;
+/// others are those of [`types::SecretOrConfigKind`].
+pub const REGISTRY_LOGIN_KIND: u32 = 3;
 /// The largest message between nodes. Larger sets are split across several.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -66,6 +67,6 @@ pub fn service_spec_bytes(spec: &types::ServiceSpec) -> usize {
 
 /// Encodes an ID for a message.
 #[must_use]
-pub fn bytes_of(id: base::Id) -> bytes::Bytes {
+pub fn id_bytes(id: base::Id) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&id.to_bytes())
 }

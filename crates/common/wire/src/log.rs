@@ -4,8 +4,8 @@
 //! detected by re-encoding: the result must be as long as the input.
 
 mod network;
+mod recovery;
 mod snapshot;
-mod survival;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use base::Timestamp;
 use bytes::Bytes;
 use prost::Message;
-use state::{Author, Change, ChangeSet, Proposal, Resting};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Quarantined};
 use types::limits::FORMAT_LEVEL;
 use types::{ErrorCode, Fault, NodeId, PortProtocol, SlotKey, TaskId};
 
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
 use crate::store_v1::resting::What;
-use crate::{bytes_of, id as identity};
+use crate::{id as identity, id_bytes};
 
 pub use snapshot::{RECORD_BYTES_MAX, decode_snapshot, encode_snapshot};
 
@@ -30,7 +30,7 @@ pub const FORMAT: u32 = 1;
 
 /// Why this version can't read stored data.
 #[derive(Debug, thiserror::Error)]
-pub enum StoredError {
+pub enum StorageFormatError {
     /// Damaged, or not ours.
     #[error("stored message cannot be decoded")]
     Decode(#[from] prost::DecodeError),
@@ -45,16 +45,16 @@ pub enum StoredError {
     #[error("snapshot is damaged: {0}")]
     Snapshot(#[from] state::RestoreError),
     #[error("snapshot ends early or is cut off")]
-    Cut,
+    Truncated,
     #[error("reading the snapshot")]
     Read(#[source] std::io::Error),
 }
 
 /// Decodes a message of which this version must know every field.
-fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, StoredError> {
+fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, StorageFormatError> {
     let message = M::decode(bytes)?;
     if message.encoded_len() != bytes.len() {
-        return Err(StoredError::Unknown);
+        return Err(StorageFormatError::Unknown);
     }
     Ok(message)
 }
@@ -88,50 +88,55 @@ pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
         format: FORMAT,
         time: proposal.time.0,
         raise_format_level: proposal
-            .atoms
+            .change_sets
             .iter()
             .filter_map(|atom| raised(&atom))
             .max()
             .unwrap_or(0),
-        atoms: proposal.atoms.iter().filter(|atom| raised(atom).is_none()).map(atom).collect(),
+        atoms: proposal
+            .change_sets
+            .iter()
+            .filter(|atom| raised(atom).is_none())
+            .map(atom)
+            .collect(),
         caller: proposal.caller.clone(),
     };
     message.encode_to_vec()
 }
 
 /// A proposal from its bytes; an error means that this manager must stop.
-pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, StoredError> {
+pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, StorageFormatError> {
     let message: form::Proposal = decode_exact(bytes)?;
     if message.format != FORMAT {
-        return Err(StoredError::Format { found: message.format });
+        return Err(StorageFormatError::Format { found: message.format });
     }
     if message.raise_format_level > FORMAT_LEVEL {
-        return Err(StoredError::Format { found: message.raise_format_level });
+        return Err(StorageFormatError::Format { found: message.raise_format_level });
     }
     let atom = |atom: form::ChangeSet| -> Result<ChangeSet, Fault> {
-        let author = Author::from_number(atom.author).ok_or(stored_fault("is unknown"))?;
+        let author = ChangeAuthor::from_number(atom.author).ok_or(stored_fault("is unknown"))?;
         let changes = atom.changes.into_iter().map(change_from_wire).collect::<Result<_, _>>()?;
         Ok(ChangeSet { author, changes })
     };
-    let mut atoms: Vec<ChangeSet> =
+    let mut change_sets: Vec<ChangeSet> =
         message.atoms.into_iter().map(atom).collect::<Result<_, _>>()?;
     if message.raise_format_level > 0 {
         let change = Change::RaiseFormatLevel(message.raise_format_level);
-        atoms.push(ChangeSet::one(Author::Cluster, change));
+        change_sets.push(ChangeSet::one(ChangeAuthor::Cluster, change));
     }
-    Ok(Proposal { time: Timestamp(message.time), atoms, caller: message.caller })
+    Ok(Proposal { time: Timestamp(message.time), change_sets, caller: message.caller })
 }
 
 fn pack_tasks(ids: impl Iterator<Item = TaskId>) -> Bytes {
     ids.flat_map(TaskId::to_bytes).collect::<Vec<u8>>().into()
 }
 
-fn unpack<T>(packed: &[u8], one: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
+fn unpack<T>(packed: &[u8], item: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
     let chunks = packed.chunks_exact(16);
     if !chunks.remainder().is_empty() {
         return Err(stored_fault("is not a list of ids"));
     }
-    chunks.map(|id| one(id).ok_or(stored_fault("holds a bad id"))).collect()
+    chunks.map(|id| item(id).ok_or(stored_fault("holds a bad id"))).collect()
 }
 
 /// Returns `None` for a change that the proposal itself encodes.
@@ -152,37 +157,37 @@ fn change_to_wire(change: &Change) -> Option<form::Change> {
             manager: manager.clone(),
         }),
         Change::SetUnlockKey(key) => Form::SetUnlockKey(key.clone()),
-        Change::BeginSuccession(next) => Form::BeginSuccession((&**next).into()),
-        Change::EndSuccession { trust } => Form::EndSuccession(trust.clone()),
+        Change::BeginCaRotation(next) => Form::BeginSuccession((&**next).into()),
+        Change::FinishCaRotation { trust } => Form::EndSuccession(trust.clone()),
         Change::CreateNode(node) => Form::CreateNode((&**node).into()),
         Change::UpdateNode { id, expect, spec } => Form::UpdateNode(form::UpdateNodeSpec {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             expect: *expect,
             spec: Some(spec.into()),
         }),
         Change::DescribeNode { id, description } => {
             let description = Some((&**description).into());
-            Form::DescribeNode(form::SetNodeDescription { id: bytes_of(id.0), description })
+            Form::DescribeNode(form::SetNodeDescription { id: id_bytes(id.0), description })
         }
         Change::SetNodeStatus { id, status } => Form::SetNodeStatus(form::SetNodeStatus {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             status: Some(status.into()),
         }),
         Change::SetNodeRole { id, role } => {
-            Form::SetNodeRole(form::SetNodeRole { id: bytes_of(id.0), role: *role as i32 })
+            Form::SetNodeRole(form::SetNodeRole { id: id_bytes(id.0), role: *role as i32 })
         }
         Change::SetNodeManager { id, manager } => Form::SetNodeManager(form::SetNodeManager {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             manager: manager.as_ref().map(Into::into),
         }),
         Change::SetNodeNumber { id, number } => {
-            Form::SetNodeNumber(form::SetNodeNumber { id: bytes_of(id.0), number: *number })
+            Form::SetNodeNumber(form::SetNodeNumber { id: id_bytes(id.0), number: *number })
         }
         Change::SetNodeCertificate { id, expires } => {
             let expires_at = expires.0;
-            Form::SetNodeCertificate(form::SetNodeCertificate { id: bytes_of(id.0), expires_at })
+            Form::SetNodeCertificate(form::SetNodeCertificate { id: id_bytes(id.0), expires_at })
         }
-        Change::RemoveNode(id) => Form::RemoveNode(bytes_of(id.0)),
+        Change::RemoveNode(id) => Form::RemoveNode(id_bytes(id.0)),
         other => service_change_to_wire(other),
     };
     Some(form::Change { change: Some(form) })
@@ -191,51 +196,51 @@ fn change_to_wire(change: &Change) -> Option<form::Change> {
 fn service_change_to_wire(change: &Change) -> Form {
     match change {
         Change::CreateService { id, spec } => Form::CreateService(form::CreateService {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             spec: Some((&**spec).into()),
         }),
         Change::UpdateService { id, expect, spec } => Form::UpdateService(form::UpdateService {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             expect: *expect,
             spec: Some((&**spec).into()),
         }),
-        Change::RemoveService(id) => Form::RemoveService(bytes_of(id.0)),
+        Change::RemoveService(id) => Form::RemoveService(id_bytes(id.0)),
         Change::SetUpdateStatus { id, expect, status } => {
             let status = status.as_ref().map(Into::into);
             Form::SetUpdateStatus(form::SetUpdateStatus {
-                id: bytes_of(id.0),
+                id: id_bytes(id.0),
                 expect: *expect,
                 status,
             })
         }
         Change::RollBack { id, expect, status, forget } => Form::RollBack(form::RollBack {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             expect: *expect,
             status: Some(status.into()),
             forget: *forget,
         }),
-        Change::RunJob(id) => Form::RunJob(bytes_of(id.0)),
+        Change::RunJob(id) => Form::RunJob(id_bytes(id.0)),
         Change::SetJobRun { id, run } => {
-            Form::SetJobRun(form::SetJobRun { id: bytes_of(id.0), run: Some(run.into()) })
+            Form::SetJobRun(form::SetJobRun { id: id_bytes(id.0), run: Some(run.into()) })
         }
-        Change::SetBalance { id, balance } => {
+        Change::SetRebalance { id, balance } => {
             let balance = balance.map(Into::into);
-            Form::SetBalance(form::SetBalance { id: bytes_of(id.0), balance })
+            Form::SetBalance(form::SetBalance { id: id_bytes(id.0), balance })
         }
         Change::SetReason { service, decider, reason } => Form::SetReason(form::SetReason {
-            service: bytes_of(service.0),
+            service: id_bytes(service.0),
             decider: decider.clone(),
             reason: reason.as_ref().map(Into::into),
         }),
         Change::CreateTasks { service, revision, seed, desired, slots, nodes } => {
             let range = |(first, last): &(u32, u32)| form::SlotRange { first: *first, last: *last };
             Form::CreateTasks(form::CreateTasks {
-                service: bytes_of(service.0),
+                service: id_bytes(service.0),
                 revision: *revision,
                 seed: Bytes::copy_from_slice(&seed.to_be_bytes()),
                 desired: *desired as i32,
                 slots: slots.iter().map(range).collect(),
-                nodes: nodes.iter().map(|node| bytes_of(node.0)).collect(),
+                nodes: nodes.iter().map(|node| id_bytes(node.0)).collect(),
             })
         }
         other => task_change_to_wire(other),
@@ -254,52 +259,52 @@ fn task_change_to_wire(change: &Change) -> Form {
             tasks: pack_tasks(pairs.iter().map(|(task, _)| *task)),
             nodes: pairs.iter().flat_map(|(_, node)| node.to_bytes()).collect::<Vec<u8>>().into(),
         }),
-        Change::DesireTasks { desired, tasks } => Form::DesireTasks(form::DesireTasks {
+        Change::SetDesiredState { desired, tasks } => Form::DesireTasks(form::DesireTasks {
             desired: *desired as i32,
             ids: pack_tasks(tasks.iter().copied()),
         }),
         Change::ReportTasks(reports) => {
             let report = |(id, status): &(TaskId, types::TaskStatus)| form::ReportTask {
-                id: bytes_of(id.0),
+                id: id_bytes(id.0),
                 status: Some(status.into()),
             };
             Form::ReportTasks(form::ReportTasks { reports: reports.iter().map(report).collect() })
         }
-        Change::SetTally { service, slot, tally } => {
-            Form::SetTally(tally_to_wire(*service, *slot, tally.as_ref()))
+        Change::SetRestartHistory { service, slot, tally } => {
+            Form::SetTally(restart_history_to_wire(*service, *slot, tally.as_ref()))
         }
-        Change::CreateData { id, kind, spec } => Form::CreateData(form::CreateData {
-            id: bytes_of(id.0),
+        Change::CreateSecretOrConfig { id, kind, spec } => Form::CreateData(form::CreateData {
+            id: id_bytes(id.0),
             kind: *kind as u32,
             spec: Some((&**spec).into()),
         }),
-        Change::UpdateData { id, expect, spec } => Form::UpdateData(form::UpdateData {
-            id: bytes_of(id.0),
+        Change::UpdateSecretOrConfig { id, expect, spec } => Form::UpdateData(form::UpdateData {
+            id: id_bytes(id.0),
             expect: *expect,
             spec: Some((&**spec).into()),
         }),
-        Change::RemoveData(id) => Form::RemoveData(bytes_of(id.0)),
+        Change::RemoveSecretOrConfig(id) => Form::RemoveData(id_bytes(id.0)),
         Change::SetImage(image) => Form::SetImage(image.as_ref().into()),
-        Change::KeepImage { key: (name, id), keepers } => Form::KeepImage(form::KeepImage {
+        Change::SetImageReplicas { key: (name, id), keepers } => Form::KeepImage(form::KeepImage {
             name: name.clone(),
             id: id.clone(),
-            keepers: keepers.iter().map(|node| bytes_of(node.0)).collect(),
+            keepers: keepers.iter().map(|node| id_bytes(node.0)).collect(),
         }),
         Change::RemoveImage((name, id)) => {
             Form::RemoveImage(crate::v1::ImageKey { name: name.clone(), id: id.clone() })
         }
-        other => survival::change_to_wire(other),
+        other => recovery::change_to_wire(other),
     }
 }
 
-fn tally_to_wire(
+fn restart_history_to_wire(
     service: types::ServiceId,
     slot: SlotKey,
-    tally: Option<&types::Tally>,
+    tally: Option<&types::RestartHistory>,
 ) -> form::SetTally {
     let (slot, node) = match slot {
         SlotKey::Replica(number) => (number, Bytes::new()),
-        SlotKey::Node(node) => (0, bytes_of(node.0)),
+        SlotKey::Node(node) => (0, id_bytes(node.0)),
     };
     let tally = tally.map(|tally| form::Tally {
         revision: tally.revision,
@@ -307,17 +312,17 @@ fn tally_to_wire(
         times: tally.times.iter().map(|at| at.0).collect(),
         resume_at: tally.resume_at.0,
     });
-    form::SetTally { service: bytes_of(service.0), slot, node, tally }
+    form::SetTally { service: id_bytes(service.0), slot, node, tally }
 }
 
-type TallyParts = (types::ServiceId, SlotKey, Option<types::Tally>);
+type RestartHistoryParts = (types::ServiceId, SlotKey, Option<types::RestartHistory>);
 
-fn tally_from_wire(form: form::SetTally) -> Result<TallyParts, Fault> {
+fn restart_history_from_wire(form: form::SetTally) -> Result<RestartHistoryParts, Fault> {
     let slot = match form.slot {
         0 => SlotKey::Node(identity(&form.node, "node")?),
         number => SlotKey::Replica(number),
     };
-    let tally = form.tally.map(|tally| types::Tally {
+    let tally = form.tally.map(|tally| types::RestartHistory {
         revision: tally.revision,
         attempts: tally.attempts,
         times: tally.times.into_iter().map(Timestamp).collect(),
@@ -338,8 +343,8 @@ fn change_from_wire(form: form::Change) -> Result<Change, Fault> {
         Form::RotateNetworkKey(expect) => Change::RotateNetworkKey { expect },
         Form::SetJoinTokens(f) => Change::SetJoinTokens { worker: f.worker, manager: f.manager },
         Form::SetUnlockKey(key) => Change::SetUnlockKey(key),
-        Form::BeginSuccession(next) => Change::BeginSuccession(Box::new(next.into())),
-        Form::EndSuccession(trust) => Change::EndSuccession { trust },
+        Form::BeginSuccession(next) => Change::BeginCaRotation(Box::new(next.into())),
+        Form::EndSuccession(trust) => Change::FinishCaRotation { trust },
         Form::CreateNode(node) => Change::CreateNode(Box::new(node.try_into()?)),
         Form::UpdateNode(f) => Change::UpdateNode {
             id: identity(&f.id, "id")?,
@@ -402,7 +407,7 @@ fn service_change_from_wire(form: Form) -> Result<Change, Fault> {
             Change::SetJobRun { id: identity(&f.id, "id")?, run: needed_plain(f.run, "run")? }
         }
         Form::SetBalance(f) => {
-            Change::SetBalance { id: identity(&f.id, "id")?, balance: f.balance.map(Into::into) }
+            Change::SetRebalance { id: identity(&f.id, "id")?, balance: f.balance.map(Into::into) }
         }
         Form::SetReason(f) => Change::SetReason {
             service: identity(&f.service, "service")?,
@@ -440,7 +445,7 @@ fn task_change_from_wire(form: Form) -> Result<Change, Fault> {
             }
             Change::AssignTasks(tasks.into_iter().zip(nodes).collect())
         }
-        Form::DesireTasks(f) => Change::DesireTasks {
+        Form::DesireTasks(f) => Change::SetDesiredState {
             desired: crate::convert::state(f.desired, "desired")?,
             tasks: unpack(&f.ids, TaskId::from_bytes)?,
         },
@@ -451,61 +456,62 @@ fn task_change_from_wire(form: Form) -> Result<Change, Fault> {
             Change::ReportTasks(f.reports.into_iter().map(report).collect::<Result<_, _>>()?)
         }
         Form::SetTally(f) => {
-            let (service, slot, tally) = tally_from_wire(f)?;
-            Change::SetTally { service, slot, tally }
+            let (service, slot, tally) = restart_history_from_wire(f)?;
+            Change::SetRestartHistory { service, slot, tally }
         }
-        Form::CreateData(f) => Change::CreateData {
+        Form::CreateData(f) => Change::CreateSecretOrConfig {
             id: identity(&f.id, "id")?,
-            kind: crate::convert::data_kind(f.kind)?,
+            kind: crate::convert::secret_or_config_kind(f.kind)?,
             spec: Arc::new(needed_plain(f.spec, "spec")?),
         },
-        Form::UpdateData(f) => Change::UpdateData {
+        Form::UpdateData(f) => Change::UpdateSecretOrConfig {
             id: identity(&f.id, "id")?,
             expect: f.expect,
             spec: Arc::new(needed_plain(f.spec, "spec")?),
         },
-        Form::RemoveData(id) => Change::RemoveData(identity(&id, "id")?),
+        Form::RemoveData(id) => Change::RemoveSecretOrConfig(identity(&id, "id")?),
         Form::SetImage(image) => Change::SetImage(Box::new(image.try_into()?)),
-        Form::KeepImage(f) => {
-            Change::KeepImage { key: (f.name, f.id), keepers: crate::ids(&f.keepers, "keepers")? }
-        }
+        Form::KeepImage(f) => Change::SetImageReplicas {
+            key: (f.name, f.id),
+            keepers: crate::ids(&f.keepers, "keepers")?,
+        },
         Form::RemoveImage(f) => Change::RemoveImage((f.name, f.id)),
-        other => survival::change_from_wire(other)?,
+        other => recovery::change_from_wire(other)?,
     })
 }
 
-fn resting_to_wire(what: Resting, until: Timestamp) -> form::Resting {
+fn quarantine_to_wire(what: Quarantined, until: Timestamp) -> form::Resting {
     let what = match what {
-        Resting::Address(network, address) => {
+        Quarantined::Address(network, address) => {
             let address = match address {
                 IpAddr::V4(v4) => v4.octets().to_vec(),
                 IpAddr::V6(v6) => v6.octets().to_vec(),
             };
-            let network = bytes_of(network.0);
+            let network = id_bytes(network.0);
             What::Address(form::RestingAddress { network, address: address.into() })
         }
-        Resting::Port(protocol, port) => {
+        Quarantined::Port(protocol, port) => {
             What::Port(form::RestingPort { protocol: protocol as u32, port: port.into() })
         }
-        Resting::Vni(vni) => What::Vni(vni),
+        Quarantined::Vni(vni) => What::Vni(vni),
     };
     form::Resting { until: until.0, what: Some(what) }
 }
 
-fn resting_from_wire(form: &form::Resting) -> Result<(Resting, Timestamp), Fault> {
+fn quarantine_from_wire(form: &form::Resting) -> Result<(Quarantined, Timestamp), Fault> {
     let bad = || stored_fault("rests without being anything");
     let what = match form.what.as_ref().ok_or_else(bad)? {
         What::Address(f) => {
             let v4 = <[u8; 4]>::try_from(&*f.address).map(IpAddr::from);
             let address = v4.or_else(|_| <[u8; 16]>::try_from(&*f.address).map(IpAddr::from));
-            Resting::Address(identity(&f.network, "network")?, address.map_err(|_| bad())?)
+            Quarantined::Address(identity(&f.network, "network")?, address.map_err(|_| bad())?)
         }
         What::Port(f) => {
             let protocol = i32::try_from(f.protocol).ok().and_then(PortProtocol::from_number);
             let port = u16::try_from(f.port).map_err(|_| bad())?;
-            Resting::Port(protocol.ok_or_else(bad)?, port)
+            Quarantined::Port(protocol.ok_or_else(bad)?, port)
         }
-        What::Vni(vni) => Resting::Vni(*vni),
+        What::Vni(vni) => Quarantined::Vni(*vni),
     };
     Ok((what, Timestamp(form.until)))
 }

@@ -16,20 +16,20 @@ use base::Timestamp;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use interfaces::runtime::{LogLine, LogOptions};
-use registry::tls::Trust;
+use registry::tls::TlsSettings;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use shim::files;
-use shim::oci::Config;
+use shim::oci::OciConfig;
 use types::{LogAddress, LogDriver};
 
-use self::connection::{End, Witness};
-use self::format::Form;
+use self::connection::{AckSource, LogConnection};
+use self::format::LogFormatter;
 use crate::{ContainerMetadata, LogSource};
 
 /// How far a container's log has been delivered.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Sent {
+struct ForwardPosition {
     /// The timestamp of the last delivered line, in nanoseconds.
     at_ns: u64,
     /// The container has exited and all of its lines were delivered.
@@ -40,14 +40,14 @@ struct Sent {
     run: u64,
 }
 
-const SENT: &str = "sent.json";
+const POSITION_FILE: &str = "sent.json";
 
 /// Fills the container's names into `template`, the value of the log option `tag`.
 #[must_use]
 pub fn expand_tag(template: &str, container: &ContainerMetadata) -> String {
     let options = [("tag".to_owned(), template.to_owned())].into();
     let driver = LogDriver { options, ..LogDriver::default() };
-    Form::new(&driver, container, &[], &LogAddress::Tcp(String::new())).tag
+    LogFormatter::new(&driver, container, &[], &LogAddress::Tcp(String::new())).tag
 }
 
 /// Sends a container's log to `address` until the container has ended and all lines have arrived.
@@ -61,12 +61,12 @@ pub fn forward(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut forwarder = LogForwarder {
-            form: Form::new(&driver, &metadata, &environment(&*container), &address),
-            sent: safefs::read_record(&container.dir().join(SENT))
+            formatter: LogFormatter::new(&driver, &metadata, &environment(&*container), &address),
+            position: safefs::read_record(&container.dir().join(POSITION_FILE))
                 .ok()
                 .flatten()
                 .unwrap_or_default(),
-            noted: Instant::now(),
+            saved_at: Instant::now(),
             container,
             container_id: metadata.id,
             driver,
@@ -75,37 +75,40 @@ pub fn forward(
         if !forwarder.resume() {
             return;
         }
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF_MIN;
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             match forwarder.run().await {
-                Ok(()) => return forwarder.note(),
-                Err(error) => forwarder.complain(&error),
+                Ok(()) => return forwarder.save_position(),
+                Err(error) => forwarder.log_failure(&error),
             }
-            forwarder.note();
+            forwarder.save_position();
             if !forwarder.container.dir().exists() || forwarder.container.is_replaced() {
                 return;
             }
-            pause =
-                if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
+            pause = if started.elapsed() > BACKOFF_MAX {
+                BACKOFF_MIN
+            } else {
+                (pause * 2).min(BACKOFF_MAX)
+            };
             tokio::time::sleep(pause).await;
         }
     })
 }
 
 /// Builds the TLS configuration from the options of Docker's syslog driver.
-fn tls(driver: &LogDriver) -> io::Result<Arc<ClientConfig>> {
+fn tls_config(driver: &LogDriver) -> io::Result<Arc<ClientConfig>> {
     let option = |name: &str| driver.options.get(name).map(Path::new);
     let own = option("syslog-tls-cert").zip(option("syslog-tls-key"));
-    let trust = Trust::with_files(option("syslog-tls-ca-cert"), own)?;
+    let trust = TlsSettings::from_files(option("syslog-tls-ca-cert"), own)?;
     let skip = driver.options.get("syslog-tls-skip-verify").is_some_and(|value| value != "false");
-    let config = if skip { trust.unchecked() } else { trust.checked() };
+    let config = if skip { trust.insecure_config() } else { trust.verifying_config() };
     config.map(Arc::new).map_err(io::Error::other)
 }
 
 fn environment(container: &dyn LogSource) -> Vec<String> {
     let spec = std::fs::read(container.dir().join(files::SPEC)).unwrap_or_default();
-    let config = serde_json::from_slice::<Config>(&spec);
+    let config = serde_json::from_slice::<OciConfig>(&spec);
     config.map(|config| config.process.env).unwrap_or_default()
 }
 
@@ -114,9 +117,9 @@ struct LogForwarder {
     container_id: String,
     driver: LogDriver,
     address: LogAddress,
-    form: Form,
-    sent: Sent,
-    noted: Instant,
+    formatter: LogFormatter,
+    position: ForwardPosition,
+    saved_at: Instant,
 }
 
 impl LogForwarder {
@@ -124,94 +127,99 @@ impl LogForwarder {
     /// send.
     fn resume(&mut self) -> bool {
         let run = self.container.run();
-        if self.sent.is_over {
-            if self.sent.run == run {
+        if self.position.is_over {
+            if self.position.run == run {
                 return false;
             }
-            self.sent = Sent { at_ns: self.sent.at_ns + 1, is_over: false, run };
+            self.position = ForwardPosition { at_ns: self.position.at_ns + 1, is_over: false, run };
         }
         !self.container.is_replaced()
     }
 
     /// Returns once the container has exited and every line has been delivered.
     async fn run(&mut self) -> io::Result<()> {
-        let mut end = self.open().await?;
-        self.form.begin();
-        let since = (self.sent.at_ns > 0).then_some(Timestamp(self.sent.at_ns / 1_000_000));
+        let mut connection = self.connect().await?;
+        self.formatter.reset();
+        let since = (self.position.at_ns > 0).then_some(Timestamp(self.position.at_ns / 1_000_000));
         let options = LogOptions { follow: true, since, ..LogOptions::default() };
         let mut lines = crate::read(Arc::clone(&self.container), options);
-        let resumed_at = self.sent.at_ns;
+        let resumed_at = self.position.at_ns;
         let mut is_over = false;
-        while !(is_over && end.is_settled()) {
-            let next = match (end.is_settled(), is_over) {
+        while !(is_over && connection.is_idle()) {
+            let next = match (connection.is_idle(), is_over) {
                 (true, _) => Some(lines.next().await),
-                (false, false) => tokio::time::timeout(LOOK_PERIOD, lines.next()).await.ok(),
+                (false, false) => tokio::time::timeout(ACK_POLL_PERIOD, lines.next()).await.ok(),
                 (false, true) => {
-                    tokio::time::sleep(LOOK_PERIOD).await;
+                    tokio::time::sleep(ACK_POLL_PERIOD).await;
                     None
                 }
             };
-            let arrived = match next {
-                None => end.arrived()?,
+            let delivered = match next {
+                None => connection.poll_delivered()?,
                 Some(Some(line)) => {
                     let line: LogLine = line.map_err(io::Error::other)?;
                     if line.at_ns < resumed_at {
                         continue;
                     }
-                    let messages = self.form.messages(&line);
-                    self.pass_on(&mut end, messages).await?
+                    let messages = self.formatter.messages(&line);
+                    self.send_messages(&mut connection, messages).await?
                 }
                 Some(None) => {
                     is_over = true;
-                    let messages = self.form.rest();
-                    self.pass_on(&mut end, messages).await?
+                    let messages = self.formatter.flush();
+                    self.send_messages(&mut connection, messages).await?
                 }
             };
-            self.sent.at_ns = arrived.unwrap_or(self.sent.at_ns);
-            if self.noted.elapsed() > NOTE_PERIOD {
-                self.note();
+            self.position.at_ns = delivered.unwrap_or(self.position.at_ns);
+            if self.saved_at.elapsed() > SAVE_PERIOD {
+                self.save_position();
             }
         }
-        self.sent.is_over = true;
+        self.position.is_over = true;
         // A run whose program was never executed may be prepared again.
-        self.sent.run = if self.container.has_started() { self.container.run() } else { 0 };
+        self.position.run = if self.container.has_started() { self.container.run() } else { 0 };
         Ok(())
     }
 
-    async fn open(&self) -> io::Result<End> {
-        let tls = self.driver.is_secured().then(|| tls(&self.driver)).transpose()?;
-        let witness = if self.form.names_messages() { Witness::Receiver } else { Witness::Kernel };
-        End::open(&self.address, tls.as_ref(), witness).await
+    async fn connect(&self) -> io::Result<LogConnection> {
+        let tls = self.driver.uses_tls().then(|| tls_config(&self.driver)).transpose()?;
+        let witness =
+            if self.formatter.expects_acks() { AckSource::Receiver } else { AckSource::Kernel };
+        LogConnection::open(&self.address, tls.as_ref(), witness).await
     }
 
-    async fn pass_on(&mut self, end: &mut End, messages: Vec<Vec<u8>>) -> io::Result<Option<u64>> {
+    async fn send_messages(
+        &mut self,
+        connection: &mut LogConnection,
+        messages: Vec<Vec<u8>>,
+    ) -> io::Result<Option<u64>> {
         if messages.is_empty() {
-            return end.arrived();
+            return connection.poll_delivered();
         }
         // Receivers close connections that are idle.
-        if end.is_settled() && end.arrived().is_err() {
-            *end = self.open().await?;
+        if connection.is_idle() && connection.poll_delivered().is_err() {
+            *connection = self.connect().await?;
         }
         for message in &messages {
-            end.send(message).await?;
+            connection.send(message).await?;
         }
-        end.mark(self.form.place(), &self.form.last_name())
+        connection.checkpoint(self.formatter.place(), &self.formatter.last_message_id())
     }
 
     /// Errors are ignored, because a removed container no longer has a directory.
-    fn note(&mut self) {
-        self.noted = Instant::now();
-        let _ = safefs::write_record(&self.container.dir().join(SENT), &self.sent);
+    fn save_position(&mut self) {
+        self.saved_at = Instant::now();
+        let _ = safefs::write_record(&self.container.dir().join(POSITION_FILE), &self.position);
     }
 
-    fn complain(&self, error: &io::Error) {
+    fn log_failure(&self, error: &io::Error) {
         let (id, driver) = (&self.container_id, &self.driver.name);
         tracing::warn!(task.id = %id, driver, %error, "log lines are not sent; trying again");
     }
 }
 
 /// How often the connection is checked for acknowledgements.
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
-const NOTE_PERIOD: Duration = Duration::from_secs(1);
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const ACK_POLL_PERIOD: Duration = Duration::from_millis(250);
+const SAVE_PERIOD: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);

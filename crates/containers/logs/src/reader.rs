@@ -198,7 +198,7 @@ pub(crate) const FOLLOW_PERIOD: Duration = Duration::from_millis(50);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shim::logfile::{LogWriter, Stream};
+    use shim::logfile::{LogWriter, OutputStream};
 
     #[test]
     fn a_gap_in_the_middle_of_a_rotation_hides_nothing() {
@@ -207,7 +207,7 @@ mod tests {
         let mut writer = LogWriter::open(&path, 4096, 20).unwrap();
         let mut push = |from: u32, to: u32| {
             for number in from..to {
-                writer.push(Stream::Stdout, format!("{number}\n").as_bytes(), 0);
+                writer.push(OutputStream::Stdout, format!("{number}\n").as_bytes(), 0);
             }
         };
         push(0, 50);

@@ -22,7 +22,7 @@ pub(crate) fn default_profile() -> &'static str {
         Ok(_) => load(&rules(Path::new("/etc/apparmor.d"))),
         Err(error) => Err(error),
     };
-    let Err(error) = prepared else { return NAME };
+    let Err(error) = prepared else { return PROFILE_NAME };
     static SAID: Once = Once::new();
     SAID.call_once(|| {
         tracing::warn!(
@@ -36,7 +36,7 @@ pub(crate) fn default_profile() -> &'static str {
 
 /// `profiles` has one line per profile, such as `NAME (enforce)`.
 fn is_loaded(profiles: &str) -> bool {
-    profiles.lines().any(|line| line.split(' ').next() == Some(NAME))
+    profiles.lines().any(|line| line.split(' ').next() == Some(PROFILE_NAME))
 }
 
 fn load(rules: &str) -> io::Result<()> {
@@ -71,14 +71,16 @@ fn rules(dir: &Path) -> String {
         true => "#include <tunables/global>\n",
         false => "@{PROC}=/proc/\n",
     });
-    text.push_str(&format!("profile {NAME} flags=(attach_disconnected,mediate_deleted) {{\n"));
+    text.push_str(&format!(
+        "profile {PROFILE_NAME} flags=(attach_disconnected,mediate_deleted) {{\n"
+    ));
     if has("abstractions/base") {
         text.push_str("  #include <abstractions/base>\n");
     }
     text.push_str("  network,\n  capability,\n  file,\n  umount,\n");
     text.push_str("  signal (receive) peer=unconfined,\n");
     // The second is how newer kernels name a process that may not leave its profile.
-    for peer in [NAME.to_owned(), format!("{NAME}//&unconfined")] {
+    for peer in [PROFILE_NAME.to_owned(), format!("{PROFILE_NAME}//&unconfined")] {
         text.push_str(&format!("  signal (send,receive) peer=\"{peer}\",\n"));
         text.push_str(&format!("  ptrace (trace,read,tracedby,readby) peer=\"{peer}\",\n"));
     }
@@ -89,7 +91,7 @@ fn rules(dir: &Path) -> String {
     text
 }
 
-const NAME: &str = "shoal-default";
+const PROFILE_NAME: &str = "shoal-default";
 
 /// In `/proc`, a container may write only to its processes and the settings of its own namespaces.
 /// In `/sys`, it may write only to its cgroups.
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_is_known_by_its_whole_name() {
+    fn a_profile_is_matched_by_its_full_name() {
         assert!(is_loaded("docker-default (enforce)\nshoal-default (enforce)\n"));
         assert!(!is_loaded("shoal-default-2 (enforce)\ndocker-default (enforce)\n"));
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::io_failed;
-use shim::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
+use shim::proto::{AttachOptions, CHUNK_BYTES_MAX, FrameDecoder, ShimReport, ShimRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -26,20 +26,20 @@ pub enum StreamEvent {
     },
     /// This many bytes were dropped because the reader was too slow.
     Missed(u64),
-    Ended(i32),
+    Exited(i32),
 }
 
 /// Reads the output of a process.
 #[derive(Debug)]
-pub struct Reader {
-    program: Arc<Container>,
-    pieces: mpsc::Receiver<Vec<u8>>,
-    decoder: Decoder,
+pub struct OutputReader {
+    process: Arc<Container>,
+    chunks: mpsc::Receiver<Vec<u8>>,
+    decoder: FrameDecoder,
 }
 
 /// Writes to the input of a process.
 #[derive(Debug)]
-pub struct Writer {
+pub struct InputWriter {
     stream: OwnedWriteHalf,
     /// The process's stdin does not belong to this client, or must stay open for later ones.
     stays_open: bool,
@@ -48,29 +48,30 @@ pub struct Writer {
 /// Attaches to a container's main process, or to an exec process.
 pub(crate) async fn attach(
     container: &Arc<Container>,
-    wanted: Attach,
-) -> Result<(Reader, Writer), RuntimeError> {
+    wanted: AttachOptions,
+) -> Result<(OutputReader, InputWriter), RuntimeError> {
     let stream = container.connect().await?;
     let (reader, writer) = UnixStream::into_split(stream);
     let stays_open =
         !wanted.stdin || container.record.standalone().is_some_and(|own| !own.stdin_once);
-    let mut writer = Writer { stream: writer, stays_open };
-    let sent = writer.send(Request::Attach(wanted)).await;
+    let mut writer = InputWriter { stream: writer, stays_open };
+    let sent = writer.send(ShimRequest::Attach(wanted)).await;
     sent.map_err(io_failed("attach to the container", &container.run_dir))?;
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(read_ahead(Arc::clone(container), reader, sender));
-    let reader = Reader { program: Arc::clone(container), pieces, decoder: Decoder::default() };
+    let reader =
+        OutputReader { process: Arc::clone(container), chunks, decoder: FrameDecoder::default() };
     Ok((reader, writer))
 }
 
 /// Reads as fast as the reader consumes, and stops when the reader is dropped. After the process
 /// has exited, it reads the rest at once, because the shim does not wait for a slow reader.
-async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc::Sender<Vec<u8>>) {
+async fn read_ahead(process: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc::Sender<Vec<u8>>) {
     loop {
         let room = tokio::select! {
             biased;
             room = to.reserve() => room,
-            _ = program.wait_for(Phase::has_ended) => break,
+            _ = process.wait_for(Phase::has_ended) => break,
         };
         let Ok(room) = room else { return };
         let mut piece = Vec::with_capacity(BUFFER_BYTES);
@@ -89,37 +90,37 @@ async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc
     let _ = to.send(rest).await;
 }
 
-impl Reader {
+impl OutputReader {
     /// Returns `None` once the connection has closed.
     pub async fn next(&mut self) -> Option<StreamEvent> {
         loop {
             match self.decoder.next_report().ok()? {
-                Some(Report::Output { stderr, bytes }) => {
+                Some(ShimReport::Output { stderr, bytes }) => {
                     return Some(StreamEvent::Output { stderr, bytes: bytes.into() });
                 }
-                Some(Report::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
-                Some(Report::Exited { code, .. } | Report::Failed { code, .. }) => {
+                Some(ShimReport::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
+                Some(ShimReport::Exited { code, .. } | ShimReport::Failed { code, .. }) => {
                     // Whoever reads this asks for the exit code next.
-                    self.program.wait_for(Phase::has_ended).await;
-                    return Some(StreamEvent::Ended(code));
+                    self.process.wait_for(Phase::has_ended).await;
+                    return Some(StreamEvent::Exited(code));
                 }
                 Some(_) => {}
-                None => self.decoder.push(&self.pieces.recv().await?),
+                None => self.decoder.push(&self.chunks.recv().await?),
             }
         }
     }
 }
 
-impl Writer {
-    async fn send(&mut self, request: Request) -> std::io::Result<()> {
+impl InputWriter {
+    async fn send(&mut self, request: ShimRequest) -> std::io::Result<()> {
         self.stream.write_all(&request.encode()).await
     }
 
     /// Waits while the process is not reading. Fails if it has exited.
-    pub fn type_in<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, std::io::Result<()>> {
+    pub fn write<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, std::io::Result<()>> {
         Box::pin(async move {
-            for piece in bytes.chunks(PIECE_BYTES_MAX) {
-                self.send(Request::Input(piece.to_vec())).await?;
+            for piece in bytes.chunks(CHUNK_BYTES_MAX) {
+                self.send(ShimRequest::Input(piece.to_vec())).await?;
             }
             Ok(())
         })
@@ -128,7 +129,7 @@ impl Writer {
     /// Tells the process and its children that the client has gone, as a terminal hangup does.
     /// Fails if it has exited.
     pub fn hang_up(&mut self) -> BoxFuture<'_, std::io::Result<()>> {
-        Box::pin(async move { self.send(Request::HangUp).await })
+        Box::pin(async move { self.send(ShimRequest::HangUp).await })
     }
 
     /// Signals the end of this client's input. Fails if the process has exited.
@@ -137,12 +138,12 @@ impl Writer {
             if self.stays_open {
                 return Ok(());
             }
-            self.send(Request::CloseInput).await
+            self.send(ShimRequest::CloseInput).await
         })
     }
 }
 
 const BUFFER_BYTES: usize = 64 * 1024;
-const PIECES_MAX: usize = 2;
+const CHUNKS_MAX: usize = 2;
 /// More than a shim buffers for a reader plus what it drains from the pipes at the end.
 const REST_BYTES_MAX: u64 = 64 * 1024 * 1024;

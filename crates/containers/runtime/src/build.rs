@@ -11,22 +11,22 @@ use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 pub use images::extract::{is_archive, unpack_archive};
-pub use images::{Layer, Scratch, Snapshot, pack_directory};
+pub use images::{BuildLayer, LayerStack, ScratchDir, pack_directory};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
-use shim::launch::{Launch, More};
-use shim::view::View;
+use shim::launch::{LaunchExtras, LaunchRecord};
+use shim::view::FilesystemView;
 
-pub use self::step::{StepConfig, StepEnd, StepSource};
+pub use self::step::{BuildStepConfig, BuildStepOutcome, BuildStepSource};
 use crate::ContainerRuntime;
-use crate::create::make_layer;
+use crate::create::create_writable_layer;
 
 /// A layer stack that is mounted for this process only, with an empty writable layer on top.
 #[derive(Debug)]
 pub struct Workspace {
-    view: View,
-    dir: Scratch,
-    lower: Snapshot,
+    view: FilesystemView,
+    dir: ScratchDir,
+    lower: LayerStack,
 }
 
 impl Workspace {
@@ -39,25 +39,28 @@ impl Workspace {
 }
 
 impl ContainerRuntime {
-    pub fn mount(&self, lower: Snapshot) -> BoxFuture<'_, Result<Workspace, RuntimeError>> {
+    pub fn mount_workspace(
+        &self,
+        lower: LayerStack,
+    ) -> BoxFuture<'_, Result<Workspace, RuntimeError>> {
         Box::pin(async move {
             let (dir, images) = (self.inner.images.scratch()?, self.inner.images.clone());
             blocking(STEP, move || {
                 let (step, empty) = (io_failed(STEP, dir.path()), dir.path().join("empty"));
-                make_layer(dir.path(), &<_>::default(), &<_>::default())?;
+                create_writable_layer(dir.path(), &<_>::default(), &<_>::default())?;
                 fs::create_dir(&empty).map_err(&step)?;
-                let launch = Launch {
+                let launch = LaunchRecord {
                     layers_dir: images.layers_dir(),
                     layers: [
                         images.layer_links(&lower.names())?,
                         vec![empty.display().to_string()],
                     ]
                     .concat(),
-                    more: More { volatile: true, ..More::default() },
-                    ..Launch::default()
+                    more: LaunchExtras { volatile: true, ..LaunchExtras::default() },
+                    ..LaunchRecord::default()
                 };
                 Ok(Workspace {
-                    view: View::of_layers(dir.path(), &launch).map_err(step)?,
+                    view: FilesystemView::of_layers(dir.path(), &launch).map_err(step)?,
                     dir,
                     lower,
                 })
@@ -68,13 +71,13 @@ impl ContainerRuntime {
 
     /// Turns the files written in a workspace into a layer on top of `base`. `base` must be the
     /// workspace's own stack, unless that is empty.
-    pub fn seal(
+    pub fn commit_workspace(
         &self,
         workspace: Workspace,
-        base: Snapshot,
-    ) -> BoxFuture<'_, Result<Snapshot, RuntimeError>> {
+        base: LayerStack,
+    ) -> BoxFuture<'_, Result<LayerStack, RuntimeError>> {
         Box::pin(async move {
-            let (kept, images) = (self.inner.images.keep_layers().await, self.inner.images.clone());
+            let (kept, images) = (self.inner.images.pause_gc().await, self.inner.images.clone());
             blocking(STEP, move || {
                 let (_kept, Workspace { view, dir, lower }) = (kept, workspace);
                 drop(view);

@@ -29,7 +29,7 @@ const DEFAULT: [&str; 14] = [
 pub(crate) const fn bit(name: &str) -> u64 {
     let mut at = 0;
     while at < CAPABILITIES.len() {
-        if same(CAPABILITIES[at].as_bytes(), name.as_bytes()) {
+        if names_match(CAPABILITIES[at].as_bytes(), name.as_bytes()) {
             return 1 << at;
         }
         at += 1;
@@ -40,11 +40,11 @@ pub(crate) const fn bit(name: &str) -> u64 {
 /// Applies `add` and `drop` to the default set. Both accept `ALL`: an added name overrides `drop:
 /// ALL`, and a dropped name overrides `add: ALL`. The error is the name that does not exist.
 pub(crate) fn resolve(add: &[String], drop: &[String]) -> Result<u64, String> {
-    resolve_of(add, drop, available())
+    resolve_with(add, drop, available())
 }
 
 /// `available` holds the capabilities that this process can pass on.
-fn resolve_of(add: &[String], drop: &[String], available: u64) -> Result<u64, String> {
+fn resolve_with(add: &[String], drop: &[String], available: u64) -> Result<u64, String> {
     let added = parse(add)?;
     let dropped = parse(drop)?;
     let default = DEFAULT.iter().fold(0, |set, name| set | bit(name));
@@ -60,7 +60,7 @@ fn resolve_of(add: &[String], drop: &[String], available: u64) -> Result<u64, St
 }
 
 /// Puts the same capabilities into every set that applies to the process.
-pub(crate) fn sets(bits: u64) -> Capabilities {
+pub(crate) fn to_oci_sets(bits: u64) -> Capabilities {
     let names = CAPABILITIES.iter().enumerate().filter(|(number, _)| bits & (1 << number) != 0);
     let names: Vec<String> = names.map(|(_, name)| format!("CAP_{name}")).collect();
     Capabilities {
@@ -105,7 +105,7 @@ fn available() -> u64 {
     bits.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(u64::MAX)
 }
 
-const fn same(a: &[u8], b: &[u8]) -> bool {
+const fn names_match(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }
@@ -141,13 +141,13 @@ mod tests {
             (names(&["ADMIN"]), vec![], Err("ADMIN".into())),
         ];
         for (add, drop, expected) in cases {
-            assert_eq!(resolve_of(&add, &drop, u64::MAX), expected, "add {add:?} drop {drop:?}");
+            assert_eq!(resolve_with(&add, &drop, u64::MAX), expected, "add {add:?} drop {drop:?}");
         }
         // A daemon in a container of its own gives what it has, and fails only where it is asked
         // for more by name.
         let (some, all) = (bit("CHOWN") | bit("KILL"), names(&["ALL"]));
-        assert_eq!(resolve_of(&all, &[], some), Ok(some));
+        assert_eq!(resolve_with(&all, &[], some), Ok(some));
         let named = names(&["ALL", "SYS_ADMIN"]);
-        assert_eq!(resolve_of(&named, &[], some), Ok(some | bit("SYS_ADMIN")));
+        assert_eq!(resolve_with(&named, &[], some), Ok(some | bit("SYS_ADMIN")));
     }
 }

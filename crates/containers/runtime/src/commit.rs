@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use images::{ImageDraft, NewImage};
 use interfaces::runtime::{ImageRecord, RuntimeError};
 use interfaces::runtime_errors::blocking;
-use shim::view::Scope;
+use shim::view::ViewScope;
 
 use crate::ContainerRuntime;
 
@@ -20,8 +20,8 @@ impl ContainerRuntime {
         Box::pin(async move {
             let draft = ImageDraft::new(new)?;
             let (container, layer_lock) = self.inner.lock_layer(id).await?;
-            let kept = self.inner.images.keep_layers().await;
-            let view = self.view(&container, Scope::Layer).await?;
+            let kept = self.inner.images.pause_gc().await;
+            let view = self.open_view(&container, ViewScope::Layer).await?;
             let inner = Arc::clone(&self.inner);
             let image = blocking("make the image", move || {
                 // Locals are dropped in reverse order, so the view is gone before a start can mount
@@ -41,7 +41,7 @@ impl ContainerRuntime {
                 )
             })
             .await;
-            self.inner.images.sweep_later();
+            self.inner.images.request_gc();
             image
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! The phase only moves forward: created, starting, running, ended. A container counts as lost only
 //! if its shim's lock is free and there is no exit record. Each run of a standalone container is a
-//! separate `Container` with the same ID and the same [`Shared`].
+//! separate `Container` with the same ID and the same [`SharedAcrossRuns`].
 
 mod events;
 
@@ -16,21 +16,23 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
-use interfaces::runtime::{ContainerState, Exit, HealthCounts, MountedDataFile, RuntimeError};
+use interfaces::runtime::{
+    ContainerExit, ContainerState, HealthCounts, MountedSecretOrConfig, RuntimeError,
+};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
 use shim::proto::{
-    DataFilePiece, Decoder, FailureKind, HealthReport, PIECE_BYTES_MAX, Report, Request,
+    CHUNK_BYTES_MAX, FailureKind, FileChunk, FrameDecoder, HealthReport, ShimReport, ShimRequest,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
 use crate::Inner;
-use crate::binary::ShimBinary;
 use crate::record::ContainerRecord;
-use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
+use crate::recovery::{read_exit, read_start, try_lock, wait_for_shim_exit};
+use crate::shim_binary::ShimBinary;
 use crate::volume::LeaseState;
 
 /// A container's state, including details that only the daemon needs.
@@ -42,11 +44,11 @@ pub(crate) enum Phase {
         pid: u32,
         started_at: Timestamp,
     },
-    Exited(Exit),
+    Exited(ContainerExit),
     /// Its process was never executed.
     Failed {
         error: RuntimeError,
-        exit: Exit,
+        exit: ContainerExit,
     },
     Lost,
 }
@@ -74,11 +76,11 @@ impl Phase {
 
 /// The state that all runs of a container share.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedAcrossRuns {
     /// Serializes starts, stops, removal and changes to the container's files.
-    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) operation_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while the writable layer must not be mounted again. Take it before `operation_lock`.
-    pub(crate) layer: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) layer_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while its output is sent to a log driver.
     pub(crate) forwarding: tokio::sync::Mutex<()>,
     /// Held while its settings are written.
@@ -96,24 +98,24 @@ pub(crate) struct Container {
     cgroups: Cgroups,
     runtime: Weak<Inner>,
     /// For an exec process, the container that it runs in.
-    joins: Option<Arc<Container>>,
+    exec_parent: Option<Arc<Container>>,
     phase: Mutex<Phase>,
     /// The phase for those who wait, set once the event of its change has been told.
     announced: watch::Sender<Phase>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedAcrossRuns>,
     pub(crate) started_at: OnceLock<Timestamp>,
     /// Checks that ended before this time were reported by an earlier daemon.
     known_since_ms: u64,
     /// A copy of the freezer's state, which only this daemon changes.
     paused: AtomicBool,
-    control: Mutex<Option<mpsc::Sender<Request>>>,
+    control: Mutex<Option<mpsc::Sender<ShimRequest>>>,
     /// The secrets and configs to hand to the shim when the container starts.
-    pub(crate) given: Mutex<Vec<MountedDataFile>>,
+    pub(crate) pending_files: Mutex<Vec<MountedSecretOrConfig>>,
     /// The time until which it may run without contact with the managers, if there is a limit.
     pub(crate) lease: AtomicU64,
     pub(crate) volume_lease: Mutex<LeaseState>,
     /// The volume mounts in its launch record, once they have been read.
-    pub(crate) volume_mounts: OnceLock<Vec<shim::launch::VolumeUse>>,
+    pub(crate) volume_mounts: OnceLock<Vec<shim::launch::VolumeSetup>>,
     /// The last checks of its health, oldest first.
     checks: watch::Sender<Vec<HealthReport>>,
     /// Features that the container's shim says it has.
@@ -135,15 +137,18 @@ impl Container {
             run_dir: inner.container_run_dir(&record.id),
             cgroups: inner.cgroups.clone(),
             runtime: Arc::downgrade(inner),
-            joins: None,
+            exec_parent: None,
             phase: Mutex::new(phase.clone()),
             announced: watch::Sender::new(phase),
-            shared: Arc::new(Shared { name: Mutex::new(record.name.clone()), ..Shared::default() }),
+            shared: Arc::new(SharedAcrossRuns {
+                name: Mutex::new(record.name.clone()),
+                ..SharedAcrossRuns::default()
+            }),
             started_at: started_at.map(OnceLock::from).unwrap_or_default(),
             known_since_ms: clock::now_ms(),
             paused: AtomicBool::new(paused),
             control: Mutex::new(None),
-            given: Mutex::new(Vec::new()),
+            pending_files: Mutex::new(Vec::new()),
             lease: AtomicU64::new(0),
             volume_lease: Mutex::default(),
             volume_mounts: OnceLock::new(),
@@ -155,12 +160,12 @@ impl Container {
     }
 
     /// Creates the `Container` for an exec process in this container.
-    pub(crate) fn joining(self: &Arc<Self>, inner: &Arc<Inner>, record: ContainerRecord) -> Self {
+    pub(crate) fn for_exec(self: &Arc<Self>, inner: &Arc<Inner>, record: ContainerRecord) -> Self {
         let [dir, run_dir] = [&self.dir, &self.run_dir].map(|at| at.join("execs").join(&record.id));
         Self {
             dir,
             run_dir,
-            joins: Some(Arc::clone(self)),
+            exec_parent: Some(Arc::clone(self)),
             ..Self::new(inner, record, Phase::Created)
         }
     }
@@ -191,7 +196,7 @@ impl Container {
     pub(crate) fn freeze(&self) -> Result<(), RuntimeError> {
         let group = &self.record.cgroup;
         self.cgroups
-            .freeze(group, FREEZE_LIMIT)
+            .freeze(group, FREEZE_TIMEOUT)
             .map_err(io_failed("pause the container", group))?;
         self.paused.store(true, Ordering::Relaxed);
         Ok(())
@@ -221,7 +226,7 @@ impl Container {
     }
 
     /// Returns the main process's PID, or fails `step` if the container is not running.
-    pub(crate) fn running(&self, step: &'static str) -> Result<u32, RuntimeError> {
+    pub(crate) fn require_running(&self, step: &'static str) -> Result<u32, RuntimeError> {
         match self.phase() {
             Phase::Running { pid, .. } => Ok(pid),
             _ => Err(refused(step, format!("container {} is not running", self.name()))),
@@ -233,7 +238,7 @@ impl Container {
         let retries = self.record.health_retries;
         let last = self.checks.borrow().last().cloned().unwrap_or_default();
         (retries > 0).then_some(HealthCounts {
-            failures_in_row: last.failures_in_row,
+            consecutive_failures: last.failures_in_row,
             ever_succeeded: last.ever_succeeded,
             retries,
         })
@@ -292,10 +297,11 @@ impl Container {
         })
         .await?;
         self.advance(Phase::Starting);
-        let given = std::mem::take(&mut *self.given.lock().unwrap_or_else(PoisonError::into_inner));
+        let given =
+            std::mem::take(&mut *self.pending_files.lock().unwrap_or_else(PoisonError::into_inner));
         let mut ours = ours;
         if !given.is_empty() {
-            let bytes: Vec<u8> = pieces(&given).flat_map(|piece| piece.encode()).collect();
+            let bytes: Vec<u8> = file_requests(&given).flat_map(|piece| piece.encode()).collect();
             let sent = ours.write_all(&bytes).await;
             sent.map_err(io_failed("give the container its files", &self.run_dir))?;
         }
@@ -349,15 +355,15 @@ impl Container {
         tokio::spawn(async move {
             match connect(&this.run_dir).await {
                 Ok(stream) => this.follow(stream).await,
-                Err(_) => this.follow_again().await,
+                Err(_) => this.reconnect().await,
             }
         });
     }
 
     /// Sends a request, even while the connection is being reopened. It gives up if the container
-    /// is not running, or after [`REQUEST_LIMIT`]. Callers wait for the request's effect anyway.
-    pub(crate) async fn request(&self, request: Request) {
-        let deadline = tokio::time::Instant::now() + REQUEST_LIMIT;
+    /// is not running, or after [`REQUEST_TIMEOUT`]. Callers wait for the request's effect anyway.
+    pub(crate) async fn request(&self, request: ShimRequest) {
+        let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         while self.phase().is_alive() && tokio::time::Instant::now() < deadline {
             let sender = self.control.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if let Some(sender) = sender
@@ -370,20 +376,20 @@ impl Container {
     }
 
     /// Replaces the secrets and configs of a running container.
-    pub(crate) async fn replace_files(&self, files: &[MountedDataFile]) {
-        for piece in pieces(files) {
+    pub(crate) async fn replace_files(&self, files: &[MountedSecretOrConfig]) {
+        for piece in file_requests(files) {
             self.request(piece).await;
         }
     }
 
     async fn follow(self: &Arc<Self>, stream: UnixStream) {
-        self.listen(stream).await;
-        self.follow_again().await;
+        self.serve_connection(stream).await;
+        self.reconnect().await;
     }
 
     /// Handles a lost connection: the shim's records explain it, or else the daemon connects again.
-    async fn follow_again(self: &Arc<Self>) {
-        let deadline = tokio::time::Instant::now() + SILENCE_LIMIT;
+    async fn reconnect(self: &Arc<Self>) {
+        let deadline = tokio::time::Instant::now() + UNRESPONSIVE_TIMEOUT;
         while !self.phase().has_ended() {
             if self.read_exit() {
                 break;
@@ -400,18 +406,18 @@ impl Container {
                 break;
             }
             if let Ok(stream) = connect(&self.run_dir).await {
-                self.listen(stream).await;
+                self.serve_connection(stream).await;
             }
             tokio::time::sleep(RECONNECT_PERIOD).await;
         }
     }
 
     /// Handles reports and forwards requests until the connection closes.
-    async fn listen(&self, stream: UnixStream) {
+    async fn serve_connection(&self, stream: UnixStream) {
         let (sender, mut requests) = mpsc::channel(REQUESTS_MAX);
         *self.control.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         let (mut reader, mut writer) = stream.into_split();
-        let mut decoder = Decoder::default();
+        let mut decoder = FrameDecoder::default();
         let mut buffer = vec![0; 4096];
         loop {
             tokio::select! {
@@ -436,7 +442,7 @@ impl Container {
     }
 
     /// Returns `false` if the peer does not speak the protocol.
-    fn apply_reports(&self, decoder: &mut Decoder) -> bool {
+    fn apply_reports(&self, decoder: &mut FrameDecoder) -> bool {
         loop {
             match decoder.next_report() {
                 Ok(Some(report)) => self.apply(report),
@@ -449,28 +455,28 @@ impl Container {
         }
     }
 
-    fn apply(&self, report: Report) {
+    fn apply(&self, report: ShimReport) {
         let next = match report {
-            Report::Hello { features, .. } => {
+            ShimReport::Hello { features, .. } => {
                 self.features.store(features, Ordering::Relaxed);
                 return;
             }
-            Report::WriteLimit { is_set, is_reached } => {
+            ShimReport::WriteLimit { is_set, is_reached } => {
                 // A daemon that starts cannot tell this freeze from a user's pause by itself.
                 self.paused.fetch_and(!is_reached, Ordering::Relaxed);
                 return self.volume_lease().confirm(is_set, is_reached);
             }
-            Report::Health(report) => return self.add_check(report),
-            Report::Output { .. } | Report::Lagged { .. } | Report::Frozen(_) => return,
-            Report::Started { pid, at_ms, .. } => {
+            ShimReport::Health(report) => return self.add_check(report),
+            ShimReport::Output { .. } | ShimReport::Lagged { .. } | ShimReport::Frozen(_) => return,
+            ShimReport::Started { pid, at_ms, .. } => {
                 Phase::Running { pid, started_at: Timestamp(at_ms) }
             }
-            Report::Failed { kind, code, message } => {
-                let exit = Exit { code, oom: false, at: Timestamp(clock::now_ms()) };
+            ShimReport::Failed { kind, code, message } => {
+                let exit = ContainerExit { code, oom: false, at: Timestamp(clock::now_ms()) };
                 Phase::Failed { error: self.start_error(kind, code, message), exit }
             }
-            Report::Exited { code, oom, at_ms } => {
-                Phase::Exited(Exit { code, oom, at: Timestamp(at_ms) })
+            ShimReport::Exited { code, oom, at_ms } => {
+                Phase::Exited(ContainerExit { code, oom, at: Timestamp(at_ms) })
             }
         };
         self.advance(next);
@@ -512,7 +518,7 @@ impl Container {
                 let pid = nix::unistd::Pid::from_raw(state.shim.pid as i32);
                 let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
             }
-            this.kill_group()
+            this.kill_cgroup()
         });
         if let Err(error) = killed.await {
             tracing::error!(task.id = %self.record.id, %error, "processes of a lost container");
@@ -522,7 +528,7 @@ impl Container {
 
     /// Waits for the shim to exit, and kills it if it does not. Blocks.
     pub(crate) fn wait_for_shim(&self, limit: Duration) -> Result<(), RuntimeError> {
-        if shim_has_ended(&self.run_dir, limit) {
+        if wait_for_shim_exit(&self.run_dir, limit) {
             return Ok(());
         }
         let state = safefs::read_record::<StateRecord>(&self.run_dir.join(files::STATE));
@@ -542,24 +548,24 @@ impl Container {
     }
 
     /// Kills all processes in the container's cgroups, and removes the cgroups. Blocks.
-    pub(crate) fn kill_group(&self) -> Result<(), RuntimeError> {
+    pub(crate) fn kill_cgroup(&self) -> Result<(), RuntimeError> {
         let group = &self.record.cgroup;
         self.cgroups
-            .kill(group, KILL_LIMIT)
-            .and_then(|()| self.cgroups.remove(group, KILL_LIMIT))
+            .kill(group, KILL_TIMEOUT)
+            .and_then(|()| self.cgroups.remove(group, KILL_TIMEOUT))
             .map_err(io_failed("kill the container's processes", group))
     }
 }
 
 /// Splits files into requests. An empty file still needs one.
-fn pieces(files: &[MountedDataFile]) -> impl Iterator<Item = Request> {
+fn file_requests(files: &[MountedSecretOrConfig]) -> impl Iterator<Item = ShimRequest> {
     files.iter().flat_map(|file| {
         let content = &file.content.0;
-        let count = content.len().div_ceil(PIECE_BYTES_MAX).max(1);
+        let count = content.len().div_ceil(CHUNK_BYTES_MAX).max(1);
         (0..count).map(move |at| {
-            let begin = at * PIECE_BYTES_MAX;
-            let bytes = &content[begin..content.len().min(begin + PIECE_BYTES_MAX)];
-            Request::File(DataFilePiece {
+            let begin = at * CHUNK_BYTES_MAX;
+            let bytes = &content[begin..content.len().min(begin + CHUNK_BYTES_MAX)];
+            ShimRequest::File(FileChunk {
                 number: file.number,
                 last: at + 1 == count,
                 uid: file.uid,
@@ -579,10 +585,10 @@ async fn connect(run_dir: &Path) -> io::Result<UnixStream> {
 }
 
 /// How long a shim may neither respond nor exit.
-const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a request waits for the connection to be reopened.
-const REQUEST_LIMIT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RECONNECT_PERIOD: Duration = Duration::from_millis(20);
 
@@ -590,7 +596,7 @@ const RECONNECT_PERIOD: Duration = Duration::from_millis(20);
 const REQUESTS_MAX: usize = 16;
 
 /// How long freezing all processes may take.
-const FREEZE_LIMIT: Duration = Duration::from_secs(10);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long killed processes may take to disappear.
-const KILL_LIMIT: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use images::chunks::{ChunkReader, PIECES_MAX, feed, pieces};
+use images::chunks::{ChunkReader, INPUT_CHUNKS_MAX, feed, stream_from_writer};
 use images::extract::extract;
-use images::tree::{TreePart, write_seen};
+use images::pack::{Subtree, write_subtree};
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, refused};
 use nix::fcntl::{OFlag, readlinkat};
@@ -20,8 +20,8 @@ use nix::sys::statvfs::{FsFlags, fstatvfs};
 use safefs::Root;
 use safefs::passwd::resolve_user;
 use shim::files;
-use shim::launch::Launch;
-use shim::view::{Access, Scope, View};
+use shim::launch::LaunchRecord;
+use shim::view::{Access, FilesystemView, ViewScope};
 use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;
@@ -29,7 +29,7 @@ use crate::container::Container;
 
 /// The metadata of a file, directory or symlink in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PathFacts {
+pub struct PathStat {
     pub name: String,
     pub size: u64,
     /// The file type and permissions, as in `st_mode`.
@@ -41,11 +41,11 @@ pub struct PathFacts {
 
 impl ContainerRuntime {
     /// Returns the metadata of `path`. A symlink is followed only if the path ends with a slash.
-    pub fn path_facts<'a>(
+    pub fn stat_path<'a>(
         &'a self,
         id: &'a str,
         path: &'a str,
-    ) -> BoxFuture<'a, Result<PathFacts, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<PathStat, RuntimeError>> {
         Box::pin(async move { Ok(self.find_path(id, path).await?.2) })
     }
 
@@ -56,11 +56,11 @@ impl ContainerRuntime {
         path: &'a str,
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
-            let (view, seen, _) = self.find_path(id, path).await?;
-            let seen = checked("copy from the container", seen).await?;
-            Ok(pieces(Box::new(move |out| {
+            let (view, subtree, _) = self.find_path(id, path).await?;
+            let subtree = check_archivable("copy from the container", subtree).await?;
+            Ok(stream_from_writer(Box::new(move |out| {
                 let _mounted = view;
-                write_seen(seen, out)
+                write_subtree(subtree, out)
             })))
         })
     }
@@ -71,26 +71,28 @@ impl ContainerRuntime {
         &'a self,
         id: &'a str,
         path: &'a str,
-        own: bool,
+        chown: bool,
         archive: BoxStream<io::Result<Bytes>>,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (step, path) = ("copy into the container", UserPath::new(path)?);
+            let (step, path) = ("copy into the container", ContainerPath::new(path)?);
             let (container, layer) = self.inner.lock_layer(id).await?;
             if container.record.standalone().is_none() {
-                container.running(step)?;
+                container.require_running(step)?;
             }
-            let view = self.view(&container, Scope::Mounts(Access::Write)).await?;
-            let (sender, receiver) = mpsc::channel(PIECES_MAX);
+            let view = self.open_view(&container, ViewScope::Mounts(Access::Write)).await?;
+            let (sender, receiver) = mpsc::channel(INPUT_CHUNKS_MAX);
             let fed = feed(archive, sender);
             let unpacked = blocking(step, move || {
                 // Dropped in the reverse order: the layer is unmounted before a start may mount it.
                 let _layer = layer;
-                let (view, base) = (view, path.whole());
-                let target =
-                    view.root.below(&base).map_err(|error| path.missing(&container, &error))?;
+                let (view, base) = (view, path.full_path());
+                let target = view
+                    .root
+                    .subdir(&base)
+                    .map_err(|error| path.lookup_error(&container, &error))?;
                 check_writable(&view.root, &target)?;
-                let owner = if own { user(&container, &view.root) } else { Ok(None) };
+                let owner = if chown { container_user(&container, &view.root) } else { Ok(None) };
                 owner
                     .and_then(|owner| extract(ChunkReader::new(receiver), &view.root, &base, owner))
                     .map_err(|error| refused(step, error.to_string()))
@@ -104,24 +106,27 @@ impl ContainerRuntime {
         &self,
         id: &str,
         path: &str,
-    ) -> Result<(View, TreePart, PathFacts), RuntimeError> {
-        let (container, path) = (self.container(id)?, UserPath::new(path)?);
-        let view = self.view(&container, Scope::Mounts(Access::Read)).await?;
+    ) -> Result<(FilesystemView, Subtree, PathStat), RuntimeError> {
+        let (container, path) = (self.container(id)?, ContainerPath::new(path)?);
+        let view = self.open_view(&container, ViewScope::Mounts(Access::Read)).await?;
         blocking("look into the container", move || {
-            let missing = |error| path.missing(&container, &error);
-            let root = view.root.below(&path.folder).map_err(missing)?;
-            let seen = TreePart { root, from: path.name.clone(), top: path.top.clone() };
-            let facts = facts(&seen).map_err(missing)?;
-            Ok((view, seen, facts))
+            let missing = |error| path.lookup_error(&container, &error);
+            let root = view.root.subdir(&path.dir).map_err(missing)?;
+            let subtree = Subtree { root, from: path.name.clone(), top: path.top.clone() };
+            let facts = stat(&subtree).map_err(missing)?;
+            Ok((view, subtree, facts))
         })
         .await
     }
 }
 
 /// Refuses a tree that can't be archived, before the response starts.
-pub(crate) async fn checked(step: &'static str, seen: TreePart) -> Result<TreePart, RuntimeError> {
-    blocking(step, move || match seen.check_paths() {
-        Ok(()) => Ok(seen),
+pub(crate) async fn check_archivable(
+    step: &'static str,
+    subtree: Subtree,
+) -> Result<Subtree, RuntimeError> {
+    blocking(step, move || match subtree.check_paths() {
+        Ok(()) => Ok(subtree),
         Err(error) => Err(refused(step, error.to_string())),
     })
     .await
@@ -129,16 +134,16 @@ pub(crate) async fn checked(step: &'static str, seen: TreePart) -> Result<TreePa
 
 /// A path in a container, as the user wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct UserPath {
+struct ContainerPath {
     /// Directory in which `name` is looked up; links on the way to it are followed.
-    folder: PathBuf,
+    dir: PathBuf,
     name: PathBuf,
     /// Name of the file by docker's rules (moby, `daemon/archive_unix.go`): the last part of the
     /// path as it was written. With `.` only the content of the directory is meant.
     top: PathBuf,
 }
 
-impl UserPath {
+impl ContainerPath {
     fn new(text: &str) -> Result<Self, RuntimeError> {
         if text.is_empty() {
             return Err(invalid("path", "name a path of the container"));
@@ -150,17 +155,17 @@ impl UserPath {
         let whole = PathBuf::from(if is_root { "/" } else { "." });
         let top = name.clone().filter(|_| !text.ends_with("/.")).unwrap_or(whole);
         Ok(match (itself, name, path.parent()) {
-            (false, Some(name), Some(folder)) => Self { folder: folder.to_owned(), name, top },
-            _ => Self { folder: path.to_owned(), name: PathBuf::from("."), top },
+            (false, Some(name), Some(dir)) => Self { dir: dir.to_owned(), name, top },
+            _ => Self { dir: path.to_owned(), name: PathBuf::from("."), top },
         })
     }
 
-    fn whole(&self) -> PathBuf {
-        if self.name == Path::new(".") { self.folder.clone() } else { self.folder.join(&self.name) }
+    fn full_path(&self) -> PathBuf {
+        if self.name == Path::new(".") { self.dir.clone() } else { self.dir.join(&self.name) }
     }
 
-    fn missing(&self, container: &Container, error: &io::Error) -> RuntimeError {
-        let (path, name) = (self.whole().display().to_string(), container.name());
+    fn lookup_error(&self, container: &Container, error: &io::Error) -> RuntimeError {
+        let (path, name) = (self.full_path().display().to_string(), container.name());
         match error.kind() {
             io::ErrorKind::NotFound => {
                 RuntimeError::NoContainer { id: format!("path {path} in container {name}") }
@@ -171,14 +176,14 @@ impl UserPath {
     }
 }
 
-fn facts(seen: &TreePart) -> io::Result<PathFacts> {
-    let fd = seen.root.open_plain(&seen.from, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+fn stat(subtree: &Subtree) -> io::Result<PathStat> {
+    let fd = subtree.root.open_no_symlinks(&subtree.from, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
     let stat = fstat(&fd)?;
     let is_link = stat.st_mode & libc::S_IFMT == libc::S_IFLNK;
     let target =
         if is_link { readlinkat(&fd, "")?.to_string_lossy().into_owned() } else { String::new() };
-    Ok(PathFacts {
-        name: String::from_utf8_lossy(seen.top.as_os_str().as_bytes()).into_owned(),
+    Ok(PathStat {
+        name: String::from_utf8_lossy(subtree.top.as_os_str().as_bytes()).into_owned(),
         size: u64::try_from(stat.st_size).unwrap_or_default(),
         mode: stat.st_mode,
         modified: (stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or_default()),
@@ -195,8 +200,8 @@ fn check_writable(root: &Root, target: &Root) -> Result<(), RuntimeError> {
     Err(invalid("path", format!("{place} is marked read-only")))
 }
 
-fn user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
-    let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH))?;
+fn container_user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
+    let launch = safefs::read_record::<LaunchRecord>(&container.dir.join(files::LAUNCH))?;
     let Some(launch) = launch.filter(|launch| !launch.user.is_empty()) else { return Ok(None) };
     find_user(root, &launch.user).map(Some)
 }
@@ -213,10 +218,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_a_folder_and_a_name() {
+    fn a_path_is_split_into_a_directory_and_a_name() {
         let wanted = |text: &str| {
-            let wanted = UserPath::new(text).unwrap();
-            [wanted.folder, wanted.name, wanted.top].map(|part| part.display().to_string())
+            let wanted = ContainerPath::new(text).unwrap();
+            [wanted.dir, wanted.name, wanted.top].map(|part| part.display().to_string())
         };
         assert_eq!(wanted("/etc/hosts"), ["/etc", "hosts", "hosts"]);
         assert_eq!(wanted("etc"), ["", "etc", "etc"]);
@@ -224,6 +229,6 @@ mod tests {
         assert_eq!(wanted("/etc/."), ["/etc/.", ".", "."]);
         assert_eq!(wanted("/"), ["/", ".", "/"]);
         assert_eq!(wanted("/etc/.."), ["/etc/..", ".", "."]);
-        assert!(UserPath::new("").is_err());
+        assert!(ContainerPath::new("").is_err());
     }
 }

@@ -20,19 +20,19 @@ use interfaces::runtime_errors::{invalid, io_failed, refused};
 use local_volumes::{Volume, random_name};
 use registry::ImageConfig;
 use shim::files;
-use shim::launch::{Launch, Lease, More};
-use shim::oci::Config;
-use types::last_copy::Permit;
+use shim::launch::{LaunchExtras, LaunchRecord, LeaseStop};
+use shim::oci::OciConfig;
+use types::last_copy::DeletionPermit;
 use types::{ContainerSpec, VolumeOptions};
 
-use crate::cdi::Devices;
-use crate::facts::DisplayFacts;
-use crate::record::{ContainerRecord, Owner, RECORD};
+use crate::cdi::CdiDevices;
+use crate::inspect::DisplayInfo;
+use crate::record::{ContainerRecord, Owner, RECORD_FILE};
 use crate::spec::{
-    Confinement, MountPlan, Program, ResolvedSpec, Sources, SpecContext, build_spec,
-    resolve_program,
+    Isolation, MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec,
+    resolve_process,
 };
-use crate::{Inner, hostfiles, kernel, seccomp};
+use crate::{Inner, etc_files, kernel, seccomp};
 
 /// Creates the container unless it exists. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
@@ -43,20 +43,20 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     let config = with_hostname(config)?;
     let image = inner.images.get(&config.spec.image)?;
     let image_config = ImageConfig::parse(image.config_json.as_bytes())?;
-    let program = resolve_program(&config, &image_config)?;
+    let program = resolve_process(&config, &image_config)?;
     let sources = NodeSources { inner, layers: RefCell::new(image.layers.clone()) };
     let dir = inner.container_dir(&config.id);
-    let wanted = MountPlan::new(&config, &dir, &program.volumes, &sources)?;
+    let mounts = MountPlan::new(&config, &dir, &program.volumes, &sources)?;
     let record = ContainerRecord {
         layers: sources.layers.take(),
-        ..new_record(inner, &config, &image, &program, &wanted)
+        ..new_record(inner, &config, &image, &program, &mounts)
     };
     let own_volumes = record.own_volumes.clone();
-    let written = build_and_write(inner, &config, &image, &program, &record, wanted);
+    let written = build_and_write(inner, &config, &image, &program, &record, mounts);
     if written.is_err() {
-        own_volumes
-            .iter()
-            .for_each(|name| drop(inner.volumes.remove_blocking(name, Permit::named_by_user())));
+        own_volumes.iter().for_each(|name| {
+            drop(inner.volumes.remove_blocking(name, DeletionPermit::named_by_user()))
+        });
     }
     written?;
     inner.add(record);
@@ -68,8 +68,8 @@ pub(crate) fn new_record(
     inner: &Inner,
     config: &ContainerConfig,
     image: &StoredImage,
-    program: &Program,
-    wanted: &MountPlan,
+    program: &ProcessConfig,
+    mounts: &MountPlan,
 ) -> ContainerRecord {
     ContainerRecord {
         format: files::FORMAT,
@@ -78,16 +78,16 @@ pub(crate) fn new_record(
         image_id: image.id.clone(),
         layers: Vec::new(),
         stop_signal: program.stop_signal,
-        cgroup: inner.options.instance_group().join(&config.id),
+        cgroup: inner.options.instance_cgroup().join(&config.id),
         boot_id: inner.boot_id.clone(),
         created_at_ms: now_ms(),
-        shown: DisplayFacts {
+        shown: DisplayInfo {
             image: config.spec.image.clone(),
             command: program.args.clone(),
             labels: config.labels.clone(),
         },
-        volumes: wanted.named.clone(),
-        own_volumes: wanted.anonymous.clone(),
+        volumes: mounts.named.clone(),
+        own_volumes: mounts.anonymous.clone(),
         health_retries: program.health.as_ref().map_or(0, |health| health.retries),
         tty: config.spec.tty,
         log_driver: config.log_driver.clone(),
@@ -99,16 +99,16 @@ fn build_and_write(
     inner: &Inner,
     config: &ContainerConfig,
     image: &StoredImage,
-    program: &Program,
+    program: &ProcessConfig,
     record: &ContainerRecord,
-    wanted: MountPlan,
+    mounts: MountPlan,
 ) -> Result<(), RuntimeError> {
     let mut layers = inner.images.layer_links(&image.layers)?;
     if layers.is_empty() {
         // Overlayfs wants a lower directory: an image without layers gets its own empty one.
         layers.push(inner.container_dir(&config.id).join(EMPTY_LAYER).display().to_string());
     }
-    let (launch, spec) = build(inner, config, layers, program, record, wanted)?;
+    let (launch, spec) = build(inner, config, layers, program, record, mounts)?;
     write_directories(inner, config, record, &launch, &spec)
 }
 
@@ -117,10 +117,10 @@ pub(crate) fn build(
     inner: &Inner,
     config: &ContainerConfig,
     layers: Vec<String>,
-    program: &Program,
+    program: &ProcessConfig,
     record: &ContainerRecord,
-    wanted: MountPlan,
-) -> Result<(Launch, Config), RuntimeError> {
+    mounts: MountPlan,
+) -> Result<(LaunchRecord, OciConfig), RuntimeError> {
     let dir = inner.container_dir(&config.id);
     let place = SpecContext {
         dir: &dir,
@@ -128,9 +128,9 @@ pub(crate) fn build(
         swap_limit: inner.features().swap_limit,
         unified: inner.cgroups.is_unified(),
     };
-    let mut resolved = build_spec(config, program, &place, wanted)?;
+    let mut resolved = build_spec(config, program, &place, mounts)?;
     if !config.spec.host.device_requests.is_empty() {
-        Devices::read(&inner.options.cdi_dirs)
+        CdiDevices::read(&inner.options.cdi_dirs)
             .inject(&config.spec.host.device_requests, &mut resolved.config)?;
     }
     let launch = build_launch(inner, config, layers, program, record, &resolved)?;
@@ -144,7 +144,7 @@ struct NodeSources<'a> {
     layers: RefCell<Vec<String>>,
 }
 
-impl Sources for NodeSources<'_> {
+impl MountSources for NodeSources<'_> {
     fn volume(
         &self,
         name: Option<&str>,
@@ -169,18 +169,18 @@ impl Sources for NodeSources<'_> {
         self.inner.images.layer_links(&image.layers)
     }
 
-    fn api(&self) -> PathBuf {
+    fn api_socket(&self) -> PathBuf {
         self.inner.options.run_dir.join(crate::API_SOCKET)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.inner.options.data_dir.clone()
     }
 }
 
 pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-    if id.is_empty() || id.len() > 64 || !id.bytes().all(allowed) || id == shim::SHIMS_GROUP {
+    if id.is_empty() || id.len() > 64 || !id.bytes().all(allowed) || id == shim::SHIMS_CGROUP {
         return Err(invalid("id", format!("{id:?} must be 1 to 64 letters, digits, - and _")));
     }
     Ok(())
@@ -207,19 +207,19 @@ fn build_launch(
     inner: &Inner,
     config: &ContainerConfig,
     layers: Vec<String>,
-    program: &Program,
+    program: &ProcessConfig,
     record: &ContainerRecord,
     resolved: &ResolvedSpec,
-) -> Result<Launch, RuntimeError> {
-    let filtered = Confinement::new(&config.spec)?.filtered;
+) -> Result<LaunchRecord, RuntimeError> {
+    let filtered = Isolation::new(&config.spec)?.has_seccomp;
     let seccomp = match filtered {
-        true => match own_profile(&config.spec) {
-            Some(profile) => own_filter(inner, profile, program.capabilities)?,
-            None => filter(inner, program.capabilities)?,
+        true => match custom_seccomp_profile(&config.spec) {
+            Some(profile) => custom_seccomp_filter(inner, profile, program.capabilities)?,
+            None => default_seccomp_filter(inner, program.capabilities)?,
         },
         false => PathBuf::new(),
     };
-    Ok(Launch {
+    Ok(LaunchRecord {
         format: files::FORMAT,
         id: config.id.clone(),
         run_dir: inner.container_run_dir(&config.id),
@@ -233,7 +233,7 @@ fn build_launch(
         directories: Vec::new(),
         log_file_bytes: config.log_file_bytes,
         log_files: config.log_files,
-        more: More {
+        more: LaunchExtras {
             stdin: config.spec.open_stdin,
             init: config.spec.init.unwrap_or_default(),
             files: config.spec.files().count() as u32,
@@ -241,51 +241,61 @@ fn build_launch(
             images: resolved.images.clone(),
             shared: resolved.shared.clone(),
             health: program.health.clone(),
-            lease: config.spec.isolation_stop().map(|_| Lease {
+            lease: config.spec.isolation_stop().map(|_| LeaseStop {
                 signal: program.stop_signal,
                 grace_ms: config.spec.stop_grace().0,
             }),
-            ..More::default()
+            ..LaunchExtras::default()
         },
     })
 }
 
 /// Returns the path of the compiled filter for these capabilities, and compiles it on first use.
-pub(crate) fn filter(inner: &Inner, capabilities: u64) -> Result<PathBuf, RuntimeError> {
-    let mut filters = inner.filters.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) fn default_seccomp_filter(
+    inner: &Inner,
+    capabilities: u64,
+) -> Result<PathBuf, RuntimeError> {
+    let mut filters = inner.seccomp_filters.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(path) = filters.get(&capabilities) {
         return Ok(path.clone());
     }
-    let path = keep_filter(inner, &seccomp::compile(machine()?, capabilities))?;
+    let path = save_filter(inner, &seccomp::compile(machine()?, capabilities))?;
     filters.insert(capabilities, path.clone());
     Ok(path)
 }
 
-fn own_profile(spec: &ContainerSpec) -> Option<&[u8]> {
+fn custom_seccomp_profile(spec: &ContainerSpec) -> Option<&[u8]> {
     let own = spec.privileges.as_ref().filter(|own| own.seccomp_mode == "custom")?;
     Some(&own.seccomp_profile)
 }
 
 /// Compiles a service's own seccomp profile.
-fn own_filter(inner: &Inner, text: &[u8], capabilities: u64) -> Result<PathBuf, RuntimeError> {
-    let host =
-        seccomp::profile::Host { machine: machine()?, capabilities, kernel: kernel::release() };
+fn custom_seccomp_filter(
+    inner: &Inner,
+    text: &[u8],
+    capabilities: u64,
+) -> Result<PathBuf, RuntimeError> {
+    let host = seccomp::profile::CompileTarget {
+        machine: machine()?,
+        capabilities,
+        kernel: kernel::release(),
+    };
     let compiled = seccomp::profile::compile(text, host);
     let compiled = compiled
         .map_err(|problem| invalid("--security-opt", format!("seccomp profile: {problem}")))?;
     if compiled.len() > INSTRUCTIONS_MAX {
         return Err(invalid("--security-opt", "seccomp profile: it has too many rules"));
     }
-    keep_filter(inner, &compiled)
+    save_filter(inner, &compiled)
 }
 
-fn machine() -> Result<seccomp::Machine, RuntimeError> {
-    seccomp::Machine::current().ok_or_else(|| {
+fn machine() -> Result<seccomp::Architecture, RuntimeError> {
+    seccomp::Architecture::current().ok_or_else(|| {
         refused("compile the system call filter", "this machine's architecture is not supported")
     })
 }
 
-fn keep_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBuf, RuntimeError> {
+fn save_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBuf, RuntimeError> {
     let bytes = seccomp::to_bytes(program);
     // The name holds the content's digest, so that a later release does not use an old filter.
     let digest = registry::digest_of(&bytes);
@@ -303,14 +313,15 @@ fn write_directories(
     inner: &Inner,
     config: &ContainerConfig,
     record: &ContainerRecord,
-    launch: &Launch,
-    spec: &Config,
+    launch: &LaunchRecord,
+    spec: &OciConfig,
 ) -> Result<(), RuntimeError> {
     let run_dir = &launch.run_dir;
-    make_dir(run_dir).map_err(io_failed("make the container's run directory", run_dir))?;
+    create_dir(run_dir).map_err(io_failed("make the container's run directory", run_dir))?;
     let dir = inner.container_dir(&config.id);
     let staging = inner.images.ingest_path()?;
-    make_layer(&staging, config, record).inspect_err(|_| inner.images.discard(&staging))?;
+    create_writable_layer(&staging, config, record)
+        .inspect_err(|_| inner.images.discard(&staging))?;
     let written = serde_json::to_vec(spec)
         .map_err(io::Error::from)
         .and_then(|spec| fs::write(staging.join(files::SPEC), spec))
@@ -331,7 +342,7 @@ fn write_directories(
 }
 
 /// Creates the directories of the container's writable layer.
-pub(crate) fn make_layer(
+pub(crate) fn create_writable_layer(
     dir: &Path,
     config: &ContainerConfig,
     record: &ContainerRecord,
@@ -344,17 +355,17 @@ pub(crate) fn make_layer(
         // The container's root directory takes its mode from the upper one.
         .and_then(|()| safefs::set_mode(safefs::open(&dir.join("upper"))?, 0o755))
         .map_err(io_failed("write the container's files", dir))?;
-    size.map_or(Ok(()), |size| make_space(dir, size, record))
+    size.map_or(Ok(()), |size| create_quota_image(dir, size, record))
 }
 
 /// Creates a file system of this size for the container's writes. The file is sparse, so it uses
 /// disk space only as it fills.
-fn make_space(dir: &Path, size: u64, record: &ContainerRecord) -> Result<(), RuntimeError> {
-    let path = dir.join(files::SPACE);
-    let made = fs::File::create(&path)
+fn create_quota_image(dir: &Path, size: u64, record: &ContainerRecord) -> Result<(), RuntimeError> {
+    let path = dir.join(files::QUOTA_IMAGE);
+    let created = fs::File::create(&path)
         .and_then(|file| file.set_len(size))
-        .and_then(|()| fs::create_dir(dir.join(files::SPACE_MOUNT)));
-    made.map_err(io_failed("make room for the container's layer", &path))?;
+        .and_then(|()| fs::create_dir(dir.join(files::QUOTA_MOUNT)));
+    created.map_err(io_failed("make room for the container's layer", &path))?;
     let step = "limit the container's layer";
     // Only a layer that is used after a crash needs a journal.
     let journal = if record.is_durable() { "has_journal" } else { "^has_journal" };
@@ -373,15 +384,15 @@ fn write_files(
     dir: &Path,
     config: &ContainerConfig,
     record: &ContainerRecord,
-    launch: &Launch,
+    launch: &LaunchRecord,
 ) -> io::Result<()> {
     fs::create_dir(dir.join(EMPTY_LAYER))?;
-    hostfiles::write_all(dir, config, "")?;
+    etc_files::write_all(dir, config, "")?;
     fs::write(dir.join(files::LAUNCH), serde_json::to_vec(launch)?)?;
-    fs::write(dir.join(RECORD), serde_json::to_vec(record)?)
+    fs::write(dir.join(RECORD_FILE), serde_json::to_vec(record)?)
 }
 
-pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 

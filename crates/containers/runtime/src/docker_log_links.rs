@@ -10,28 +10,28 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use shim::files;
-use types::container_id_of;
+use types::container_id_for_name;
 
-use crate::spec::VIEW;
+use crate::spec::LOG_LINKS_DIR;
 
 /// The links `containers/ID/ID-json.log`. Each leads to a container's log once the directory of
 /// containers is mounted at `.shoal`.
 #[derive(Debug)]
-pub(crate) struct DockersView {
+pub(crate) struct DockerLogLinks {
     dir: PathBuf,
 }
 
-impl DockersView {
+impl DockerLogLinks {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { dir: data_dir.join(VIEW).join("containers") }
+        Self { dir: data_dir.join(LOG_LINKS_DIR).join("containers") }
     }
 
     /// Creates links for these containers, and removes all others.
-    pub(crate) fn renew<'a>(&self, ids: impl Iterator<Item = &'a str>) -> io::Result<()> {
+    pub(crate) fn rebuild<'a>(&self, ids: impl Iterator<Item = &'a str>) -> io::Result<()> {
         fs::create_dir_all(self.dir.join(MOUNT))?;
         fs::create_dir_all(self.dir.with_file_name("volumes"))?;
         let ids: Vec<&str> = ids.collect();
-        let names: BTreeSet<String> = ids.iter().map(|id| container_id_of(id)).collect();
+        let names: BTreeSet<String> = ids.iter().map(|id| container_id_for_name(id)).collect();
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name != MOUNT && !names.contains(&name) {
@@ -44,11 +44,11 @@ impl DockersView {
 
     /// A failure is not an error, because containers do not depend on the links.
     pub(crate) fn add(&self, id: &str) {
-        let name = container_id_of(id);
+        let name = container_id_for_name(id);
         let (dir, target) = (self.dir.join(&name), Path::new("..").join(MOUNT).join(id));
-        let made = fs::create_dir_all(&dir)
+        let created = fs::create_dir_all(&dir)
             .and_then(|()| symlink(target.join(files::LOG), dir.join(format!("{name}-json.log"))));
-        match made {
+        match created {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 tracing::warn!(task.id = %id, %error, "collectors do not see a container's log");
             }
@@ -57,7 +57,7 @@ impl DockersView {
     }
 
     pub(crate) fn remove(&self, id: &str) {
-        let _ = safefs::remove(&self.dir.join(container_id_of(id)));
+        let _ = safefs::remove(&self.dir.join(container_id_for_name(id)));
     }
 }
 
@@ -75,8 +75,8 @@ mod tests {
         let log = data.join("containers/one").join(files::LOG);
         fs::create_dir_all(log.parent().unwrap()).unwrap();
         fs::write(&log, "line").unwrap();
-        let view = DockersView::new(data);
-        view.renew(["one"].into_iter()).unwrap();
+        let view = DockerLogLinks::new(data);
+        view.rebuild(["one"].into_iter()).unwrap();
         view.add("two");
         // As it is mounted for a collector.
         let mount = data.join("docker/containers/.shoal");
@@ -85,7 +85,7 @@ mod tests {
         let found = data.join("docker/containers/one/one-json.log");
         assert_eq!(fs::read_to_string(&found).unwrap(), "line");
         fs::remove_file(&mount).unwrap();
-        view.renew(["two"].into_iter()).unwrap();
+        view.rebuild(["two"].into_iter()).unwrap();
         assert!(!found.exists() && data.join("docker/containers/two").exists());
         view.remove("two");
         assert!(!data.join("docker/containers/two").exists());

@@ -20,7 +20,7 @@ pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> i
             io::Error::new(error.kind(), format!("{}: {error}", netns.display()))
         })?;
     }
-    let resolvers = config.resolv_conf.clone().unwrap_or_else(|| match is_hosts_network(netns) {
+    let resolvers = config.resolv_conf.clone().unwrap_or_else(|| match is_host_network(netns) {
         true => fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
         false => resolv_conf(),
     });
@@ -38,7 +38,7 @@ pub(crate) fn write_hosts(
     hostname: &str,
     domain: &str,
 ) -> io::Result<()> {
-    let text = if is_hosts_network(netns) {
+    let text = if is_host_network(netns) {
         with_lines(fs::read_to_string("/etc/hosts").unwrap_or_default(), lines, hostname)
     } else {
         let full =
@@ -62,7 +62,7 @@ fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Returns `true` if a network namespace is the daemon's own.
-fn is_hosts_network(netns: &Path) -> bool {
+fn is_host_network(netns: &Path) -> bool {
     let identity = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
     let host = identity(Path::new("/proc/self/ns/net"));
     host.is_some() && identity(netns) == host
@@ -164,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn on_the_hosts_network_its_files_are_the_containers() {
+    fn the_host_network_uses_the_hosts_files() {
         let own = Path::new("/proc/self/ns/net");
-        assert!(is_hosts_network(own) && !is_hosts_network(Path::new("/proc/self/ns/pid")));
-        assert!(!is_hosts_network(Path::new("")));
+        assert!(is_host_network(own) && !is_host_network(Path::new("/proc/self/ns/pid")));
+        assert!(!is_host_network(Path::new("")));
         let lines = ["h1", "db"].map(|name| ("127.0.0.1".parse().unwrap(), name.to_owned()));
         let host = "127.0.1.1 h1.lan h1 # this one\n10.0.0.7 nas";
         let text = with_lines(host.into(), &lines, "h1");
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_name_leads_to_the_container() {
+    fn the_host_name_resolves_to_the_container() {
         let lines = ["web.example.com", "db.example.com"]
             .map(|name| ("172.17.0.2".parse().unwrap(), name.to_owned()));
         let text = hosts(&lines, "web.example.com");

@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock};
 use interfaces::runtime::Health;
 use local_volumes::VolumeEvent;
 
-use crate::{ContainerFacts, ContainerRuntime};
+use crate::{ContainerInfo, ContainerRuntime};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuntimeEvent {
     /// Carries the container's state after the change.
-    Container(Box<ContainerFacts>, ContainerEvent),
+    Container(Box<ContainerInfo>, ContainerEvent),
     VolumeCreated(String),
     VolumeRemoved(String),
 }
@@ -54,14 +54,14 @@ impl Events {
     pub(crate) fn volume_listener(&self) -> Box<dyn Fn(VolumeEvent) + Send + Sync> {
         let events = self.clone();
         Box::new(move |event| {
-            events.tell(|| match event {
+            events.emit(|| match event {
                 VolumeEvent::Created(name) => RuntimeEvent::VolumeCreated(name),
                 VolumeEvent::Removed(name) => RuntimeEvent::VolumeRemoved(name),
             });
         })
     }
 
-    pub(crate) fn tell(&self, event: impl FnOnce() -> RuntimeEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> RuntimeEvent) {
         if let Some(listener) = self.0.get() {
             listener(event());
         }

@@ -16,17 +16,17 @@ use interfaces::runtime::{ContainerState, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use local_volumes::random_name;
 use shim::files::{self, StateRecord};
-use shim::launch::{Launch, More};
-use shim::oci::{Config, ConsoleSize};
+use shim::launch::{LaunchExtras, LaunchRecord};
+use shim::oci::{ConsoleSize, OciConfig};
 use shim::process::ProcessIdentity;
-use shim::proto::{Attach, Request};
-use shim::view::{Access, Scope};
+use shim::proto::{AttachOptions, ShimRequest};
+use shim::view::{Access, ViewScope};
 
+use crate::attach::{self, InputWriter, OutputReader};
 use crate::container::{Container, Phase};
 use crate::copy::find_user;
 use crate::record::{ContainerRecord, Owner};
 use crate::spec::merge_environment;
-use crate::streams::{self, Reader, Writer};
 use crate::{ContainerRuntime, Inner, capability};
 
 /// A command to run in a running container.
@@ -52,7 +52,7 @@ pub struct ExecConfig {
 
 /// The configuration and state of an exec instance.
 #[derive(Clone, Debug)]
-pub struct ExecFacts {
+pub struct ExecInfo {
     pub id: String,
     pub container: String,
     pub config: ExecConfig,
@@ -64,14 +64,14 @@ struct Exec {
     container: Arc<Container>,
     config: ExecConfig,
     /// Set once it has been started.
-    program: Option<Arc<Container>>,
+    process: Option<Arc<Container>>,
 }
 
 /// The exec instances created since the daemon started. The oldest are forgotten.
 #[derive(Debug, Default)]
-pub(crate) struct Execs(Mutex<BTreeMap<String, Exec>>);
+pub(crate) struct ExecTable(Mutex<BTreeMap<String, Exec>>);
 
-impl Execs {
+impl ExecTable {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,7 +83,7 @@ impl Execs {
         }
         let is_open = |exec: &Exec| {
             std::ptr::eq(&*exec.container, container)
-                && exec.program.as_ref().is_none_or(|program| !program.phase().has_ended())
+                && exec.process.as_ref().is_none_or(|process| !process.phase().has_ended())
         };
         self.lock().iter().filter(|(_, exec)| is_open(exec)).map(|(id, _)| id.clone()).collect()
     }
@@ -98,7 +98,7 @@ impl ContainerRuntime {
     /// Creates an exec instance for a running container, and returns its ID.
     pub fn create_exec(&self, container: &str, config: ExecConfig) -> Result<String, RuntimeError> {
         let container = self.container(container)?;
-        joinable(&container)?;
+        require_joinable(&container)?;
         if config.args.is_empty() {
             return Err(invalid("Cmd", "No exec command specified"));
         }
@@ -110,7 +110,7 @@ impl ContainerRuntime {
         let mut execs = self.inner.execs.lock();
         if execs.len() >= EXECS_MAX {
             let is_over =
-                |exec: &Exec| exec.program.as_ref().is_some_and(|p| p.phase().has_ended());
+                |exec: &Exec| exec.process.as_ref().is_some_and(|p| p.phase().has_ended());
             let over: Vec<String> = execs
                 .iter()
                 .filter(|(_, exec)| is_over(exec))
@@ -123,7 +123,7 @@ impl ContainerRuntime {
             let problem = format!("{EXECS_MAX} programs were asked for already and have not ended");
             return Err(refused("run a program in the container", problem));
         }
-        execs.insert(id.clone(), Exec { container, config, program: None });
+        execs.insert(id.clone(), Exec { container, config, process: None });
         Ok(id)
     }
 
@@ -134,7 +134,9 @@ impl ContainerRuntime {
         user: &'a str,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let view = self.view(&self.container(container)?, Scope::Mounts(Access::Read)).await?;
+            let view = self
+                .open_view(&self.container(container)?, ViewScope::Mounts(Access::Read))
+                .await?;
             let user = user.to_owned();
             blocking("find the user", move || {
                 let mounted = view;
@@ -146,14 +148,14 @@ impl ContainerRuntime {
         })
     }
 
-    pub fn exec(&self, id: &str) -> Result<ExecFacts, RuntimeError> {
+    pub fn inspect_exec(&self, id: &str) -> Result<ExecInfo, RuntimeError> {
         let execs = self.inner.execs.lock();
         let exec = execs.get(id).ok_or_else(|| no_exec(id))?;
-        Ok(ExecFacts {
+        Ok(ExecInfo {
             id: id.to_owned(),
             container: exec.container.record.id.clone(),
             config: exec.config.clone(),
-            state: exec.program.as_ref().map_or(ContainerState::Created, |program| program.state()),
+            state: exec.process.as_ref().map_or(ContainerState::Created, |process| process.state()),
         })
     }
 
@@ -162,33 +164,33 @@ impl ContainerRuntime {
     pub fn start_exec<'a>(
         &'a self,
         id: &'a str,
-        wanted: Option<Attach>,
-    ) -> BoxFuture<'a, Result<Option<(Reader, Writer)>, RuntimeError>> {
+        wanted: Option<AttachOptions>,
+    ) -> BoxFuture<'a, Result<Option<(OutputReader, InputWriter)>, RuntimeError>> {
         Box::pin(async move {
             let (inner, name) = (Arc::clone(&self.inner), id.to_owned());
-            let program =
+            let process =
                 blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some()))
                     .await?;
-            program.launch(&self.inner.binary, 0).await?;
+            process.launch(&self.inner.binary, 0).await?;
             let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
-            let phase = tokio::time::timeout(START_LIMIT, program.wait_for(settled)).await;
+            let phase = tokio::time::timeout(START_TIMEOUT, process.wait_for(settled)).await;
             let phase =
                 phase.map_err(|_| refused("start the program", "its shim does not answer"))?;
-            tokio::spawn(clean_up(Arc::clone(&program)));
+            tokio::spawn(clean_up(Arc::clone(&process)));
             match phase {
                 Phase::Failed { error, .. } => return Err(error),
                 Phase::Lost => return Err(refused("start the program", "its shim vanished")),
                 _ => {}
             }
             match wanted {
-                Some(wanted) => streams::attach(&program, wanted).await.map(Some),
+                Some(wanted) => attach::attach(&process, wanted).await.map(Some),
                 None => Ok(None),
             }
         })
     }
 
     /// Sets the terminal size that an exec process starts with.
-    pub fn window_of_exec(&self, id: &str, rows: u16, columns: u16) {
+    pub fn set_exec_window(&self, id: &str, rows: u16, columns: u16) {
         if let Some(exec) = self.inner.execs.lock().get_mut(id) {
             exec.config.window = Some((rows, columns));
         }
@@ -202,10 +204,10 @@ impl ContainerRuntime {
         columns: u16,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let program =
-                self.inner.execs.lock().get(id).ok_or_else(|| no_exec(id))?.program.clone();
-            if let Some(program) = program {
-                program.request(Request::Resize { rows, columns }).await;
+            let process =
+                self.inner.execs.lock().get(id).ok_or_else(|| no_exec(id))?.process.clone();
+            if let Some(process) = process {
+                process.request(ShimRequest::Resize { rows, columns }).await;
             }
             Ok(())
         })
@@ -215,9 +217,9 @@ impl ContainerRuntime {
     pub fn attach<'a>(
         &'a self,
         id: &'a str,
-        wanted: Attach,
-    ) -> BoxFuture<'a, Result<(Reader, Writer), RuntimeError>> {
-        Box::pin(async move { streams::attach(&self.container(id)?, wanted).await })
+        wanted: AttachOptions,
+    ) -> BoxFuture<'a, Result<(OutputReader, InputWriter), RuntimeError>> {
+        Box::pin(async move { attach::attach(&self.container(id)?, wanted).await })
     }
 
     pub fn resize<'a>(
@@ -227,19 +229,19 @@ impl ContainerRuntime {
         columns: u16,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            self.container(id)?.request(Request::Resize { rows, columns }).await;
+            self.container(id)?.request(ShimRequest::Resize { rows, columns }).await;
             Ok(())
         })
     }
 }
 
 /// Returns the PID of a container in which a process can be started now.
-fn joinable(container: &Container) -> Result<u32, RuntimeError> {
+fn require_joinable(container: &Container) -> Result<u32, RuntimeError> {
     let step = "run a program in the container";
     if container.is_paused() {
         return Err(refused(step, format!("container {} is paused", container.name())));
     }
-    container.running(step)
+    container.require_running(step)
 }
 
 fn no_exec(id: &str) -> RuntimeError {
@@ -250,7 +252,7 @@ fn no_exec(id: &str) -> RuntimeError {
 fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container>, RuntimeError> {
     let mut execs = inner.execs.lock();
     let exec = execs.get_mut(id).ok_or_else(|| no_exec(id))?;
-    if exec.program.is_some() {
+    if exec.process.is_some() {
         return Err(refused("start the program", format!("exec command {id} has already run")));
     }
     let container = &exec.container;
@@ -265,17 +267,17 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
         owner: Owner::Task,
         ..container.record.clone()
     };
-    let program = container.joining(inner, record);
-    let (dir, run_dir) = (&program.dir, &program.run_dir);
+    let process = container.for_exec(inner, record);
+    let (dir, run_dir) = (&process.dir, &process.run_dir);
     let read = |name: &str| {
         let path = container.dir.join(name);
         fs::read(&path).map_err(io_failed("read the container's files", &path))
     };
     let wrong = |error: serde_json::Error| refused("read the container's files", error.to_string());
-    let config: Config = serde_json::from_slice(&read(files::CONFIG)?).map_err(wrong)?;
-    let whole: Launch = serde_json::from_slice(&read(files::LAUNCH)?).map_err(wrong)?;
+    let config: OciConfig = serde_json::from_slice(&read(files::CONFIG)?).map_err(wrong)?;
+    let whole: LaunchRecord = serde_json::from_slice(&read(files::LAUNCH)?).map_err(wrong)?;
     let launch = launch(container, &exec.config, &config, whole, run_dir.clone(), attached)?;
-    let config = joining(config, &exec.config)?;
+    let config = exec_spec(config, &exec.config)?;
     let written = || -> std::io::Result<()> {
         fs::create_dir_all(dir)?;
         fs::create_dir_all(run_dir)?;
@@ -283,18 +285,18 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
         fs::write(dir.join(files::LAUNCH), serde_json::to_vec(&launch)?)
     };
     written().map_err(io_failed("prepare a program", dir))?;
-    Ok(Arc::clone(exec.program.insert(Arc::new(program))))
+    Ok(Arc::clone(exec.process.insert(Arc::new(process))))
 }
 
 fn launch(
     container: &Container,
     wanted: &ExecConfig,
-    config: &Config,
-    whole: Launch,
+    config: &OciConfig,
+    whole: LaunchRecord,
     run_dir: PathBuf,
     attached: bool,
-) -> Result<Launch, RuntimeError> {
-    let pid = joinable(container)?;
+) -> Result<LaunchRecord, RuntimeError> {
+    let pid = require_joinable(container)?;
     let state = safefs::read_record::<StateRecord>(&container.run_dir.join(files::STATE));
     let first = match state {
         Ok(Some(state)) if state.container.pid == pid => state.container,
@@ -309,27 +311,27 @@ fn launch(
         }
         other => (other.to_owned(), Vec::new()),
     };
-    Ok(Launch {
+    Ok(LaunchRecord {
         run_dir,
         user,
         groups,
         layers: Vec::new(),
         directories: Vec::new(),
         log_files: 0,
-        more: More {
+        more: LaunchExtras {
             stdin: wanted.stdin,
             join: Some(first),
             hold: attached,
             volatile: true,
             shims_group: whole.more.shims_group.clone(),
-            ..More::default()
+            ..LaunchExtras::default()
         },
         ..whole
     })
 }
 
 /// Returns the container's configuration with the exec command in place of its own.
-fn joining(mut config: Config, wanted: &ExecConfig) -> Result<Config, RuntimeError> {
+fn exec_spec(mut config: OciConfig, wanted: &ExecConfig) -> Result<OciConfig, RuntimeError> {
     let process = &mut config.process;
     process.args.clone_from(&wanted.args);
     let term = wanted.tty.then(|| "TERM=xterm".to_owned());
@@ -348,26 +350,26 @@ fn joining(mut config: Config, wanted: &ExecConfig) -> Result<Config, RuntimeErr
         wanted.window.map(|(rows, columns)| ConsoleSize { height: rows, width: columns });
     if wanted.privileged {
         let all = capability::resolve(&["ALL".into()], &[]);
-        process.capabilities = Some(capability::sets(all.unwrap_or_default()));
+        process.capabilities = Some(capability::to_oci_sets(all.unwrap_or_default()));
     }
     Ok(config)
 }
 
 /// Removes the files of an exec process after it has exited.
-async fn clean_up(program: Arc<Container>) {
-    program.wait_for(Phase::has_ended).await;
+async fn clean_up(process: Arc<Container>) {
+    process.wait_for(Phase::has_ended).await;
     let removed = blocking("clean up after a program", move || {
-        let _ = program.wait_for_shim(SHIM_END_LIMIT);
-        let _ = safefs::remove(&program.dir);
-        let _ = safefs::remove(&program.run_dir);
+        let _ = process.wait_for_shim(SHIM_EXIT_TIMEOUT);
+        let _ = safefs::remove(&process.dir);
+        let _ = safefs::remove(&process.run_dir);
         Ok(())
     });
     let _ = removed.await;
 }
 
 /// From spawning the shim until the command has been executed.
-const START_LIMIT: Duration = Duration::from_secs(50);
-const SHIM_END_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(50);
+const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many exec instances a node remembers.
 const EXECS_MAX: usize = 10_000;

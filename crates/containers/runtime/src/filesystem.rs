@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use images::chunks::pieces;
+use images::chunks::stream_from_writer;
 use images::diff;
-use images::init::Lower;
-use images::tree::{TreePart, write_seen};
+use images::init_layer::LowerLayers;
+use images::pack::{Subtree, write_subtree};
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::process::ProcessIdentity;
-use shim::view::{Access, Scope, View};
+use shim::view::{Access, FilesystemView, ViewScope};
 
 use crate::container::{Container, Phase};
-use crate::copy::checked;
-use crate::operate::SHIM_END_LIMIT;
+use crate::copy::check_archivable;
+use crate::lifecycle::SHIM_EXIT_TIMEOUT;
 use crate::record::ContainerRecord;
 use crate::standalone::INIT_LAYER;
 use crate::{ContainerRuntime, Inner};
@@ -35,11 +35,11 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<Vec<(String, u8)>, RuntimeError>> {
         Box::pin(async move {
             let (container, inner) = (self.container(id)?, Arc::clone(&self.inner));
-            let view = self.view(&container, Scope::Layer).await?;
+            let view = self.open_view(&container, ViewScope::Layer).await?;
             blocking(STEP, move || {
                 let layers = inner.image_layers(&container.record)?;
                 let mut changes =
-                    Lower::open(&inner.images, &layers, &container.dir.join(INIT_LAYER))
+                    LowerLayers::open(&inner.images, &layers, &container.dir.join(INIT_LAYER))
                         .and_then(|lower| diff::changes(&view.root, &lower))
                         .map_err(io_failed(STEP, &container.dir))?;
                 if container.record.standalone().is_none() {
@@ -61,9 +61,9 @@ impl ContainerRuntime {
         id: &'a str,
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
-            let root = self.view(&self.container(id)?, Scope::Rootfs).await?.root;
-            let seen = checked("export the container", TreePart::whole(root)).await?;
-            Ok(pieces(Box::new(move |out| write_seen(seen, out))))
+            let root = self.open_view(&self.container(id)?, ViewScope::Rootfs).await?.root;
+            let subtree = check_archivable("export the container", Subtree::whole(root)).await?;
+            Ok(stream_from_writer(Box::new(move |out| write_subtree(subtree, out))))
         })
     }
 
@@ -71,7 +71,7 @@ impl ContainerRuntime {
     pub fn layer_size<'a>(&'a self, id: &'a str) -> BoxFuture<'a, u64> {
         Box::pin(async move {
             let Ok(container) = self.container(id) else { return 0 };
-            let Ok(view) = self.view(&container, Scope::Layer).await else { return 0 };
+            let Ok(view) = self.open_view(&container, ViewScope::Layer).await else { return 0 };
             let measured =
                 tokio::task::spawn_blocking(move || safefs::size(&safefs::fd_path(&view.root)));
             measured.await.unwrap_or_default()
@@ -79,30 +79,32 @@ impl ContainerRuntime {
     }
 
     /// To write, the caller must hold the container's layer lock.
-    pub(crate) async fn view(
+    pub(crate) async fn open_view(
         &self,
         container: &Arc<Container>,
-        scope: Scope,
-    ) -> Result<View, RuntimeError> {
+        scope: ViewScope,
+    ) -> Result<FilesystemView, RuntimeError> {
         let settled = container.wait_for(|phase| *phase != Phase::Starting);
-        let phase = tokio::time::timeout(START_LIMIT, settled).await;
+        let phase = tokio::time::timeout(START_TIMEOUT, settled).await;
         if let Phase::Running { pid, .. } = phase.map_err(|_| refused(STEP, "it is starting"))? {
             let this = Arc::clone(container);
             let opened = blocking(STEP, move || open_running(&this, scope, pid)).await;
-            let ended = tokio::time::timeout(END_LIMIT, container.wait_for(Phase::has_ended));
+            let ended =
+                tokio::time::timeout(EXIT_REPORT_TIMEOUT, container.wait_for(Phase::has_ended));
             if opened.is_ok() || ended.await.is_err() {
                 return opened;
             }
         }
         let (container, inner) = (Arc::clone(container), Arc::clone(&self.inner));
         blocking(STEP, move || {
-            if let Scope::Mounts(access) = scope {
+            if let ViewScope::Mounts(access) = scope {
                 inner.volumes.mount_named(&container.record.volumes)?;
                 if access == Access::Write {
-                    container.wait_for_shim(SHIM_END_LIMIT)?;
+                    container.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
                 }
             }
-            View::of_stopped(&container.dir, scope).map_err(io_failed(STEP, &container.dir))
+            FilesystemView::of_stopped(&container.dir, scope)
+                .map_err(io_failed(STEP, &container.dir))
         })
         .await
     }
@@ -121,10 +123,14 @@ impl Inner {
     }
 }
 
-fn open_running(container: &Container, scope: Scope, pid: u32) -> Result<View, RuntimeError> {
+fn open_running(
+    container: &Container,
+    scope: ViewScope,
+    pid: u32,
+) -> Result<FilesystemView, RuntimeError> {
     let step = io_failed(STEP, &container.dir);
     let first = ProcessIdentity::observe(pid).map_err(&step)?;
-    let view = View::of_running(&container.dir, scope, pid).map_err(&step)?;
+    let view = FilesystemView::of_running(&container.dir, scope, pid).map_err(&step)?;
     match container.has_process(pid) && first.is_alive() {
         true => Ok(view),
         false => Err(refused(STEP, "it has just ended")),
@@ -134,6 +140,6 @@ fn open_running(container: &Container, scope: Scope, pid: u32) -> Result<View, R
 const STEP: &str = "look into the container";
 const MOUNT_POINTS: [&str; 6] =
     ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
-const START_LIMIT: Duration = Duration::from_secs(50);
+const START_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long it may take from a container's exit until the shim reports it.
-const END_LIMIT: Duration = Duration::from_secs(5);
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 //!
 //! Whatever the input is, each one must return normally.
 
-use crate::seccomp::Machine;
-use crate::seccomp::profile::{Host, compile};
+use crate::seccomp::Architecture;
+use crate::seccomp::profile::{CompileTarget, compile};
 
 /// Parses the bytes as a CDI file.
 pub fn cdi_file(bytes: &[u8]) {
@@ -14,8 +14,8 @@ pub fn cdi_file(bytes: &[u8]) {
 
 /// Compiles the bytes as a seccomp profile.
 pub fn seccomp_profile(bytes: &[u8]) {
-    for machine in [Machine::X86_64, Machine::Aarch64] {
-        let host = Host { machine, capabilities: 0, kernel: (6, 1) };
+    for machine in [Architecture::X86_64, Architecture::Aarch64] {
+        let host = CompileTarget { machine, capabilities: 0, kernel: (6, 1) };
         drop(compile(bytes, host));
     }
 }

@@ -36,21 +36,21 @@ impl Inner {
     pub(crate) fn features(&self) -> &HostFeatures {
         self.features.get_or_init(|| {
             if !self.cgroups.is_unified() {
-                return observe(self, &self.cgroups.dirs(Path::new("/")));
+                return detect(self, &self.cgroups.dirs(Path::new("/")));
             }
             // The root group of v2 has no limits. No container's id has a dot.
-            let group = self.options.instance_group().join("features.probe");
+            let group = self.options.instance_cgroup().join("features.probe");
             if let Err(error) = self.cgroups.create(&group, &Resources::default()) {
                 tracing::warn!(%error, "the limits that this machine offers are not known");
             }
-            let features = observe(self, &self.cgroups.dirs(&group));
+            let features = detect(self, &self.cgroups.dirs(&group));
             self.cgroups.remove_unused(&group);
             features
         })
     }
 }
 
-fn observe(inner: &Inner, group: &[PathBuf]) -> HostFeatures {
+fn detect(inner: &Inner, group: &[PathBuf]) -> HostFeatures {
     let has = |file: &str| group.iter().any(|dir| dir.join(file).exists());
     // A kernel without NUMA lists no nodes, and has the one.
     let online = |kind: &str| {

@@ -9,23 +9,23 @@ use interfaces::runtime::{ContainerState, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use serde::{Deserialize, Serialize};
 use shim::files;
-use shim::oci::{Config, Mount};
-use shim::proto::{HealthReport, Request};
+use shim::oci::{Mount, OciConfig};
+use shim::proto::{HealthReport, ShimRequest};
 
-use crate::cdi::Devices;
+use crate::cdi::CdiDevices;
 use crate::container::Container;
 use crate::{ContainerRuntime, Inner};
 
 /// Details that are only shown to users. Records of the first release lack them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DisplayFacts {
+pub(crate) struct DisplayInfo {
     pub(crate) image: String,
     pub(crate) command: Vec<String>,
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-impl DisplayFacts {
+impl DisplayInfo {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -33,7 +33,7 @@ impl DisplayFacts {
 
 /// The description and current state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContainerFacts {
+pub struct ContainerInfo {
     pub id: String,
     pub name: String,
     /// The image as it was requested. Empty if an older release created the container.
@@ -63,7 +63,7 @@ pub struct ContainerFacts {
 
 /// A bind mount, volume or tmpfs of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MountFacts {
+pub struct MountInfo {
     /// `bind`, `volume` or `tmpfs`.
     pub kind: &'static str,
     /// The name, if it is a volume.
@@ -75,9 +75,9 @@ pub struct MountFacts {
 }
 
 impl Inner {
-    pub(crate) fn facts(&self, container: &Container) -> ContainerFacts {
+    pub(crate) fn inspect(&self, container: &Container) -> ContainerInfo {
         let record = &container.record;
-        ContainerFacts {
+        ContainerInfo {
             id: record.id.clone(),
             name: container.name(),
             image: record.shown.image.clone(),
@@ -102,13 +102,13 @@ impl Inner {
 impl ContainerRuntime {
     /// Lists all containers of this daemon.
     #[must_use]
-    pub fn containers(&self) -> Vec<ContainerFacts> {
-        self.inner.all_containers().iter().map(|container| self.inner.facts(container)).collect()
+    pub fn containers(&self) -> Vec<ContainerInfo> {
+        self.inner.all_containers().iter().map(|container| self.inner.inspect(container)).collect()
     }
 
     #[must_use]
-    pub fn facts(&self, id: &str) -> Option<ContainerFacts> {
-        self.inner.container(id).map(|container| self.inner.facts(&container))
+    pub fn inspect(&self, id: &str) -> Option<ContainerInfo> {
+        self.inner.container(id).map(|container| self.inner.inspect(&container))
     }
 
     /// Returns the kernel's ID for the current boot.
@@ -118,7 +118,7 @@ impl ContainerRuntime {
     }
 
     /// Returns the OCI configuration that a container runs with, as JSON.
-    pub fn configuration<'a>(
+    pub fn oci_config<'a>(
         &'a self,
         id: &'a str,
     ) -> BoxFuture<'a, Result<serde_json::Value, RuntimeError>> {
@@ -137,11 +137,11 @@ impl ContainerRuntime {
     pub fn mounts<'a>(
         &'a self,
         id: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<MountFacts>, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<Vec<MountInfo>, RuntimeError>> {
         Box::pin(async move {
             let dir = self.container(id)?.dir.clone();
-            let spec = self.configuration(id).await?;
-            let config: Config = serde_json::from_value(spec).map_err(|error| {
+            let spec = self.oci_config(id).await?;
+            let config: OciConfig = serde_json::from_value(spec).map_err(|error| {
                 refused("read the container's configuration", error.to_string())
             })?;
             let fact = |mount: &Mount| {
@@ -160,7 +160,7 @@ impl ContainerRuntime {
                 };
                 let propagation = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
                 let propagation = propagation.into_iter().find(|word| has(word));
-                Some(MountFacts {
+                Some(MountInfo {
                     kind,
                     name: name.unwrap_or_default(),
                     source: mount.source.clone(),
@@ -177,7 +177,9 @@ impl ContainerRuntime {
     pub fn devices(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let dirs = self.inner.options.cdi_dirs.clone();
-            interfaces::run_blocking(move || Devices::read(&dirs).names()).await.unwrap_or_default()
+            interfaces::run_blocking(move || CdiDevices::read(&dirs).names())
+                .await
+                .unwrap_or_default()
         })
     }
 
@@ -190,7 +192,7 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
-            container.request(Request::Signal(signal)).await;
+            container.request(ShimRequest::Signal(signal)).await;
             container.thaw()
         })
     }

@@ -1,19 +1,20 @@
-//! Implements [`Runtime`], the interface through which the agent runs tasks.
+//! Implements [`ContainerBackend`], the interface through which the agent runs tasks.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::{
-    BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
-    LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
+    BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
+    HealthCounts, ImageRecord, LogLine, LogOptions, MountedSecretOrConfig, PullItem, RegistryAuth,
+    RuntimeError,
 };
 use interfaces::runtime_errors::blocking;
-use shim::proto::Request;
+use shim::proto::ShimRequest;
 
 use crate::container::{Container, Phase};
-use crate::{ContainerRuntime, create, listen, operate};
+use crate::{ContainerRuntime, create, lifecycle, listening_ports};
 
-impl Runtime for ContainerRuntime {
+impl ContainerBackend for ContainerRuntime {
     async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
         self.inner.images.find(reference)
     }
@@ -47,7 +48,7 @@ impl Runtime for ContainerRuntime {
 
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
         // Until the container holds its layers nobody may sweep them.
-        let kept = self.inner.images.keep_layers().await;
+        let kept = self.inner.images.pause_gc().await;
         let (inner, config) = (Arc::clone(&self.inner), config.clone());
         blocking("create the container", move || {
             let _kept = kept;
@@ -56,47 +57,51 @@ impl Runtime for ContainerRuntime {
         .await
     }
 
-    async fn give(&self, id: &str, files: Vec<MountedDataFile>) -> Result<(), RuntimeError> {
+    async fn set_secrets_and_configs(
+        &self,
+        id: &str,
+        files: Vec<MountedSecretOrConfig>,
+    ) -> Result<(), RuntimeError> {
         let container = self.container(id)?;
         if container.phase() == Phase::Created {
-            *container.given.lock().unwrap_or_else(PoisonError::into_inner) = files;
+            *container.pending_files.lock().unwrap_or_else(PoisonError::into_inner) = files;
         } else {
             container.replace_files(&files).await;
         }
         Ok(())
     }
 
-    async fn health_changed(&self, id: &str, seen: Option<HealthCounts>) -> HealthCounts {
+    async fn wait_for_health_change(&self, id: &str, seen: Option<HealthCounts>) -> HealthCounts {
         match self.container(id) {
             Ok(container) => container.health_changed(seen).await,
             Err(_) => std::future::pending().await,
         }
     }
 
-    async fn listens(&self, id: &str, ports: &[u16]) {
+    async fn wait_until_listening(&self, id: &str, ports: &[u16]) {
         match self.container(id) {
-            Ok(container) => listen::listens(&container, ports).await,
+            Ok(container) => listening_ports::wait_for_listeners(&container, ports).await,
             Err(_) => std::future::pending().await,
         }
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        operate::start(&self.inner, id, Vec::new()).await.map(drop)
+        lifecycle::start(&self.inner, id, Vec::new()).await.map(drop)
     }
 
     async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
-        operate::stop(&self.container(id)?, grace).await
+        lifecycle::stop(&self.container(id)?, grace).await
     }
 
-    async fn lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
+    async fn set_volume_lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
         self.lease_container(id, lease).await;
     }
 
-    async fn prolong(&self, id: &str, until: base::Millis) {
+    async fn extend_isolation_deadline(&self, id: &str, until: base::Millis) {
         let Ok(container) = self.container(id) else { return };
         container.lease.store(until.0, Ordering::Relaxed);
         if container.phase() != Phase::Created {
-            container.request(Request::Lease { until_ms: until.0 }).await;
+            container.request(ShimRequest::Lease { until_ms: until.0 }).await;
         }
     }
 
@@ -117,11 +122,11 @@ impl Runtime for ContainerRuntime {
             state: container.state(),
         };
         let all = self.inner.all_containers();
-        Ok(all.iter().filter(|one| one.record.standalone().is_none()).map(observe).collect())
+        Ok(all.iter().filter(|item| item.record.standalone().is_none()).map(observe).collect())
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
-        operate::remove(&self.inner, id).await
+        lifecycle::remove(&self.inner, id).await
     }
 
     fn logs(&self, id: &str, options: LogOptions) -> BoxStream<Result<LogLine, RuntimeError>> {

@@ -14,13 +14,13 @@ pub(crate) fn release() -> (u32, u32) {
 
 /// Returns `true` if the kernel can make a mount read-only together with its submounts. That needs
 /// `mount_setattr`, from Linux 5.12.
-pub(crate) fn protects_mounts_below() -> bool {
+pub(crate) fn supports_recursive_readonly() -> bool {
     static FOUND: OnceLock<bool> = OnceLock::new();
     *FOUND.get_or_init(|| {
         // SAFETY: without attributes nothing is read, and nothing is changed.
-        let answer = unsafe {
+        let result = unsafe {
             libc::syscall(libc::SYS_mount_setattr, -1, c"".as_ptr(), 0, std::ptr::null::<u8>(), 0)
         };
-        answer == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ENOSYS)
+        result == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ENOSYS)
     })
 }

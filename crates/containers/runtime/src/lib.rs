@@ -10,37 +10,37 @@
 #![allow(unsafe_code)]
 
 mod apparmor;
-mod binary;
+mod attach;
 pub mod build;
 mod capability;
 mod cdi;
 mod commit;
 mod container;
-mod control;
 mod copy;
 mod create;
-mod dockers_view;
+mod docker_log_links;
+mod etc_files;
 mod events;
 mod exec;
-mod facts;
-mod features;
+mod filesystem;
 #[doc(hidden)]
 pub mod fuzzing;
-mod hostfiles;
+mod host_features;
+mod inspect;
 mod interface;
 mod kernel;
-mod listen;
+mod lifecycle;
+mod listening_ports;
 mod log_driver;
-mod operate;
 mod processes;
 mod record;
+mod recovery;
 pub mod seccomp;
+mod shim_binary;
 mod spec;
 mod standalone;
-mod streams;
-mod traces;
+mod update;
 mod usage;
-mod view;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,32 +56,32 @@ use images::{ImageStore, ImageUsers};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::VolumeStore;
-pub use local_volumes::{DirectoryFault, Volume, VolumeMark};
+pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use registry::RegistryClient;
 pub use registry::{RemoteImage, SearchResult, http_client};
 use shim::cgroup::Cgroups;
-pub use shim::proto::{Attach, HealthReport};
+pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;
-use types::last_copy::Permit;
+use types::last_copy::DeletionPermit;
 
-use crate::binary::ShimBinary;
+pub use crate::attach::{InputWriter, OutputReader, StreamEvent};
 use crate::container::{Container, Phase};
-pub use crate::copy::PathFacts;
-use crate::dockers_view::DockersView;
+pub use crate::copy::PathStat;
+use crate::docker_log_links::DockerLogLinks;
 use crate::events::Events;
 pub use crate::events::{ContainerEvent, RuntimeEvent};
-use crate::exec::Execs;
-pub use crate::exec::{ExecConfig, ExecFacts};
-pub use crate::facts::{ContainerFacts, MountFacts};
-pub use crate::features::HostFeatures;
-pub use crate::processes::Processes;
+use crate::exec::ExecTable;
+pub use crate::exec::{ExecConfig, ExecInfo};
+pub use crate::host_features::HostFeatures;
+pub use crate::inspect::{ContainerInfo, MountInfo};
+pub use crate::processes::ProcessList;
 use crate::record::ContainerRecord;
+use crate::recovery::{recover_phase, wait_for_shim_exit};
+use crate::shim_binary::ShimBinary;
 pub use crate::spec::parse_signal as signal_number;
-pub use crate::spec::{Limits, MASKED_PATHS, READONLY_PATHS};
+pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits};
 pub use crate::standalone::StandaloneConfig;
-pub use crate::streams::{Reader, StreamEvent, Writer};
-use crate::traces::{observe_phase, shim_has_ended};
-pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
+pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage};
 pub use crate::volume::VolumeWriters;
 
 /// The socket of the node's API, in the run directory.
@@ -89,7 +89,7 @@ pub const API_SOCKET: &str = "shoal.sock";
 
 /// The settings for opening a container runtime.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RuntimeOptions {
     /// Survives a reboot. The daemon locks it.
     pub data_dir: PathBuf,
     /// Does not survive a reboot.
@@ -109,9 +109,9 @@ pub struct Options {
     pub cdi_dirs: Vec<PathBuf>,
 }
 
-impl Options {
+impl RuntimeOptions {
     /// Returns the cgroup that contains everything that this daemon runs.
-    fn instance_group(&self) -> PathBuf {
+    fn instance_cgroup(&self) -> PathBuf {
         Path::new("/").join(&self.cgroup_parent).join(&self.instance_id)
     }
 }
@@ -124,19 +124,19 @@ pub struct ContainerRuntime {
 
 #[derive(Debug)]
 struct Inner {
-    options: Options,
+    options: RuntimeOptions,
     binary: Arc<ShimBinary>,
     cgroups: Cgroups,
     boot_id: String,
     images: ImageStore,
     volumes: Arc<VolumeStore>,
-    execs: Execs,
+    execs: ExecTable,
     events: Events,
     features: OnceLock<HostFeatures>,
-    view: DockersView,
+    docker_log_links: DockerLogLinks,
     containers: Arc<ContainerTable>,
     /// The paths of compiled filters, by capability set.
-    filters: Mutex<BTreeMap<u64, PathBuf>>,
+    seccomp_filters: Mutex<BTreeMap<u64, PathBuf>>,
 }
 
 /// The latest run of each container, by ID.
@@ -168,23 +168,23 @@ impl ContainerRuntime {
     /// Opens the directories, and adopts the containers that an earlier daemon left running. A
     /// container whose shim has vanished, or that ran before a reboot, becomes `Lost`, and its
     /// processes are killed. This must be called inside a tokio runtime.
-    pub fn open(options: Options) -> BoxFuture<'static, Result<Self, RuntimeError>> {
+    pub fn open(options: RuntimeOptions) -> BoxFuture<'static, Result<Self, RuntimeError>> {
         Box::pin(async move {
             check_instance_id(&options.instance_id)?;
             let inner = blocking("open the runtime", move || Inner::open(options)).await?;
             let runtime = Self { inner: Arc::new(inner) };
             let inner = Arc::clone(&runtime.inner);
-            let found = blocking("look for containers", move || inner.find_containers()).await?;
+            let found = blocking("look for containers", move || inner.load_containers()).await?;
             for container in &found {
                 if container.phase() != Phase::Created {
-                    log_driver::begin(container);
+                    log_driver::start_forwarding(container);
                 }
                 match container.phase() {
                     Phase::Starting | Phase::Running { .. } => container.adopt(),
                     Phase::Created | Phase::Exited(_) | Phase::Failed { .. } => {}
                     Phase::Lost => {
                         let container = Arc::clone(container);
-                        blocking("kill a lost container", move || container.kill_group()).await?;
+                        blocking("kill a lost container", move || container.kill_cgroup()).await?;
                     }
                 }
             }
@@ -192,7 +192,7 @@ impl ContainerRuntime {
                 // A shim that has not recorded its state yet reports it at once. One that does not
                 // counts as starting until it does, or until it is declared lost.
                 let settled = container.wait_for(|phase| *phase != Phase::Starting);
-                let _ = tokio::time::timeout(ADOPTION_LIMIT, settled).await;
+                let _ = tokio::time::timeout(ADOPTION_TIMEOUT, settled).await;
             }
             runtime.inner.images.empty_trash_later();
             Ok(runtime)
@@ -202,13 +202,13 @@ impl ContainerRuntime {
     /// Removes this instance's cgroups if there are no containers, and returns whether they are
     /// gone. The next container creates them again. This must not be called while a container is
     /// being created.
-    pub fn release_groups(&self) -> BoxFuture<'_, Result<bool, RuntimeError>> {
+    pub fn release_cgroups(&self) -> BoxFuture<'_, Result<bool, RuntimeError>> {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             blocking("remove unused control groups", move || {
                 // The last shim leaves its group a moment after it has let go of its lock.
-                let deadline = Instant::now() + RELEASE_LIMIT;
-                while !inner.release_groups() {
+                let deadline = Instant::now() + RELEASE_TIMEOUT;
+                while !inner.release_cgroups() {
                     if inner.has_containers() || Instant::now() >= deadline {
                         return Ok(false);
                     }
@@ -232,7 +232,7 @@ impl ContainerRuntime {
 }
 
 impl Inner {
-    fn open(options: Options) -> Result<Self, RuntimeError> {
+    fn open(options: RuntimeOptions) -> Result<Self, RuntimeError> {
         for dir in [
             options.data_dir.join(CONTAINERS_DIR),
             options.run_dir.join(CONTAINERS_DIR),
@@ -245,7 +245,7 @@ impl Inner {
                 .map_err(io_failed("make the runtime's directories", &dir))?;
         }
         let step = io_failed("prepare the shim's binary", &options.binary);
-        let binary = ShimBinary::make(&options.binary, &options.run_dir).map_err(step)?;
+        let binary = ShimBinary::create(&options.binary, &options.run_dir).map_err(step)?;
         let cgroups = Cgroups::detect()
             .map_err(io_failed("find the control groups", Path::new("/sys/fs/cgroup")))?;
         let boot_id = shim::process::boot_id()
@@ -264,26 +264,26 @@ impl Inner {
             ImageStore::open(&options.data_dir, registry, containers.clone(), &layers_in_use)?;
         let events = Events::default();
         let volumes = Arc::new(VolumeStore::open(&options.data_dir, events.volume_listener())?);
-        let view = DockersView::new(&options.data_dir);
+        let docker_log_links = DockerLogLinks::new(&options.data_dir);
         Ok(Self {
             events,
             features: OnceLock::new(),
             volumes,
-            execs: Execs::default(),
+            execs: ExecTable::default(),
             options,
             binary: Arc::new(binary),
             cgroups,
             boot_id,
             images,
-            view,
+            docker_log_links,
             containers,
-            filters: Mutex::default(),
+            seccomp_filters: Mutex::default(),
         })
     }
 
     /// Reads the record of every container. A directory without a readable record is left over from
     /// an interrupted creation.
-    fn find_containers(self: &Arc<Self>) -> Result<Vec<Arc<Container>>, RuntimeError> {
+    fn load_containers(self: &Arc<Self>) -> Result<Vec<Arc<Container>>, RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
         let entries = fs::read_dir(&dir).map_err(io_failed("read the containers", &dir))?;
         for entry in entries.flatten() {
@@ -294,24 +294,26 @@ impl Inner {
                 continue;
             };
             let run_dir = self.container_run_dir(&record.id);
-            let phase = observe_phase(&record, &path, &run_dir, &self.boot_id, &self.cgroups);
+            let phase = recover_phase(&record, &path, &run_dir, &self.boot_id, &self.cgroups);
             self.insert(Container::new(self, record, phase));
         }
-        self.sweep_orphans();
+        self.remove_orphans();
         let found = self.all_containers();
-        if let Err(error) = self.view.renew(found.iter().map(|c| c.record.id.as_str())) {
+        if let Err(error) =
+            self.docker_log_links.rebuild(found.iter().map(|c| c.record.id.as_str()))
+        {
             tracing::warn!(%error, "collectors do not see the containers' logs");
         }
         Ok(found)
     }
 
     /// Removes the cgroups from the inside out. The top one stays if another daemon uses it too.
-    fn release_groups(&self) -> bool {
+    fn release_cgroups(&self) -> bool {
         if self.has_containers() {
             return false;
         }
-        let own = self.options.instance_group();
-        let released = self.cgroups.remove_unused(&own.join(shim::SHIMS_GROUP))
+        let own = self.options.instance_cgroup();
+        let released = self.cgroups.remove_unused(&own.join(shim::SHIMS_CGROUP))
             && self.cgroups.remove_unused(&own);
         if released && let Some(parent) = own.parent().filter(|parent| *parent != Path::new("/")) {
             self.cgroups.remove_unused(parent);
@@ -321,9 +323,9 @@ impl Inner {
 
     /// Kills and removes containers that have no record, after an interrupted removal or an emptied
     /// data directory. It looks only at this instance's cgroups and directories.
-    fn sweep_orphans(&self) {
+    fn remove_orphans(&self) {
         let options = &self.options;
-        let group = options.instance_group();
+        let group = options.instance_cgroup();
         let run_dirs = options.run_dir.join(CONTAINERS_DIR);
         let mut names = BTreeSet::new();
         for dir in self.cgroups.dirs(&group).iter().chain([&run_dirs]) {
@@ -331,17 +333,17 @@ impl Inner {
             let dirs = entries.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir()));
             names.extend(dirs.map(|entry| entry.file_name().to_string_lossy().into_owned()));
         }
-        names.remove(shim::SHIMS_GROUP);
+        names.remove(shim::SHIMS_CGROUP);
         for name in names.iter().filter(|name| self.container(name).is_none()) {
             tracing::warn!(task.id = %name, "leftovers without a record: removed");
             let group = group.join(name);
             let ended = self
                 .cgroups
-                .kill(&group, ORPHAN_LIMIT)
-                .and_then(|()| self.cgroups.remove(&group, ORPHAN_LIMIT));
+                .kill(&group, ORPHAN_TIMEOUT)
+                .and_then(|()| self.cgroups.remove(&group, ORPHAN_TIMEOUT));
             // Its shim still writes down how it ended.
             let run_dir = run_dirs.join(name);
-            if !shim_has_ended(&run_dir, ORPHAN_LIMIT) {
+            if !wait_for_shim_exit(&run_dir, ORPHAN_TIMEOUT) {
                 tracing::error!(task.id = %name, "a shim without a record does not end");
             }
             let _ = safefs::remove(&run_dir);
@@ -360,8 +362,8 @@ impl Inner {
 
     /// Registers a container whose directory has just been given its final name.
     fn add(self: &Arc<Self>, record: ContainerRecord) {
-        self.view.add(&record.id);
-        self.insert(Container::new(self, record, Phase::Created)).tell(ContainerEvent::Created);
+        self.docker_log_links.add(&record.id);
+        self.insert(Container::new(self, record, Phase::Created)).emit(ContainerEvent::Created);
     }
 
     fn replace(&self, next_run: Container) {
@@ -374,11 +376,11 @@ impl Inner {
     }
 
     /// Returns the container's latest run, which stays the latest while the guard is held.
-    async fn take_turn(
+    async fn lock_container(
         &self,
         id: &str,
     ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
-        let turn = Arc::clone(&self.existing(id)?.shared.turn).lock_owned().await;
+        let turn = Arc::clone(&self.existing(id)?.shared.operation_lock).lock_owned().await;
         Ok((self.existing(id)?, turn))
     }
 
@@ -387,14 +389,14 @@ impl Inner {
         &self,
         id: &str,
     ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
-        let lock = Arc::clone(&self.existing(id)?.shared.layer).lock_owned();
+        let lock = Arc::clone(&self.existing(id)?.shared.layer_lock).lock_owned();
         let busy = |_| {
             interfaces::runtime_errors::refused(
                 "wait for the container's files",
                 "they are being copied",
             )
         };
-        let lock = tokio::time::timeout(COPY_LIMIT, lock).await.map_err(busy)?;
+        let lock = tokio::time::timeout(COPY_TIMEOUT, lock).await.map_err(busy)?;
         Ok((self.existing(id)?, lock))
     }
 
@@ -434,7 +436,8 @@ impl Inner {
     /// others are unmounted unless another container uses them.
     fn release_volumes(&self, record: &ContainerRecord) {
         for name in &record.own_volumes {
-            if let Err(error) = self.volumes.remove_blocking(name, Permit::named_by_user()) {
+            if let Err(error) = self.volumes.remove_blocking(name, DeletionPermit::named_by_user())
+            {
                 tracing::warn!(volume = %name, %error, "a container's own volume stays");
             }
         }
@@ -467,16 +470,16 @@ fn check_instance_id(id: &str) -> Result<(), RuntimeError> {
 
 const CONTAINERS_DIR: &str = "containers";
 /// How long to wait for a shim that is just starting its container.
-const ADOPTION_LIMIT: Duration = Duration::from_secs(5);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for the processes of an orphaned container to exit.
-const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the last shim to leave its cgroup.
-const RELEASE_LIMIT: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
 const FILTERS_DIR: &str = "seccomp";
 
 /// How long to wait for a copy into a container, or a commit of it, to finish.
-const COPY_LIMIT: Duration = Duration::from_secs(600);
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);

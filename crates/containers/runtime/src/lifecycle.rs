@@ -9,22 +9,22 @@ use base::Millis;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::files;
-use shim::proto::{Attach, Request};
+use shim::proto::{AttachOptions, ShimRequest};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::Inner;
-use crate::binary::ShimBinary;
+use crate::attach::{self, InputWriter, OutputReader};
 use crate::container::{Container, Phase};
 use crate::events::ContainerEvent;
 use crate::log_driver;
-use crate::streams::{self, Reader, Writer};
+use crate::shim_binary::ShimBinary;
 
 /// Returns once the container's process has been executed. The `clients` miss none of its output.
 pub(crate) async fn start(
     inner: &Arc<Inner>,
     id: &str,
-    clients: Vec<Attach>,
-) -> Result<Vec<(Reader, Writer)>, RuntimeError> {
+    clients: Vec<AttachOptions>,
+) -> Result<Vec<(OutputReader, InputWriter)>, RuntimeError> {
     let step = "start the container";
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
@@ -32,7 +32,7 @@ pub(crate) async fn start(
     // The layer lock is always taken first. It keeps a start from mounting the layer while a copy
     // or a commit has it mounted.
     let (_, layer) = inner.lock_layer(id).await?;
-    let (container, turn) = inner.take_turn(id).await?;
+    let (container, turn) = inner.lock_container(id).await?;
     if container.record.standalone().is_some_and(|own| own.run == 0) {
         return Err(refused(step, "no run of it has been prepared"));
     }
@@ -43,7 +43,9 @@ pub(crate) async fn start(
         launch(&container, &binary, clients.len(), turn).await?;
         let mut attached = Vec::new();
         for client in clients {
-            attached.push(streams::attach(&container, Attach { lossless: true, ..client }).await?);
+            attached.push(
+                attach::attach(&container, AttachOptions { lossless: true, ..client }).await?,
+            );
         }
         Ok(attached)
     });
@@ -59,22 +61,24 @@ pub(crate) async fn launch(
     let own_start = container.phase() == Phase::Created;
     if own_start {
         container.launch(binary, readers).await?;
-        log_driver::begin(container);
+        log_driver::start_forwarding(container);
     }
     drop(turn);
     let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
-    let phase = tokio::time::timeout(START_LIMIT, container.wait_for(settled))
+    let phase = tokio::time::timeout(START_TIMEOUT, container.wait_for(settled))
         .await
         .map_err(|_| refused("start the container", "the shim does not answer"))?;
     match phase {
         Phase::Failed { error, .. } if own_start => Err(error),
-        Phase::Lost if own_start => Err(refused("start the container", shim_words(container))),
+        Phase::Lost if own_start => {
+            Err(refused("start the container", last_shim_message(container)))
+        }
         _ => Ok(()),
     }
 }
 
 /// Returns the last line that the shim logged before it died.
-fn shim_words(container: &Container) -> String {
+fn last_shim_message(container: &Container) -> String {
     let log = std::fs::read_to_string(container.dir.join(files::SHIM_LOG)).unwrap_or_default();
     let last = log.lines().rev().find(|line| !line.trim().is_empty());
     last.map_or_else(|| "the shim ended without a word".to_owned(), |line| line.trim().to_owned())
@@ -83,11 +87,11 @@ fn shim_words(container: &Container) -> String {
 /// Sends the stop signal, and kills the container after the grace period.
 pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<(), RuntimeError> {
     // Not held through the grace, which may have no end.
-    let turn = container.shared.turn.lock().await;
+    let turn = container.shared.operation_lock.lock().await;
     if !container.phase().is_alive() {
         return Ok(());
     }
-    container.request(Request::Signal(container.record.stop_signal)).await;
+    container.request(ShimRequest::Signal(container.record.stop_signal)).await;
     // A frozen process does not handle signals until it is thawed.
     container.thaw()?;
     drop(turn);
@@ -100,16 +104,16 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
 
 /// Kills all of the container's processes, and returns once its exit is known.
 pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
-    container.request(Request::KillAll).await;
+    container.request(ShimRequest::KillAll).await;
     container.thaw()?;
     let ended = container.wait_for(Phase::has_ended);
-    if tokio::time::timeout(SHIM_KILL_LIMIT, ended).await.is_ok() {
+    if tokio::time::timeout(SHIM_KILL_TIMEOUT, ended).await.is_ok() {
         return Ok(());
     }
     // The shim does not do it. Its own death is noticed by whoever follows it.
     let this = Arc::clone(container);
-    blocking("kill the container", move || this.kill_group()).await?;
-    tokio::time::timeout(KILL_LIMIT, container.wait_for(Phase::has_ended))
+    blocking("kill the container", move || this.kill_cgroup()).await?;
+    tokio::time::timeout(KILL_TIMEOUT, container.wait_for(Phase::has_ended))
         .await
         .map(drop)
         .map_err(|_| refused("kill the container", "its shim does not report the end"))
@@ -117,19 +121,19 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
 
 /// Kills the container and removes everything that belongs to it.
 pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeError> {
-    let Ok((container, turn)) = inner.take_turn(id).await else { return Ok(()) };
+    let Ok((container, turn)) = inner.lock_container(id).await else { return Ok(()) };
     if container.phase() != Phase::Created {
         kill(&container).await?;
     }
     if container.record.standalone().is_some() {
         // With `--rm` its last lines are still on their way to a log driver.
-        drop(tokio::time::timeout(FORWARD_LIMIT, container.shared.forwarding.lock()).await);
+        drop(tokio::time::timeout(LOG_FLUSH_TIMEOUT, container.shared.forwarding.lock()).await);
     }
     let (this, owner) = (Arc::clone(&container), Arc::clone(inner));
     blocking("remove the container", move || {
         let _turn = turn;
-        this.wait_for_shim(SHIM_END_LIMIT)?;
-        this.kill_group()?;
+        this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
+        this.kill_cgroup()?;
         // First the record: a run directory without one is swept at the next start.
         owner.images.discard(&this.dir);
         if this.record.is_durable() {
@@ -137,30 +141,30 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         }
         safefs::remove(&this.run_dir)
             .map_err(io_failed("remove the run directory", &this.run_dir))?;
-        owner.view.remove(&this.record.id);
+        owner.docker_log_links.remove(&this.record.id);
         owner.forget(&this.record.id);
         owner.release_volumes(&this.record);
-        this.tell(ContainerEvent::Removed);
-        this.end_waiting();
+        this.emit(ContainerEvent::Removed);
+        this.wake_waiters();
         Ok(())
     })
     .await?;
-    inner.images.sweep_later();
+    inner.images.request_gc();
     Ok(())
 }
 
 /// From spawning the shim until the process has been executed.
-const START_LIMIT: Duration = Duration::from_secs(50);
+const START_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A healthy shim kills its container within milliseconds.
-const SHIM_KILL_LIMIT: Duration = Duration::from_secs(10);
-const KILL_LIMIT: Duration = Duration::from_secs(30);
+const SHIM_KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a shim may take to remove the cgroups and exit after its last report.
-pub(crate) const SHIM_END_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a removal waits for the log driver to deliver the container's last lines.
-const FORWARD_LIMIT: Duration = Duration::from_secs(2);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many clients may attach at the start: half of the connections that a shim accepts.
 const CLIENTS_MAX: usize = 64;

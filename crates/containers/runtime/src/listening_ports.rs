@@ -14,33 +14,33 @@ use tokio::time::sleep;
 use crate::container::{Container, Phase};
 
 /// The polling period grows from this to the maximum.
-const PERIOD_FLOOR: Duration = Duration::from_millis(2);
-const PERIOD_CAP: Duration = Duration::from_millis(100);
+const POLL_PERIOD_MIN: Duration = Duration::from_millis(2);
+const POLL_PERIOD_MAX: Duration = Duration::from_millis(100);
 /// `TCP_LISTEN` of the kernel's `tcp_states.h`, as the tables print it.
 const LISTEN: &str = "0A";
 
 /// Returns once all of these ports have a listener. It does not return while the container is not
 /// running.
-pub(crate) async fn listens(container: &Container, ports: &[u16]) {
+pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
-    let mut period = PERIOD_FLOOR;
+    let mut period = POLL_PERIOD_MIN;
     while let Phase::Running { pid, .. } = container.phase() {
-        let found = blocking("look who listens", move || Ok(listeners(pid))).await;
+        let found = blocking("look who listens", move || Ok(listening_ports(pid))).await;
         if found.is_ok_and(|found| wanted.is_subset(&found)) {
             return;
         }
         sleep(period).await;
-        period = (period * 2).min(PERIOD_CAP);
+        period = (period * 2).min(POLL_PERIOD_MAX);
     }
     std::future::pending().await
 }
 
 /// Returns nothing if the process is gone.
-fn listeners(pid: u32) -> BTreeSet<u16> {
+fn listening_ports(pid: u32) -> BTreeSet<u16> {
     let mut found = BTreeSet::new();
     for table in ["tcp", "tcp6"] {
         if let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) {
-            found.extend(ports_of(BufReader::new(file)));
+            found.extend(parse_table(BufReader::new(file)));
         }
     }
     found
@@ -48,7 +48,7 @@ fn listeners(pid: u32) -> BTreeSet<u16> {
 
 /// The kernel prints a header, then all listeners, then the connections (`tcp_seq_next` in
 /// `net/ipv4/tcp_ipv4.c`).
-fn ports_of(table: impl BufRead) -> impl Iterator<Item = u16> {
+fn parse_table(table: impl BufRead) -> impl Iterator<Item = u16> {
     table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (local, state) = (fields.next()?, fields.nth(1)?);
@@ -62,27 +62,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listeners_stand_before_connections() {
+    fn listeners_come_before_connections() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when
    0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000
    1: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000
    2: 0100007F:01BB 0100007F:D431 01 00000000:00000000 00:00000000 00000000
    3: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000
 ";
-        assert_eq!(ports_of(table.as_bytes()).collect::<Vec<_>>(), [80, 8080]);
+        assert_eq!(parse_table(table.as_bytes()).collect::<Vec<_>>(), [80, 8080]);
         let v6 = "title
    0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 0:0
 ";
-        assert_eq!(ports_of(v6.as_bytes()).collect::<Vec<_>>(), [80]);
-        assert_eq!(ports_of(&b"title\n garbage \xff\n"[..]).count(), 0);
+        assert_eq!(parse_table(v6.as_bytes()).collect::<Vec<_>>(), [80]);
+        assert_eq!(parse_table(&b"title\n garbage \xff\n"[..]).count(), 0);
     }
 
     #[test]
     fn a_process_sees_its_own_listener() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert!(listeners(std::process::id()).contains(&port));
+        assert!(listening_ports(std::process::id()).contains(&port));
         drop(listener);
-        assert!(!listeners(std::process::id()).contains(&port));
+        assert!(!listening_ports(std::process::id()).contains(&port));
     }
 }

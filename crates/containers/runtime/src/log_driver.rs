@@ -19,7 +19,7 @@ impl ContainerRuntime {
 }
 
 /// Starts forwarding the container's log, unless its log driver keeps the log on this node.
-pub(crate) fn begin(container: &Arc<Container>) {
+pub(crate) fn start_forwarding(container: &Arc<Container>) {
     let Some(driver) = container.record.log_driver.clone() else { return };
     let Ok(Some(address)) = driver.address() else { return };
     let container = Arc::clone(container);

@@ -16,32 +16,32 @@ use crate::ContainerRuntime;
 
 /// The column titles, and one row per process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Processes {
+pub struct ProcessList {
     pub titles: Vec<String>,
     pub rows: Vec<Vec<String>>,
 }
 
 /// A column's name for `-o`, its title, and the function that formats its value.
-type Column = (&'static str, &'static str, fn(&Process, &Moment) -> String);
+type Column = (&'static str, &'static str, fn(&Process, &HostSnapshot) -> String);
 
 const COLUMNS: &[Column] = &[
-    ("user", "USER", |p, _| user(p.uid)),
+    ("user", "USER", |p, _| user_name(p.uid)),
     ("uid", "UID", |p, _| p.uid.to_string()),
     ("pid", "PID", |p, _| p.pid.to_string()),
     ("ppid", "PPID", |p, _| p.parent.to_string()),
-    ("c", "C", |p, now| p.share(now).trunc().to_string()),
-    ("pcpu", "%CPU", |p, now| format!("{:.1}", p.share(now))),
+    ("c", "C", |p, now| p.cpu_percent(now).trunc().to_string()),
+    ("pcpu", "%CPU", |p, now| format!("{:.1}", p.cpu_percent(now))),
     ("pmem", "%MEM", |p, now| {
         format!("{:.1}", 100.0 * (p.resident_kb as f64) / now.memory_kb.max(1) as f64)
     }),
     ("vsz", "VSZ", |p, _| p.virtual_kb.to_string()),
     ("rss", "RSS", |p, _| p.resident_kb.to_string()),
-    ("tty", "TTY", |p, _| terminal(p.terminal)),
+    ("tty", "TTY", |p, _| terminal_name(p.terminal)),
     ("stat", "STAT", |p, _| p.state.clone()),
     ("stime", "STIME", |p, now| p.began(now)),
     ("start", "START", |p, now| p.began(now)),
-    ("etime", "ELAPSED", |p, now| clock(p.age(now), true)),
-    ("time", "TIME", |p, _| clock(p.ticks / TICKS, false)),
+    ("etime", "ELAPSED", |p, now| format_duration(p.age(now), true)),
+    ("time", "TIME", |p, _| format_duration(p.cpu_ticks / TICKS_PER_SECOND, false)),
     ("ni", "NI", |p, _| p.nice.to_string()),
     ("nlwp", "NLWP", |p, _| p.threads.to_string()),
     ("comm", "COMMAND", |p, _| p.name.clone()),
@@ -50,8 +50,8 @@ const COLUMNS: &[Column] = &[
     ("args", "COMMAND", |p, _| p.command.clone()),
 ];
 
-const FULL: &str = "user,pid,ppid,c,stime,tty,time,cmd";
-const OF_BSD: &str = "user,pid,pcpu,pmem,vsz,rss,tty,stat,start,time,command";
+const FULL_COLUMNS: &str = "user,pid,ppid,c,stime,tty,time,cmd";
+const BSD_COLUMNS: &str = "user,pid,pcpu,pmem,vsz,rss,tty,stat,start,time,command";
 
 impl ContainerRuntime {
     /// `options` are the `ps` arguments of `docker top`. The default is `-ef`.
@@ -59,14 +59,14 @@ impl ContainerRuntime {
         &'a self,
         id: &'a str,
         options: &'a str,
-    ) -> BoxFuture<'a, Result<Processes, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<ProcessList, RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
-            container.running("list the container's processes")?;
-            let columns = columns(options)?;
+            container.require_running("list the container's processes")?;
+            let columns = parse_columns(options)?;
             let cgroups = self.inner.cgroups.clone();
             blocking("list the container's processes", move || {
-                let now = Moment::read();
+                let now = HostSnapshot::read();
                 let mut pids = cgroups.processes(&container.record.cgroup);
                 pids.sort_unstable();
                 pids.dedup();
@@ -74,7 +74,7 @@ impl ContainerRuntime {
                 let row = |process: Process| -> Vec<String> {
                     columns.iter().map(|(_, _, text)| text(&process, &now)).collect()
                 };
-                Ok(Processes {
+                Ok(ProcessList {
                     titles: columns.iter().map(|(_, title, _)| (*title).to_owned()).collect(),
                     rows: processes.map(row).collect(),
                 })
@@ -85,12 +85,12 @@ impl ContainerRuntime {
 }
 
 /// Understands `-ef`, `aux` and `-o NAME,…` in their usual spellings.
-fn columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
+fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
     let (mut list, mut words) = (String::new(), options.split_whitespace());
     while let Some(word) = words.next() {
         match word {
             "-ef" | "-f" | "-e" | "-A" | "ef" | "-eF" => {}
-            "aux" | "-aux" | "u" | "ax" => OF_BSD.clone_into(&mut list),
+            "aux" | "-aux" | "u" | "ax" => BSD_COLUMNS.clone_into(&mut list),
             "-o" | "-eo" | "o" | "-axo" | "axo" => {
                 if !list.is_empty() {
                     list.push(',');
@@ -103,8 +103,8 @@ fn columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
             }
         }
     }
-    let list = if list.is_empty() { FULL } else { &list };
-    let full = list == FULL;
+    let list = if list.is_empty() { FULL_COLUMNS } else { &list };
+    let full = list == FULL_COLUMNS;
     let find = |name: &str| {
         let name = name.split('=').next().unwrap_or_default();
         let found =
@@ -117,7 +117,7 @@ fn columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
     let mut columns: Vec<&'static Column> = list.split(',').map(find).collect::<Result<_, _>>()?;
     if full {
         // `ps -f` calls the user's name so.
-        columns[0] = &("user", "UID", |p, _| user(p.uid));
+        columns[0] = &("user", "UID", |p, _| user_name(p.uid));
     }
     Ok(columns)
 }
@@ -154,7 +154,7 @@ struct Process {
     nice: i64,
     threads: u64,
     /// User and system time, in hundredths of a second.
-    ticks: u64,
+    cpu_ticks: u64,
     /// In the same, after the machine's start.
     began: u64,
     virtual_kb: u64,
@@ -185,7 +185,7 @@ impl Process {
             name,
             state: (*fields.first()?).to_owned(),
             terminal: number(7)? as u64,
-            ticks: (number(14)? + number(15)?) as u64,
+            cpu_ticks: (number(14)? + number(15)?) as u64,
             nice: number(19)?,
             threads: number(20)? as u64,
             began: number(22)? as u64,
@@ -195,17 +195,17 @@ impl Process {
         })
     }
 
-    fn age(&self, now: &Moment) -> u64 {
-        now.uptime.saturating_sub(self.began / TICKS)
+    fn age(&self, now: &HostSnapshot) -> u64 {
+        now.uptime.saturating_sub(self.began / TICKS_PER_SECOND)
     }
 
     /// Returns the share of one CPU, averaged over the process's lifetime.
-    fn share(&self, now: &Moment) -> f64 {
-        100.0 * (self.ticks as f64 / TICKS as f64) / self.age(now).max(1) as f64
+    fn cpu_percent(&self, now: &HostSnapshot) -> f64 {
+        100.0 * (self.cpu_ticks as f64 / TICKS_PER_SECOND as f64) / self.age(now).max(1) as f64
     }
 
     /// The time of a process of today, else its date.
-    fn began(&self, now: &Moment) -> String {
+    fn began(&self, now: &HostSnapshot) -> String {
         let age = self.age(now);
         let at = Timestamp(now.at_ms.saturating_sub(age * 1_000)).to_string();
         let is_recent = age < 24 * 3_600;
@@ -215,24 +215,24 @@ impl Process {
 
 /// The host's clock, uptime and memory, read once for all rows.
 #[derive(Clone, Copy, Debug, Default)]
-struct Moment {
+struct HostSnapshot {
     at_ms: u64,
     /// The seconds since boot.
     uptime: u64,
     memory_kb: u64,
 }
 
-impl Moment {
+impl HostSnapshot {
     fn read() -> Self {
         let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
         let uptime = uptime.split('.').next().and_then(|seconds| seconds.parse().ok());
-        let memory_kb = crate::usage::memory_of_node() / 1_024;
+        let memory_kb = crate::usage::node_memory() / 1_024;
         Self { at_ms: now_ms(), uptime: uptime.unwrap_or_default(), memory_kb }
     }
 }
 
 /// Uses the host's user names, as Docker does.
-fn user(uid: u32) -> String {
+fn user_name(uid: u32) -> String {
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name = passwd.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -243,7 +243,7 @@ fn user(uid: u32) -> String {
 }
 
 /// `number` is a device number in the kernel's encoding.
-fn terminal(number: u64) -> String {
+fn terminal_name(number: u64) -> String {
     let (major, minor) = ((number >> 8) & 0xfff, (number & 0xff) | ((number >> 12) & 0xfff00));
     match major {
         136..=143 => format!("pts/{}", (major - 136) * 256 + minor),
@@ -253,7 +253,7 @@ fn terminal(number: u64) -> String {
 }
 
 /// Formats `[[DD-]hh:]mm:ss`. The hours are left out only if `short` is set.
-fn clock(seconds: u64, short: bool) -> String {
+fn format_duration(seconds: u64, short: bool) -> String {
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
     let rest = format!("{:02}:{:02}", seconds / 60 % 60, seconds % 60);
     match (days, hours) {
@@ -263,7 +263,7 @@ fn clock(seconds: u64, short: bool) -> String {
     }
 }
 
-const TICKS: u64 = 100;
+const TICKS_PER_SECOND: u64 = 100;
 /// The page size on x86-64, and on arm64 as distributions build it.
 const PAGE_KB: u64 = 4;
 
@@ -272,24 +272,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_read_whatever_its_name() {
+    fn a_process_is_parsed_whatever_its_name() {
         let stat = "42 (a) b (c) S 1 42 42 34816 42 4194304 99 0 0 0 150 50 0 0 20 0 3 0 1000 \
                     8192000 250 18446744073709551615";
         let process = Process::parse(stat, b"prog\0--flag\0").unwrap();
         assert_eq!((process.name.as_str(), process.command.as_str()), ("a) b (c", "prog --flag"));
-        assert_eq!((process.ticks, process.threads, process.resident_kb), (200, 3, 1_000));
-        assert_eq!(terminal(process.terminal), "pts/0");
-        let now = Moment { at_ms: 1_767_225_600_000, uptime: 110, memory_kb: 10_000 };
-        assert_eq!((process.age(&now), clock(process.age(&now), true)), (100, "01:40".into()));
+        assert_eq!((process.cpu_ticks, process.threads, process.resident_kb), (200, 3, 1_000));
+        assert_eq!(terminal_name(process.terminal), "pts/0");
+        let now = HostSnapshot { at_ms: 1_767_225_600_000, uptime: 110, memory_kb: 10_000 };
+        assert_eq!(
+            (process.age(&now), format_duration(process.age(&now), true)),
+            (100, "01:40".into())
+        );
         assert_eq!(process.began(&now), "23:58");
         assert_eq!(Process::parse("42 (x", b""), None);
-        assert_eq!(clock(90_061, true), "1-01:01:01");
+        assert_eq!(format_duration(90_061, true), "1-01:01:01");
     }
 
     #[test]
-    fn columns_are_those_of_ps() {
+    fn columns_match_ps() {
         let titles = |options: &str| -> Result<String, String> {
-            let columns = columns(options).map_err(|error| error.to_string())?;
+            let columns = parse_columns(options).map_err(|error| error.to_string())?;
             Ok(columns.iter().map(|(_, title, _)| *title).collect::<Vec<_>>().join(" "))
         };
         assert_eq!(titles("").unwrap(), "UID PID PPID C STIME TTY TIME CMD");

@@ -14,7 +14,7 @@ use interfaces::runtime_errors::{failed, io_failed, refused};
 use serde::{Deserialize, Serialize};
 use types::LogDriver;
 
-use crate::facts::DisplayFacts;
+use crate::inspect::DisplayInfo;
 
 /// What the daemon stores about a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +30,8 @@ pub(crate) struct ContainerRecord {
     /// Nothing of a container runs in another boot than that in which its run was prepared.
     pub(crate) boot_id: String,
     pub(crate) created_at_ms: u64,
-    #[serde(default, skip_serializing_if = "DisplayFacts::is_empty")]
-    pub(crate) shown: DisplayFacts,
+    #[serde(default, skip_serializing_if = "DisplayInfo::is_empty")]
+    pub(crate) shown: DisplayInfo,
     /// Volumes that it has by name, and those that go with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) volumes: Vec<String>,
@@ -54,13 +54,13 @@ pub(crate) struct ContainerRecord {
 pub(crate) enum Owner {
     #[default]
     Task,
-    User(Standalone),
+    User(StandaloneRecord),
 }
 
 /// Fields that only a standalone container has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Standalone {
+pub(crate) struct StandaloneRecord {
     /// The run that was prepared last; zero before the first.
     pub(crate) run: u64,
     pub(crate) durable: bool,
@@ -76,10 +76,12 @@ pub(crate) struct Standalone {
 impl ContainerRecord {
     /// Reads the record in a container's directory. `None` means that the directory is a leftover.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
-        let (step, path) = ("read the containers", dir.join(RECORD));
+        let (step, path) = ("read the containers", dir.join(RECORD_FILE));
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
-            Err(error) if error.kind() != ErrorKind::NotFound && dir.join(SETTINGS).exists() => {
+            Err(error)
+                if error.kind() != ErrorKind::NotFound && dir.join(SETTINGS_FILE).exists() =>
+            {
                 return Err(io_failed(step, &path)(error));
             }
             Err(_) => return Ok(None),
@@ -90,7 +92,7 @@ impl ContainerRecord {
                 Err(refused(step, format!("{} has format {}", dir.display(), record.format)))
             }
             // Whole JSON is not what a power cut leaves, and the layer holds a user's data.
-            Err(error) if error.is_data() && dir.join(SETTINGS).exists() => {
+            Err(error) if error.is_data() && dir.join(SETTINGS_FILE).exists() => {
                 Err(io_failed(step, &path)(error.into()))
             }
             Err(_) => Ok(None),
@@ -100,7 +102,7 @@ impl ContainerRecord {
     /// Replaces the record in the container's directory.
     pub(crate) fn save(&self, dir: &Path) -> Result<(), RuntimeError> {
         let bytes = serde_json::to_vec(self).map_err(|error| failed("write the record", &error))?;
-        self.save_file(&dir.join(RECORD), &bytes)
+        self.save_file(&dir.join(RECORD_FILE), &bytes)
     }
 
     /// Replaces one of the container's files atomically, and syncs it if the container is durable.
@@ -109,7 +111,7 @@ impl ContainerRecord {
         write(path, bytes).map_err(io_failed("write the container's files", path))
     }
 
-    pub(crate) fn standalone(&self) -> Option<&Standalone> {
+    pub(crate) fn standalone(&self) -> Option<&StandaloneRecord> {
         match &self.owner {
             Owner::Task => None,
             Owner::User(own) => Some(own),
@@ -130,9 +132,9 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// The record's file in the container's directory.
-pub(crate) const RECORD: &str = "container.json";
+pub(crate) const RECORD_FILE: &str = "container.json";
 /// The file with the opaque settings of a standalone container.
-pub(crate) const SETTINGS: &str = "settings";
+pub(crate) const SETTINGS_FILE: &str = "settings";
 pub(crate) const STANDALONE_FORMAT: u32 = 2;
 
 #[cfg(test)]
@@ -157,7 +159,7 @@ mod tests {
             cgroup: "/shoal/i0/t1".into(),
             boot_id: "b0".into(),
             created_at_ms: 1_767_225_600_000,
-            shown: DisplayFacts::default(),
+            shown: DisplayInfo::default(),
             volumes: Vec::new(),
             own_volumes: Vec::new(),
             health_retries: 0,
@@ -179,8 +181,8 @@ mod tests {
 
     fn read(text: &str) -> Result<Option<ContainerRecord>, RuntimeError> {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(SETTINGS), "").unwrap();
-        fs::write(dir.path().join(RECORD), text).unwrap();
+        fs::write(dir.path().join(SETTINGS_FILE), "").unwrap();
+        fs::write(dir.path().join(RECORD_FILE), text).unwrap();
         ContainerRecord::read(dir.path())
     }
 
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_power_cut_leaves_counts_as_a_leftover() {
+    fn only_damage_from_a_power_cut_counts_as_a_leftover() {
         assert!(read(&FORMAT_2.replace(r#""format":2"#, r#""format":3"#)).is_err());
         assert!(read(&FORMAT_2.replace(r#""user""#, r#""builder""#)).is_err());
         for torn in ["", "\0\0\0", &FORMAT_2[..50]] {

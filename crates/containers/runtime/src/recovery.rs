@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use base::Timestamp;
-use interfaces::runtime::{Exit, RuntimeError};
+use interfaces::runtime::{ContainerExit, RuntimeError};
 use interfaces::runtime_errors::refused;
 use shim::cgroup::Cgroups;
 use shim::files::{self, ExitRecord, StartRecord, StateRecord};
@@ -19,7 +19,7 @@ use crate::record::ContainerRecord;
 
 /// Determines the phase of a container that an earlier daemon created. If it is `Starting` or
 /// `Running`, the caller must adopt the container. Blocks.
-pub(crate) fn observe_phase(
+pub(crate) fn recover_phase(
     record: &ContainerRecord,
     dir: &Path,
     run_dir: &Path,
@@ -76,7 +76,7 @@ pub(crate) fn read_start(record: &ContainerRecord, dir: &Path) -> Option<Timesta
 }
 
 fn exit_phase(record: ExitRecord) -> Phase {
-    let exit = Exit { code: record.code, oom: record.oom, at: Timestamp(record.at_ms) };
+    let exit = ContainerExit { code: record.code, oom: record.oom, at: Timestamp(record.at_ms) };
     match record.failure {
         None => Phase::Exited(exit),
         Some(message) => {
@@ -90,7 +90,7 @@ fn exit_phase(record: ExitRecord) -> Phase {
 }
 
 /// Returns `true` if the shim of this run directory exits within `limit`. Blocks.
-pub(crate) fn shim_has_ended(run_dir: &Path, limit: Duration) -> bool {
+pub(crate) fn wait_for_shim_exit(run_dir: &Path, limit: Duration) -> bool {
     let deadline = std::time::Instant::now() + limit;
     let lock = run_dir.join(files::LOCK);
     let mut pause = Duration::from_micros(200);

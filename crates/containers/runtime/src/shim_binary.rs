@@ -24,7 +24,7 @@ pub(crate) enum ShimBinary {
 
 impl ShimBinary {
     /// Copies `binary`. `run_dir` is used only if memory files cannot be executed.
-    pub(crate) fn make(binary: &Path, run_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn create(binary: &Path, run_dir: &Path) -> io::Result<Self> {
         if memory_may_be_executed() {
             match sealed_copy(binary) {
                 Ok(fd) => return Ok(Self::Sealed(fd)),
@@ -114,18 +114,19 @@ fn loaded_end(file: &File) -> io::Result<Option<u64>> {
     let half = |bytes: &[u8]| usize::from(u16::from_le_bytes(bytes.try_into().expect("two bytes")));
     let (table, size, count) =
         (word(&header[0x20..0x28]), half(&header[0x36..0x38]), half(&header[0x38..0x3a]));
-    if size != SEGMENT {
+    if size != PROGRAM_HEADER_BYTES {
         return Ok(None);
     }
     let mut segments = vec![0; size * count];
     file.read_exact_at(&mut segments, table)?;
-    let loaded = segments.chunks_exact(SEGMENT).filter(|segment| segment[..4] == [1, 0, 0, 0]);
-    let ends = loaded.map(|one| word(&one[8..16]).checked_add(word(&one[32..40])));
+    let loaded =
+        segments.chunks_exact(PROGRAM_HEADER_BYTES).filter(|segment| segment[..4] == [1, 0, 0, 0]);
+    let ends = loaded.map(|item| word(&item[8..16]).checked_add(word(&item[32..40])));
     let last = ends.chain([table.checked_add(segments.len() as u64)]).collect::<Option<Vec<_>>>();
     Ok(last.and_then(|ends| ends.into_iter().max()))
 }
 
-const SEGMENT: usize = 56;
+const PROGRAM_HEADER_BYTES: usize = 56;
 const MFD_EXEC: libc::c_uint = 0x0010;
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //! layers in the container's record, so it works even after the image has been removed. The
 //! `standalone` crate stores its own settings here as opaque bytes.
 
-mod arm;
-mod make;
+mod create;
+mod prepare_run;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -19,9 +19,12 @@ use registry::{ExecutionConfig, ImageConfig};
 use types::{Labels, VolumeOptions};
 
 use crate::container::Phase;
-use crate::record::{SETTINGS, Standalone};
-use crate::spec::{Program, Sources, resolve_program};
-use crate::{Attach, ContainerRuntime, Inner, Limits, Reader, Volume, Writer, operate};
+use crate::record::{SETTINGS_FILE, StandaloneRecord};
+use crate::spec::{MountSources, ProcessConfig, resolve_process};
+use crate::{
+    AttachOptions, ContainerRuntime, Inner, InputWriter, OutputReader, ResourceLimits, Volume,
+    lifecycle,
+};
 
 /// Everything needed to create a standalone container, or to prepare one of its runs.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +35,7 @@ pub struct StandaloneConfig {
     pub container: ContainerConfig,
     /// The image as it was requested.
     pub image_name: String,
-    pub limits: Limits,
+    pub limits: ResourceLimits,
     pub domainname: String,
     pub annotations: Labels,
     /// If empty, the daemon's cgroup parent is used.
@@ -57,18 +60,18 @@ type SavedSettings = (String, Vec<u8>);
 impl ContainerRuntime {
     /// Atomically creates the container with its writable layer and `settings`, and fills its empty
     /// volumes from the image.
-    pub fn make<'a>(
+    pub fn create_standalone<'a>(
         &'a self,
         config: &'a StandaloneConfig,
         settings: Vec<u8>,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             // Until the container holds its layers nobody may sweep them.
-            let kept = self.inner.images.keep_layers().await;
+            let kept = self.inner.images.pause_gc().await;
             let (inner, config) = (Arc::clone(&self.inner), config.clone());
             blocking("create the container", move || {
                 let _kept = kept;
-                make::make(&inner, &config, &settings)
+                create::create(&inner, &config, &settings)
             })
             .await
         })
@@ -84,7 +87,7 @@ impl ContainerRuntime {
             let container = self.container(id)?;
             blocking("save the container's settings", move || {
                 let _alone = container.shared.saving.lock().unwrap_or_else(PoisonError::into_inner);
-                container.record.save_file(&container.dir.join(SETTINGS), &settings)
+                container.record.save_file(&container.dir.join(SETTINGS_FILE), &settings)
             })
             .await
         })
@@ -97,8 +100,8 @@ impl ContainerRuntime {
             let (step, all) = ("read the containers' settings", self.inner.all_containers());
             blocking(step, move || {
                 let mut found = Vec::new();
-                for container in all.iter().filter(|one| one.record.standalone().is_some()) {
-                    let path = container.dir.join(SETTINGS);
+                for container in all.iter().filter(|item| item.record.standalone().is_some()) {
+                    let path = container.dir.join(SETTINGS_FILE);
                     let settings = match std::fs::read(&path) {
                         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
                         read => read.map_err(io_failed(step, &path))?,
@@ -113,7 +116,7 @@ impl ContainerRuntime {
 
     /// Prepares a run of a stopped container, which then is `Created`. Runs are counted from 1. A
     /// run whose process was never executed may be prepared again.
-    pub fn arm<'a>(
+    pub fn prepare_run<'a>(
         &'a self,
         config: &'a StandaloneConfig,
         run: u64,
@@ -125,7 +128,10 @@ impl ContainerRuntime {
                 // The event of its end comes before those of the next run.
                 last.wait_for(Phase::has_ended).await;
             }
-            self.in_turn(arm::STEP, id, move |inner, last| arm::arm(inner, last, config, run)).await
+            self.with_container_locked(prepare_run::STEP, id, move |inner, last| {
+                prepare_run::prepare_run(inner, last, config, run)
+            })
+            .await
         })
     }
 
@@ -133,24 +139,27 @@ impl ContainerRuntime {
     pub fn start_attached<'a>(
         &'a self,
         id: &'a str,
-        clients: Vec<Attach>,
-    ) -> BoxFuture<'a, Result<Vec<(Reader, Writer)>, RuntimeError>> {
-        Box::pin(async move { operate::start(&self.inner, id, clients).await })
+        clients: Vec<AttachOptions>,
+    ) -> BoxFuture<'a, Result<Vec<(OutputReader, InputWriter)>, RuntimeError>> {
+        Box::pin(async move { lifecycle::start(&self.inner, id, clients).await })
     }
 }
 
-fn program(config: &ContainerConfig, own: &Standalone) -> Result<Program, RuntimeError> {
+fn program(
+    config: &ContainerConfig,
+    own: &StandaloneRecord,
+) -> Result<ProcessConfig, RuntimeError> {
     let defaults = ExecutionConfig { shell: Some(own.shell.clone()), ..ExecutionConfig::default() };
-    resolve_program(config, &ImageConfig { config: Some(defaults), ..ImageConfig::default() })
+    resolve_process(config, &ImageConfig { config: Some(defaults), ..ImageConfig::default() })
 }
 
 /// Provides volumes, without mounting them, and the images in the container's record.
-struct HeldSources<'a> {
+struct RecordedSources<'a> {
     inner: &'a Inner,
     images: &'a BTreeMap<String, Vec<String>>,
 }
 
-impl Sources for HeldSources<'_> {
+impl MountSources for RecordedSources<'_> {
     fn volume(
         &self,
         name: Option<&str>,
@@ -170,15 +179,16 @@ impl Sources for HeldSources<'_> {
     }
 
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
-        let other = || refused(arm::STEP, format!("it was not made with image {reference}"));
+        let other =
+            || refused(prepare_run::STEP, format!("it was not made with image {reference}"));
         self.inner.images.layer_links(self.images.get(reference).ok_or_else(other)?)
     }
 
-    fn api(&self) -> PathBuf {
+    fn api_socket(&self) -> PathBuf {
         self.inner.options.run_dir.join(crate::API_SOCKET)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.inner.options.data_dir.clone()
     }
 }

@@ -11,19 +11,19 @@ use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, failed, io_failed};
 use shim::files;
-use shim::oci::{Config, NamespaceKind, Pids};
+use shim::oci::{NamespaceKind, OciConfig, Pids};
 
 use crate::container::Container;
 use crate::record::ContainerRecord;
-use crate::{ContainerRuntime, Inner, Limits, hostfiles};
+use crate::{ContainerRuntime, Inner, ResourceLimits, etc_files};
 
 impl ContainerRuntime {
     /// Freezes all processes of a running container.
     pub fn pause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let step = "pause the container";
-            self.in_turn(step, id, move |_, container| {
-                container.running(step)?;
+            self.with_container_locked(step, id, move |_, container| {
+                container.require_running(step)?;
                 container.freeze()
             })
             .await
@@ -33,7 +33,8 @@ impl ContainerRuntime {
     /// Resumes a paused container. Does nothing if it is not paused.
     pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            self.in_turn("unpause the container", id, |_, container| container.thaw()).await
+            self.with_container_locked("unpause the container", id, |_, container| container.thaw())
+                .await
         })
     }
 
@@ -42,12 +43,12 @@ impl ContainerRuntime {
     pub fn update_limits<'a>(
         &'a self,
         id: &'a str,
-        limits: &'a Limits,
+        limits: &'a ResourceLimits,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let (step, limits) = ("update the container's limits", limits.clone());
-            self.in_turn(step, id, move |inner, container| {
-                container.running(step)?;
+            self.with_container_locked(step, id, move |inner, container| {
+                container.require_running(step)?;
                 let mut resources = limits.resources(inner.features())?;
                 resources.pids.get_or_insert(Pids { limit: -1 });
                 let updated = inner.cgroups.update(&container.record.cgroup, &resources);
@@ -64,7 +65,7 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let name = name.to_owned();
-            self.in_turn("rename the container", id, move |_, container| {
+            self.with_container_locked("rename the container", id, move |_, container| {
                 let record = ContainerRecord { name, ..container.record.clone() };
                 record.save(&container.dir)?;
                 *container.shared.name.lock().unwrap_or_else(PoisonError::into_inner) = record.name;
@@ -82,13 +83,13 @@ impl ContainerRuntime {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let (step, lines) = ("write the container's hosts", lines.to_vec());
-            self.in_turn(step, id, move |_, container| {
+            self.with_container_locked(step, id, move |_, container| {
                 let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
-                let spec = safefs::read_record::<Config>(&dir.join(files::SPEC));
+                let spec = safefs::read_record::<OciConfig>(&dir.join(files::SPEC));
                 let spec = spec.map_err(&failed)?.unwrap_or_default();
                 let network = spec.linux.namespace(NamespaceKind::Network);
                 let netns = network.and_then(|network| network.path.clone()).unwrap_or_default();
-                hostfiles::write_hosts(dir, &netns, &lines, &spec.hostname, &spec.domainname)
+                etc_files::write_hosts(dir, &netns, &lines, &spec.hostname, &spec.domainname)
                     .map_err(failed)
             })
             .await
@@ -97,13 +98,13 @@ impl ContainerRuntime {
 
     /// Runs blocking work on the container's latest run, which cannot be started, replaced or
     /// removed meanwhile.
-    pub(crate) async fn in_turn(
+    pub(crate) async fn with_container_locked(
         &self,
         step: &'static str,
         id: &str,
         work: impl FnOnce(&Arc<Inner>, &Container) -> Result<(), RuntimeError> + Send + 'static,
     ) -> Result<(), RuntimeError> {
-        let (container, turn) = self.inner.take_turn(id).await?;
+        let (container, turn) = self.inner.lock_container(id).await?;
         let inner = Arc::clone(&self.inner);
         blocking(step, move || {
             let _turn = turn;

@@ -15,7 +15,7 @@ use crate::container::Phase;
 
 /// A container's counters since it started, and its current usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ContainerUsage {
     /// The total CPU time. `user_ns` and `kernel_ns` are its parts.
     pub cpu_ns: u64,
     pub user_ns: u64,
@@ -32,13 +32,13 @@ pub struct Usage {
     pub processes: u64,
     /// Zero means no limit.
     pub processes_max: u64,
-    pub disks: Vec<DiskUsage>,
+    pub disks: Vec<BlockIoUsage>,
     pub interfaces: BTreeMap<String, InterfaceUsage>,
     pub is_unified: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskUsage {
+pub struct BlockIoUsage {
     pub major: u64,
     pub minor: u64,
     pub read_bytes: u64,
@@ -56,19 +56,22 @@ pub struct InterfaceUsage {
 
 impl ContainerRuntime {
     /// Returns `None` if the container is not running.
-    pub fn usage<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Usage>, RuntimeError>> {
+    pub fn usage<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<Option<ContainerUsage>, RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
             let Phase::Running { pid, .. } = container.phase() else { return Ok(None) };
             let cgroups = self.inner.cgroups.clone();
             blocking("read what the container uses", move || {
-                let group = Group(cgroups.dirs(&container.record.cgroup));
+                let group = CgroupDirs(cgroups.dirs(&container.record.cgroup));
                 let interfaces = read(Path::new(&format!("/proc/{pid}/net/dev")));
-                Ok(Some(Usage {
+                Ok(Some(ContainerUsage {
                     node_ns: node_time(&read(Path::new("/proc/stat"))),
-                    interfaces: interfaces_of(&interfaces),
+                    interfaces: parse_net_dev(&interfaces),
                     is_unified: cgroups.is_unified(),
-                    ..if cgroups.is_unified() { group.second() } else { group.first() }
+                    ..if cgroups.is_unified() { group.usage_v2() } else { group.usage_v1() }
                 }))
             })
             .await
@@ -81,9 +84,9 @@ fn read(path: &Path) -> String {
 }
 
 /// The directories of one cgroup, one per hierarchy.
-struct Group(Vec<PathBuf>);
+struct CgroupDirs(Vec<PathBuf>);
 
-impl Group {
+impl CgroupDirs {
     fn text(&self, name: &str) -> String {
         let found = self.0.iter().find_map(|dir| fs::read_to_string(dir.join(name)).ok());
         found.unwrap_or_default()
@@ -99,51 +102,53 @@ impl Group {
         if none > 0 { limit.min(none) } else { limit % u64::MAX }
     }
 
-    fn second(&self) -> Usage {
-        let cpu = pairs(&self.text("cpu.stat"));
+    fn usage_v2(&self) -> ContainerUsage {
+        let cpu = parse_pairs(&self.text("cpu.stat"));
         let cpu = |name: &str| cpu.get(name).copied().unwrap_or_default();
-        Usage {
+        ContainerUsage {
             cpu_ns: cpu("usage_usec") * 1_000,
             user_ns: cpu("user_usec") * 1_000,
             kernel_ns: cpu("system_usec") * 1_000,
             periods: (cpu("nr_periods"), cpu("nr_throttled"), cpu("throttled_usec") * 1_000),
             memory_bytes: self.number("memory.current"),
-            memory_limit: self.limit("memory.max", memory_of_node()),
-            memory: pairs(&self.text("memory.stat")),
+            memory_limit: self.limit("memory.max", node_memory()),
+            memory: parse_pairs(&self.text("memory.stat")),
             processes: self.number("pids.current"),
             processes_max: self.limit("pids.max", 0),
-            disks: self.text("io.stat").lines().filter_map(disk).collect(),
-            ..Usage::default()
+            disks: self.text("io.stat").lines().filter_map(parse_io_stat).collect(),
+            ..ContainerUsage::default()
         }
     }
 
-    fn first(&self) -> Usage {
-        let (time, cpu) = (pairs(&self.text("cpuacct.stat")), pairs(&self.text("cpu.stat")));
+    fn usage_v1(&self) -> ContainerUsage {
+        let (time, cpu) =
+            (parse_pairs(&self.text("cpuacct.stat")), parse_pairs(&self.text("cpu.stat")));
         let ticks = |name: &str| time.get(name).copied().unwrap_or_default() * TICK_NS;
         let cpu = |name: &str| cpu.get(name).copied().unwrap_or_default();
-        Usage {
+        ContainerUsage {
             cpu_ns: self.number("cpuacct.usage"),
             user_ns: ticks("user"),
             kernel_ns: ticks("system"),
             periods: (cpu("nr_periods"), cpu("nr_throttled"), cpu("throttled_time")),
             memory_bytes: self.number("memory.usage_in_bytes"),
-            memory_limit: self.limit("memory.limit_in_bytes", memory_of_node()),
-            memory: pairs(&self.text("memory.stat")),
+            memory_limit: self.limit("memory.limit_in_bytes", node_memory()),
+            memory: parse_pairs(&self.text("memory.stat")),
             processes: self.number("pids.current"),
             processes_max: self.limit("pids.max", 0),
-            disks: self.disks_of_first(),
-            ..Usage::default()
+            disks: self.block_io_v1(),
+            ..ContainerUsage::default()
         }
     }
 
     /// Parses lines such as `8:0 Read 4096`, from one file for bytes and one for operations.
-    fn disks_of_first(&self) -> Vec<DiskUsage> {
-        let mut disks: BTreeMap<(u64, u64), DiskUsage> = BTreeMap::new();
-        let mut take = |file: &str, set: fn(&mut DiskUsage, &str, u64)| {
+    fn block_io_v1(&self) -> Vec<BlockIoUsage> {
+        let mut disks: BTreeMap<(u64, u64), BlockIoUsage> = BTreeMap::new();
+        let mut take = |file: &str, set: fn(&mut BlockIoUsage, &str, u64)| {
             for line in self.text(file).lines() {
                 let words: Vec<&str> = line.split(' ').collect();
                 let [device, kind, count] = words[..] else { continue };
-                let (Some((major, minor)), Ok(count)) = (device_of(device), count.parse()) else {
+                let (Some((major, minor)), Ok(count)) = (parse_device(device), count.parse())
+                else {
                     continue;
                 };
                 let disk = disks.entry((major, minor)).or_default();
@@ -166,7 +171,7 @@ impl Group {
 }
 
 /// Parses lines that have a name and a number.
-fn pairs(text: &str) -> BTreeMap<String, u64> {
+fn parse_pairs(text: &str) -> BTreeMap<String, u64> {
     let pair = |line: &str| {
         let (name, number) = line.split_once(' ')?;
         Some((name.to_owned(), number.trim().parse().ok()?))
@@ -174,20 +179,20 @@ fn pairs(text: &str) -> BTreeMap<String, u64> {
     text.lines().filter_map(pair).collect()
 }
 
-fn device_of(text: &str) -> Option<(u64, u64)> {
+fn parse_device(text: &str) -> Option<(u64, u64)> {
     let (major, minor) = text.split_once(':')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// Parses a line such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
-fn disk(line: &str) -> Option<DiskUsage> {
+fn parse_io_stat(line: &str) -> Option<BlockIoUsage> {
     let (device, counters) = line.split_once(' ')?;
-    let (major, minor) = device_of(device)?;
+    let (major, minor) = parse_device(device)?;
     let find = |name: &str| {
         let mut words = counters.split(' ').filter_map(|word| word.split_once('='));
         words.find(|(key, _)| *key == name).and_then(|(_, count)| count.parse().ok())
     };
-    Some(DiskUsage {
+    Some(BlockIoUsage {
         major,
         minor,
         read_bytes: find("rbytes")?,
@@ -198,7 +203,7 @@ fn disk(line: &str) -> Option<DiskUsage> {
 }
 
 /// Parses `/proc/net/dev`, which has eight counters for each direction.
-fn interfaces_of(text: &str) -> BTreeMap<String, InterfaceUsage> {
+fn parse_net_dev(text: &str) -> BTreeMap<String, InterfaceUsage> {
     let interface = |line: &str| {
         let (name, counters) = line.split_once(':')?;
         let counters: Vec<u64> = counters.split_whitespace().flat_map(str::parse).collect();
@@ -217,7 +222,7 @@ fn node_time(text: &str) -> u64 {
     ticks * TICK_NS
 }
 
-pub(crate) fn memory_of_node() -> u64 {
+pub(crate) fn node_memory() -> u64 {
     let text = read(Path::new("/proc/meminfo"));
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kilobytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
@@ -232,18 +237,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_the_kernel_are_read() {
+    fn kernel_counters_are_parsed() {
         let text = "Inter-|   Receive                            |  Transmit\n face |bytes    \
                     packets errs drop fifo frame compressed multicast|bytes ...\n    lo: 1 1 0 0 0 \
                     0 0 0 1 1 0 0 0 0 0 0\n  eth0: 10 2 3 4 0 0 0 0 50 6 7 8 0 0 0 0\n";
-        let found = interfaces_of(text);
+        let found = parse_net_dev(text);
         let eth0 = InterfaceUsage { received: [10, 2, 3, 4], sent: [50, 6, 7, 8] };
         assert_eq!(found, [("eth0".to_owned(), eth0)].into());
-        let expected =
-            DiskUsage { major: 8, minor: 0, read_bytes: 1, written_bytes: 2, reads: 3, writes: 4 };
-        assert_eq!(disk("8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0"), Some(expected));
-        assert_eq!(disk("8:0"), None);
+        let expected = BlockIoUsage {
+            major: 8,
+            minor: 0,
+            read_bytes: 1,
+            written_bytes: 2,
+            reads: 3,
+            writes: 4,
+        };
+        assert_eq!(
+            parse_io_stat("8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0"),
+            Some(expected)
+        );
+        assert_eq!(parse_io_stat("8:0"), None);
         assert_eq!(node_time("cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 1"), 28 * TICK_NS);
-        assert_eq!(pairs("anon 5\nbad\nfile 7\n").len(), 2);
+        assert_eq!(parse_pairs("anon 5\nbad\nfile 7\n").len(), 2);
     }
 }

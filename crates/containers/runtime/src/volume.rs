@@ -35,7 +35,7 @@ impl ContainerRuntime {
     }
 
     /// Calls [`VolumeStore::retain`], which fails if a container uses the volume. Blocks.
-    pub fn keep_volume(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
+    pub fn retain_volume(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
         self.inner.volumes.retain(name, reason, &|name| self.check_volume_idle(name))
     }
 

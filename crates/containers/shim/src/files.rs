@@ -25,9 +25,9 @@ pub const SHIM_LOG: &str = "shim.log";
 /// Mount point of the root filesystem, in the shim's mount namespace only.
 pub const ROOTFS: &str = "rootfs";
 /// The file system image of a writable layer that has a size limit.
-pub const SPACE: &str = "space.img";
+pub const QUOTA_IMAGE: &str = "space.img";
 /// The mount point of that image.
-pub const SPACE_MOUNT: &str = "space";
+pub const QUOTA_MOUNT: &str = "space";
 /// The container's output. Rotated files end in `.1`, `.2` and so on.
 pub const LOG: &str = "output.log";
 
@@ -61,7 +61,7 @@ pub struct ExitRecord {
     /// Why the process was never executed, if it was not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// The run that has ended: see [`crate::launch::More::run`].
+    /// The run that has ended: see [`crate::launch::LaunchExtras::run`].
     #[serde(default, skip_serializing_if = "crate::launch::is_default")]
     pub run: u64,
 }
@@ -81,7 +81,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
-    use crate::launch::Launch;
+    use crate::launch::LaunchRecord;
 
     fn process(pid: u32) -> ProcessIdentity {
         ProcessIdentity { boot_id: "b0".into(), pid, start_ticks: 4_711 }
@@ -134,7 +134,7 @@ mod tests {
     /// The other way: what a daemon of the first release told its shim.
     #[test]
     fn a_recorded_launch_of_format_1_is_read() {
-        let launch = Launch {
+        let launch = LaunchRecord {
             format: 1,
             id: "t1".into(),
             run_dir: "/run/shoal/containers/t1".into(),
@@ -148,7 +148,7 @@ mod tests {
             directories: Vec::new(),
             log_file_bytes: 10_485_760,
             log_files: 5,
-            more: crate::launch::More::default(),
+            more: crate::launch::LaunchExtras::default(),
         };
         check(
             concat!(
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_recorded_configuration_of_format_1_is_read() {
         let text = include_str!("recorded/spec-1.json");
-        let config: crate::oci::Config = serde_json::from_str(text).unwrap();
+        let config: crate::oci::OciConfig = serde_json::from_str(text).unwrap();
         assert_eq!(config.process.args, ["sleep", "1000"]);
         assert_eq!(config.linux.resources.memory.unwrap().limit, Some(67_108_864));
         assert_eq!((config.mounts.len(), config.process.capabilities), (10, None));

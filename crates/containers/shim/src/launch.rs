@@ -10,7 +10,7 @@ use crate::process::ProcessIdentity;
 
 /// Describes a container, or an exec process, that is ready to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Launch {
+pub struct LaunchRecord {
     pub format: u32,
     pub id: String,
     /// Run directory of this container: lock, socket, state.
@@ -38,13 +38,13 @@ pub struct Launch {
     /// None: nothing is kept of the output.
     pub log_files: u32,
     #[serde(flatten)]
-    pub more: More,
+    pub more: LaunchExtras,
 }
 
 /// Launch settings that shims of the first release do not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct More {
+pub struct LaunchExtras {
     /// The program's standard input stays open for whoever attaches.
     #[serde(skip_serializing_if = "is_default")]
     pub stdin: bool,
@@ -55,19 +55,19 @@ pub struct More {
     #[serde(skip_serializing_if = "is_default")]
     pub files: u32,
     #[serde(skip_serializing_if = "is_default")]
-    pub volumes: Vec<VolumeUse>,
+    pub volumes: Vec<VolumeSetup>,
     #[serde(skip_serializing_if = "is_default")]
-    pub images: Vec<ImageUse>,
+    pub images: Vec<ImageMount>,
     #[serde(skip_serializing_if = "is_default")]
     pub shared: Vec<SharedSource>,
     #[serde(skip_serializing_if = "is_default")]
-    pub health: Option<HealthPlan>,
+    pub health: Option<HealthCheckConfig>,
     /// Somebody attaches at once and wants all that the program writes.
     #[serde(skip_serializing_if = "is_default")]
     pub hold: bool,
     /// It must not run for longer than it is allowed to.
     #[serde(skip_serializing_if = "is_default")]
-    pub lease: Option<Lease>,
+    pub lease: Option<LeaseStop>,
     /// The first process of the container that a program joins.
     #[serde(skip_serializing_if = "is_default")]
     pub join: Option<ProcessIdentity>,
@@ -91,7 +91,7 @@ pub struct More {
 /// A volume that needs preparation before it is mounted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct VolumeUse {
+pub struct VolumeSetup {
     /// Where its content is.
     pub path: PathBuf,
     /// Empty, it gets what the image has at `target`.
@@ -106,7 +106,7 @@ pub struct VolumeUse {
 
 /// An image whose layers are mounted at `at`, so that the container can see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImageUse {
+pub struct ImageMount {
     pub layers: Vec<String>,
     pub at: PathBuf,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -123,14 +123,14 @@ pub struct SharedSource {
 
 /// How to stop a container whose lease from the managers has expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lease {
+pub struct LeaseStop {
     pub signal: i32,
     pub grace_ms: u64,
 }
 
 /// The container's health check, with Docker's defaults filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthPlan {
+pub struct HealthCheckConfig {
     pub args: Vec<String>,
     pub interval_ms: u64,
     pub timeout_ms: u64,

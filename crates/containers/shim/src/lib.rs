@@ -18,7 +18,6 @@
 #![allow(unsafe_code)]
 
 pub mod cgroup;
-pub mod data_files;
 pub mod executor;
 pub mod files;
 pub mod launch;
@@ -27,12 +26,13 @@ pub mod oci;
 pub mod open_files;
 pub mod process;
 pub mod proto;
+pub mod secrets;
 pub mod view;
 
-mod container;
 mod device;
+mod quota;
 mod rootfs;
-mod space;
+mod start;
 mod supervise;
 mod sys;
 mod volumes;
@@ -58,7 +58,7 @@ pub const SUBCOMMAND: &str = "shim";
 
 /// The cgroup of all shims of one daemon, next to those of its containers. No container may have
 /// this name.
-pub const SHIMS_GROUP: &str = "shims";
+pub const SHIMS_CGROUP: &str = "shims";
 
 /// Runs as a shim, and never returns, if the first argument is [`SUBCOMMAND`]. Call this first in
 /// `main`.

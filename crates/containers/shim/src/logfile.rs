@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use base::time::rfc3339_ns;
+use base::time::format_rfc3339_ns;
 use serde::{Deserialize, Serialize};
 
 /// One line of a log file.
@@ -23,12 +23,12 @@ pub struct LogEntry {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub enum OutputStream {
     Stdout,
     Stderr,
 }
 
-impl Stream {
+impl OutputStream {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -97,8 +97,8 @@ impl LogWriter {
     }
 
     /// Logs bytes that were read from `stream` at `now_ns`, counted from the Unix epoch.
-    pub fn push(&mut self, stream: Stream, mut bytes: &[u8], now_ns: u64) {
-        let time = rfc3339_ns(now_ns);
+    pub fn push(&mut self, stream: OutputStream, mut bytes: &[u8], now_ns: u64) {
+        let time = format_rfc3339_ns(now_ns);
         while !bytes.is_empty() {
             let partial = &mut self.partial[stream as usize];
             let room = LINE_BYTES_MAX - partial.len();
@@ -116,8 +116,8 @@ impl LogWriter {
 
     /// Writes the lines that have no newline yet, after the container has exited.
     pub fn finish(&mut self, now_ns: u64) {
-        let time = rfc3339_ns(now_ns);
-        for stream in [Stream::Stdout, Stream::Stderr] {
+        let time = format_rfc3339_ns(now_ns);
+        for stream in [OutputStream::Stdout, OutputStream::Stderr] {
             if !self.partial[stream as usize].is_empty() {
                 self.end_line(stream, &time);
             }
@@ -132,7 +132,7 @@ impl LogWriter {
         self.dropped
     }
 
-    fn end_line(&mut self, stream: Stream, time: &str) {
+    fn end_line(&mut self, stream: OutputStream, time: &str) {
         let mut line = std::mem::take(&mut self.partial[stream as usize]);
         let split = split_point(&line);
         let before = self.out.len();
@@ -199,7 +199,7 @@ fn split_point(line: &[u8]) -> usize {
     }
 }
 
-fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: Stream, time: &str) {
+fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: OutputStream, time: &str) {
     out.extend(b"{\"log\":\"");
     escape(out, &String::from_utf8_lossy(line));
     out.extend(b"\",\"stream\":\"");
@@ -259,10 +259,10 @@ mod tests {
         let dir = Dir::new("lines");
         let mut writer = LogWriter::open(&dir.log(), 0, 1).unwrap();
         let now = 1_795_373_999_123_456_789;
-        writer.push(Stream::Stdout, b"one\ntw", now);
-        writer.push(Stream::Stderr, b"err\xff\n", now);
-        writer.push(Stream::Stdout, b"o\n\"q\\\t\x01\n", now);
-        writer.push(Stream::Stdout, b"end", now);
+        writer.push(OutputStream::Stdout, b"one\ntw", now);
+        writer.push(OutputStream::Stderr, b"err\xff\n", now);
+        writer.push(OutputStream::Stdout, b"o\n\"q\\\t\x01\n", now);
+        writer.push(OutputStream::Stdout, b"end", now);
         writer.finish(now);
         let seen: Vec<(String, String)> =
             entries(&dir.log()).into_iter().map(|entry| (entry.stream, entry.log)).collect();
@@ -285,7 +285,7 @@ mod tests {
         let dir = Dir::new("long");
         let mut writer = LogWriter::open(&dir.log(), 0, 1).unwrap();
         let text = format!("{}é{}\n", "a".repeat(LINE_BYTES_MAX - 1), "b".repeat(10));
-        writer.push(Stream::Stdout, text.as_bytes(), 0);
+        writer.push(OutputStream::Stdout, text.as_bytes(), 0);
         let seen = entries(&dir.log());
         assert_eq!(seen.len(), 2);
         assert_eq!(seen[0].log, "a".repeat(LINE_BYTES_MAX - 1));
@@ -297,7 +297,7 @@ mod tests {
         let dir = Dir::new("rotate");
         let mut writer = LogWriter::open(&dir.log(), FILE_BYTES_MIN, 3).unwrap();
         for number in 0..1_000 {
-            writer.push(Stream::Stdout, format!("line {number:04}\n").as_bytes(), number);
+            writer.push(OutputStream::Stdout, format!("line {number:04}\n").as_bytes(), number);
         }
         let mut names: Vec<String> = fs::read_dir(&dir.0)
             .unwrap()
@@ -322,7 +322,7 @@ mod tests {
         let dir = Dir::new("single");
         let mut writer = LogWriter::open(&dir.log(), FILE_BYTES_MIN, 1).unwrap();
         for number in 0..100 {
-            writer.push(Stream::Stdout, format!("line {number:04}\n").as_bytes(), number);
+            writer.push(OutputStream::Stdout, format!("line {number:04}\n").as_bytes(), number);
         }
         assert_eq!(entries(&dir.log()).last().unwrap().log, "line 0099\n");
         assert!(fs::metadata(dir.log()).unwrap().len() <= FILE_BYTES_MIN);
@@ -338,13 +338,13 @@ mod tests {
         let ballast = dir.0.join("ballast");
         fs::write(&ballast, vec![0; 32 * 1024]).unwrap();
         for number in 0..2_000 {
-            writer.push(Stream::Stdout, format!("line {number:04}\n").as_bytes(), number);
+            writer.push(OutputStream::Stdout, format!("line {number:04}\n").as_bytes(), number);
         }
         assert!(writer.dropped() > 1_000, "{}", writer.dropped());
         let before = entries(&dir.log()).len() as u64;
         assert_eq!(before + writer.dropped(), 2_000, "every line is whole or counted");
         fs::remove_file(ballast).unwrap();
-        writer.push(Stream::Stdout, b"room again\n", 0);
+        writer.push(OutputStream::Stdout, b"room again\n", 0);
         assert_eq!(entries(&dir.log()).last().unwrap().log, "room again\n");
         drop(writer);
         nix::mount::umount2(&dir.0, nix::mount::MntFlags::MNT_DETACH).unwrap();

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Config {
+pub struct OciConfig {
     pub oci_version: String,
-    pub root: Root,
+    pub root: OciRoot,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
-    pub process: Process,
+    pub process: OciProcess,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hostname: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -68,7 +68,7 @@ pub struct Hook {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Root {
+pub struct OciRoot {
     pub path: PathBuf,
     #[serde(default)]
     pub readonly: bool,
@@ -88,12 +88,12 @@ pub struct Mount {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Process {
+pub struct OciProcess {
     #[serde(default)]
     pub terminal: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console_size: Option<ConsoleSize>,
-    pub user: User,
+    pub user: OciUser,
     pub args: Vec<String>,
     #[serde(default)]
     pub env: Vec<String>,
@@ -121,7 +121,7 @@ pub struct ConsoleSize {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct User {
+pub struct OciUser {
     pub uid: u32,
     pub gid: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -330,7 +330,7 @@ impl Linux {
 
     /// Returns `true` if a new namespace of this kind is created for the container.
     #[must_use]
-    pub fn makes(&self, kind: NamespaceKind) -> bool {
+    pub fn creates(&self, kind: NamespaceKind) -> bool {
         self.namespace(kind).is_some_and(|namespace| namespace.path.is_none())
     }
 }

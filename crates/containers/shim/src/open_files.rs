@@ -9,18 +9,18 @@ use std::sync::OnceLock;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::oci::{Process, Rlimit};
+use crate::oci::{OciProcess, Rlimit};
 
 /// The environment variable that tells a shim the daemon's original soft limit.
 const VARIABLE: &str = "SHOAL_OPEN_FILES";
 
-static FIRST: OnceLock<u64> = OnceLock::new();
+static ORIGINAL: OnceLock<u64> = OnceLock::new();
 
 /// Raises this process's soft limit to its hard limit, because a manager holds a connection for
 /// every node. If that fails, the old limit stays.
 pub fn raise() -> std::io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    let _ = FIRST.set(soft);
+    let _ = ORIGINAL.set(soft);
     if soft < hard {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     }
@@ -30,11 +30,11 @@ pub fn raise() -> std::io::Result<()> {
 /// Returns the variable to set for every shim.
 #[must_use]
 pub fn variable() -> Option<(&'static str, String)> {
-    FIRST.get().map(|soft| (VARIABLE, soft.to_string()))
+    ORIGINAL.get().map(|soft| (VARIABLE, soft.to_string()))
 }
 
 /// Gives a process the daemon's original limit, unless it has its own.
-pub(crate) fn limit(process: &mut Process) {
+pub(crate) fn apply_original(process: &mut OciProcess) {
     let is_own = process.rlimits.iter().any(|limit| limit.kind == KIND);
     let first = std::env::var(VARIABLE).ok().and_then(|text| text.parse::<u64>().ok());
     if let Some(first) = first.filter(|_| !is_own)

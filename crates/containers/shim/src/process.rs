@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_with_the_same_number_is_told_apart() {
+    fn a_reused_pid_is_detected() {
         let me = ProcessIdentity::observe(std::process::id()).unwrap();
         assert!(me.is_alive());
         assert!(!ProcessIdentity { start_ticks: me.start_ticks + 1, ..me.clone() }.is_alive());

@@ -21,17 +21,17 @@ pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 pub const FEATURES: u32 = 2;
 
 /// The most input or output in one frame.
-pub const PIECE_BYTES_MAX: usize = 32 * 1024;
+pub const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
 /// A message from the daemon to a shim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum ShimRequest {
     /// Send this signal to the container's first process.
     Signal(i32),
     /// Kill every process of the container.
     KillAll,
     /// From now on this connection carries the program's streams.
-    Attach(Attach),
+    Attach(AttachOptions),
     /// Bytes for the program's standard input.
     Input(Vec<u8>),
     /// Close the process's stdin.
@@ -39,7 +39,7 @@ pub enum Request {
     /// Resize the process's terminal.
     Resize { rows: u16, columns: u16 },
     /// A piece of a file that only the container may see; the last piece makes it whole.
-    File(DataFilePiece),
+    File(FileChunk),
     /// Whoever was at the program's streams has gone without taking leave: the program and what it
     /// started are told so, as by a terminal that hangs up.
     HangUp,
@@ -59,7 +59,7 @@ pub enum Request {
 
 /// The streams that a connection attaches to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attach {
+pub struct AttachOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
@@ -71,7 +71,7 @@ pub struct Attach {
 
 /// A part of a secret or config.
 #[derive(Clone, PartialEq, Eq)]
-pub struct DataFilePiece {
+pub struct FileChunk {
     /// Counted from zero, in the order of the launch record.
     pub number: u32,
     pub last: bool,
@@ -81,7 +81,7 @@ pub struct DataFilePiece {
     pub bytes: Vec<u8>,
 }
 
-impl Debug for DataFilePiece {
+impl Debug for FileChunk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes of file {}", self.bytes.len(), self.number)
     }
@@ -90,7 +90,7 @@ impl Debug for DataFilePiece {
 /// A message from a shim to every connected daemon. A new connection is sent the current state at
 /// once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum ShimReport {
     /// The first frame on every connection. `features`: see [`FEATURES`].
     Hello { shim_pid: u32, features: u32 },
     /// The program has been executed.
@@ -156,22 +156,22 @@ pub enum FrameError {
 
 /// Buffers bytes until a frame is complete. It holds at most one frame plus one read.
 #[derive(Debug, Default)]
-pub struct Decoder {
+pub struct FrameDecoder {
     bytes: Vec<u8>,
 }
 
-impl Decoder {
+impl FrameDecoder {
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     /// Returns the next request, or `None` if more bytes are needed. Unknown types are skipped.
-    pub fn next_request(&mut self) -> Result<Option<Request>, FrameError> {
+    pub fn next_request(&mut self) -> Result<Option<ShimRequest>, FrameError> {
         self.next_with(parse_request)
     }
 
     /// Returns the next report, or `None` if more bytes are needed. Unknown types are skipped.
-    pub fn next_report(&mut self) -> Result<Option<Report>, FrameError> {
+    pub fn next_report(&mut self) -> Result<Option<ShimReport>, FrameError> {
         self.next_with(parse_report)
     }
 
@@ -199,7 +199,7 @@ impl Decoder {
     }
 }
 
-impl Request {
+impl ShimRequest {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match self {
@@ -233,7 +233,7 @@ impl Request {
     }
 }
 
-impl Attach {
+impl AttachOptions {
     const FLAGS: [fn(&mut Self) -> &mut bool; 5] = [
         |attach| &mut attach.stdin,
         |attach| &mut attach.stdout,
@@ -256,7 +256,7 @@ impl Attach {
     }
 }
 
-impl Report {
+impl ShimReport {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::new();
@@ -328,19 +328,19 @@ impl FailureKind {
     }
 }
 
-fn parse_request(kind: u8, mut payload: Payload<'_>) -> Result<Option<Request>, FrameError> {
+fn parse_request(kind: u8, mut payload: Payload<'_>) -> Result<Option<ShimRequest>, FrameError> {
     Ok(match kind {
-        SIGNAL => Some(Request::Signal(i32::from_le_bytes(payload.take()?))),
-        KILL_ALL => Some(Request::KillAll),
-        ATTACH => Some(Request::Attach(Attach::from_flags(payload.take::<1>()?[0]))),
-        INPUT => Some(Request::Input(payload.rest.to_vec())),
-        CLOSE_INPUT => Some(Request::CloseInput),
-        HANG_UP => Some(Request::HangUp),
-        RESIZE => Some(Request::Resize {
+        SIGNAL => Some(ShimRequest::Signal(i32::from_le_bytes(payload.take()?))),
+        KILL_ALL => Some(ShimRequest::KillAll),
+        ATTACH => Some(ShimRequest::Attach(AttachOptions::from_flags(payload.take::<1>()?[0]))),
+        INPUT => Some(ShimRequest::Input(payload.rest.to_vec())),
+        CLOSE_INPUT => Some(ShimRequest::CloseInput),
+        HANG_UP => Some(ShimRequest::HangUp),
+        RESIZE => Some(ShimRequest::Resize {
             rows: u16::from_le_bytes(payload.take()?),
             columns: u16::from_le_bytes(payload.take()?),
         }),
-        FILE => Some(Request::File(DataFilePiece {
+        FILE => Some(ShimRequest::File(FileChunk {
             number: u32::from_le_bytes(payload.take()?),
             last: payload.take::<1>()? != [0],
             uid: u32::from_le_bytes(payload.take()?),
@@ -348,35 +348,37 @@ fn parse_request(kind: u8, mut payload: Payload<'_>) -> Result<Option<Request>, 
             mode: u32::from_le_bytes(payload.take()?),
             bytes: payload.rest.to_vec(),
         })),
-        KILL_AT => Some(Request::KillAt {
+        KILL_AT => Some(ShimRequest::KillAt {
             at_ms: u64::from_le_bytes(payload.take()?),
             pause_ms: payload.take().map_or(0, u64::from_le_bytes),
         }),
-        FREEZE => Some(Request::Freeze { until_ms: u64::from_le_bytes(payload.take()?) }),
-        KEEP_FROZEN => Some(Request::KeepFrozen { until_ms: u64::from_le_bytes(payload.take()?) }),
-        THAW => Some(Request::Thaw),
-        LEASE => Some(Request::Lease { until_ms: u64::from_le_bytes(payload.take()?) }),
+        FREEZE => Some(ShimRequest::Freeze { until_ms: u64::from_le_bytes(payload.take()?) }),
+        KEEP_FROZEN => {
+            Some(ShimRequest::KeepFrozen { until_ms: u64::from_le_bytes(payload.take()?) })
+        }
+        THAW => Some(ShimRequest::Thaw),
+        LEASE => Some(ShimRequest::Lease { until_ms: u64::from_le_bytes(payload.take()?) }),
         _ => None,
     })
 }
 
-fn parse_report(kind: u8, mut payload: Payload<'_>) -> Result<Option<Report>, FrameError> {
+fn parse_report(kind: u8, mut payload: Payload<'_>) -> Result<Option<ShimReport>, FrameError> {
     Ok(match kind {
-        HELLO => Some(Report::Hello {
+        HELLO => Some(ShimReport::Hello {
             shim_pid: u32::from_le_bytes(payload.take()?),
             features: payload.take().map_or(0, u32::from_le_bytes),
         }),
-        OUTPUT => Some(Report::Output {
+        OUTPUT => Some(ShimReport::Output {
             stderr: payload.take::<1>()? != [0],
             bytes: payload.rest.to_vec(),
         }),
-        LAGGED => Some(Report::Lagged { bytes: u64::from_le_bytes(payload.take()?) }),
+        LAGGED => Some(ShimReport::Lagged { bytes: u64::from_le_bytes(payload.take()?) }),
         WRITE_LIMIT => {
             let [is_set, is_reached] = payload.take::<2>()?.map(|byte| byte != 0);
-            Some(Report::WriteLimit { is_set, is_reached })
+            Some(ShimReport::WriteLimit { is_set, is_reached })
         }
-        FROZEN => Some(Report::Frozen(payload.take::<1>()? != [0])),
-        HEALTH => Some(Report::Health(HealthReport {
+        FROZEN => Some(ShimReport::Frozen(payload.take::<1>()? != [0])),
+        HEALTH => Some(ShimReport::Health(HealthReport {
             began_ms: u64::from_le_bytes(payload.take()?),
             ended_ms: u64::from_le_bytes(payload.take()?),
             code: i32::from_le_bytes(payload.take()?),
@@ -384,17 +386,17 @@ fn parse_report(kind: u8, mut payload: Payload<'_>) -> Result<Option<Report>, Fr
             ever_succeeded: payload.take::<1>()? != [0],
             output: payload.text()?,
         })),
-        STARTED => Some(Report::Started {
+        STARTED => Some(ShimReport::Started {
             pid: u32::from_le_bytes(payload.take()?),
             start_ticks: u64::from_le_bytes(payload.take()?),
             at_ms: u64::from_le_bytes(payload.take()?),
         }),
-        FAILED => Some(Report::Failed {
+        FAILED => Some(ShimReport::Failed {
             kind: FailureKind::from_number(u8::from_le_bytes(payload.take()?)),
             code: i32::from_le_bytes(payload.take()?),
             message: payload.text()?,
         }),
-        EXITED => Some(Report::Exited {
+        EXITED => Some(ShimReport::Exited {
             code: i32::from_le_bytes(payload.take()?),
             oom: payload.take::<1>()? != [0],
             at_ms: u64::from_le_bytes(payload.take()?),
@@ -436,12 +438,12 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 fn put_text(payload: &mut Vec<u8>, text: &str) {
-    let text = cut(text, TEXT_BYTES_MAX);
+    let text = truncate(text, TEXT_BYTES_MAX);
     payload.extend((text.len() as u32).to_le_bytes());
     payload.extend(text.as_bytes());
 }
 
-fn cut(text: &str, bytes_max: usize) -> &str {
+fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
@@ -477,20 +479,23 @@ mod tests {
     use super::*;
 
     /// Frames as the first release wrote them. Never change a line; add new ones.
-    fn recorded_requests_v1() -> Vec<(&'static str, Request)> {
-        vec![("06000000 01 01 0f000000", Request::Signal(15)), ("02000000 01 02", Request::KillAll)]
+    fn recorded_requests_v1() -> Vec<(&'static str, ShimRequest)> {
+        vec![
+            ("06000000 01 01 0f000000", ShimRequest::Signal(15)),
+            ("02000000 01 02", ShimRequest::KillAll),
+        ]
     }
 
-    fn recorded_reports_v1() -> Vec<(&'static str, Report)> {
+    fn recorded_reports_v1() -> Vec<(&'static str, ShimReport)> {
         vec![
-            ("06000000 01 81 39300000", Report::Hello { shim_pid: 12_345, features: 0 }),
+            ("06000000 01 81 39300000", ShimReport::Hello { shim_pid: 12_345, features: 0 }),
             (
                 "16000000 01 82 07000000 0201000000000000 0300000000000000",
-                Report::Started { pid: 7, start_ticks: 258, at_ms: 3 },
+                ShimReport::Started { pid: 7, start_ticks: 258, at_ms: 3 },
             ),
             (
                 "0d000000 01 83 01 7f000000 02000000 6e6f",
-                Report::Failed {
+                ShimReport::Failed {
                     kind: FailureKind::NotExecutable,
                     code: 127,
                     message: "no".into(),
@@ -498,7 +503,7 @@ mod tests {
             ),
             (
                 "0f000000 01 84 89000000 01 0400000000000000",
-                Report::Exited { code: 137, oom: true, at_ms: 4 },
+                ShimReport::Exited { code: 137, oom: true, at_ms: 4 },
             ),
         ]
     }
@@ -506,30 +511,25 @@ mod tests {
     #[test]
     fn frames_of_freezes_keep_their_bytes() {
         let time = |kind: u8| vec![10, 0, 0, 0, 1, kind, 7, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(Request::KillAt { at_ms: 7, pause_ms: 0 }.encode(), time(10));
-        let limited = Request::KillAt { at_ms: 7, pause_ms: 5 };
-        let mut decoder = Decoder::default();
+        assert_eq!(ShimRequest::KillAt { at_ms: 7, pause_ms: 0 }.encode(), time(10));
+        let limited = ShimRequest::KillAt { at_ms: 7, pause_ms: 5 };
+        let mut decoder = FrameDecoder::default();
         decoder.push(&limited.encode());
         assert_eq!(decoder.next_request(), Ok(Some(limited)));
-        assert_eq!(Request::Freeze { until_ms: 7 }.encode(), time(11));
-        assert_eq!(Request::KeepFrozen { until_ms: 7 }.encode(), time(12));
-        assert_eq!(Request::Thaw.encode(), [2, 0, 0, 0, 1, 13]);
-        assert_eq!(Report::Frozen(true).encode(), [3, 0, 0, 0, 1, 136, 1]);
+        assert_eq!(ShimRequest::Freeze { until_ms: 7 }.encode(), time(11));
+        assert_eq!(ShimRequest::KeepFrozen { until_ms: 7 }.encode(), time(12));
+        assert_eq!(ShimRequest::Thaw.encode(), [2, 0, 0, 0, 1, 13]);
+        assert_eq!(ShimReport::Frozen(true).encode(), [3, 0, 0, 0, 1, 136, 1]);
     }
 
     type Recorded<T> = Vec<(&'static str, T)>;
 
     /// The same of format 2.
-    fn recorded_v2() -> (Recorded<Request>, Recorded<Report>) {
-        let attach = Attach { stdin: true, stderr: true, lossless: true, ..Attach::default() };
-        let piece = DataFilePiece {
-            number: 2,
-            last: true,
-            uid: 1,
-            gid: 3,
-            mode: 0o400,
-            bytes: b"ab".to_vec(),
-        };
+    fn recorded_v2() -> (Recorded<ShimRequest>, Recorded<ShimReport>) {
+        let attach =
+            AttachOptions { stdin: true, stderr: true, lossless: true, ..AttachOptions::default() };
+        let piece =
+            FileChunk { number: 2, last: true, uid: 1, gid: 3, mode: 0o400, bytes: b"ab".to_vec() };
         let health = HealthReport {
             began_ms: 1,
             ended_ms: 2,
@@ -539,22 +539,28 @@ mod tests {
             output: "no".into(),
         };
         let requests = vec![
-            ("03000000 01 03 15", Request::Attach(attach)),
-            ("04000000 01 04 6869", Request::Input(b"hi".to_vec())),
-            ("02000000 01 05", Request::CloseInput),
-            ("02000000 01 09", Request::HangUp),
-            ("06000000 01 06 1800 5000", Request::Resize { rows: 24, columns: 80 }),
-            ("0a000000 01 08 e803000000000000", Request::Lease { until_ms: 1_000 }),
-            ("15000000 01 07 02000000 01 01000000 03000000 00010000 6162", Request::File(piece)),
+            ("03000000 01 03 15", ShimRequest::Attach(attach)),
+            ("04000000 01 04 6869", ShimRequest::Input(b"hi".to_vec())),
+            ("02000000 01 05", ShimRequest::CloseInput),
+            ("02000000 01 09", ShimRequest::HangUp),
+            ("06000000 01 06 1800 5000", ShimRequest::Resize { rows: 24, columns: 80 }),
+            ("0a000000 01 08 e803000000000000", ShimRequest::Lease { until_ms: 1_000 }),
+            (
+                "15000000 01 07 02000000 01 01000000 03000000 00010000 6162",
+                ShimRequest::File(piece),
+            ),
         ];
         let reports = vec![
-            ("0a000000 01 81 39300000 01000000", Report::Hello { shim_pid: 12_345, features: 1 }),
-            ("05000000 01 85 01 6869", Report::Output { stderr: true, bytes: b"hi".to_vec() }),
-            ("0a000000 01 86 0700000000000000", Report::Lagged { bytes: 7 }),
+            (
+                "0a000000 01 81 39300000 01000000",
+                ShimReport::Hello { shim_pid: 12_345, features: 1 },
+            ),
+            ("05000000 01 85 01 6869", ShimReport::Output { stderr: true, bytes: b"hi".to_vec() }),
+            ("0a000000 01 86 0700000000000000", ShimReport::Lagged { bytes: 7 }),
             (
                 "21000000 01 87 0100000000000000 0200000000000000 ffffffff 03000000 01 \
                  02000000 6e6f",
-                Report::Health(health),
+                ShimReport::Health(health),
             ),
         ];
         (requests, reports)
@@ -572,13 +578,13 @@ mod tests {
     fn recorded_frames_are_read_and_written() {
         let (requests, reports) = recorded_v2();
         for (hex, request) in recorded_requests_v1().into_iter().chain(requests) {
-            let mut decoder = Decoder::default();
+            let mut decoder = FrameDecoder::default();
             decoder.push(&bytes(hex));
             assert_eq!(decoder.next_request(), Ok(Some(request.clone())), "{hex}");
             assert_eq!(request.encode(), bytes(hex));
         }
         for (hex, report) in recorded_reports_v1().into_iter().chain(reports) {
-            let mut decoder = Decoder::default();
+            let mut decoder = FrameDecoder::default();
             decoder.push(&bytes(hex));
             assert_eq!(decoder.next_report(), Ok(Some(report.clone())), "{hex}");
             assert_eq!(report.encode(), bytes(hex));
@@ -586,8 +592,8 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_in_any_pieces() {
-        let mut decoder = Decoder::default();
+    fn frames_are_decoded_however_they_are_split() {
+        let mut decoder = FrameDecoder::default();
         let mut seen = Vec::new();
         for (hex, _) in recorded_reports_v1() {
             for byte in bytes(hex) {
@@ -597,24 +603,24 @@ mod tests {
                 }
             }
         }
-        let all: Vec<Report> = recorded_reports_v1().into_iter().map(|(_, r)| r).collect();
+        let all: Vec<ShimReport> = recorded_reports_v1().into_iter().map(|(_, r)| r).collect();
         assert_eq!(seen, all);
     }
 
     #[test]
     fn a_later_version_may_add_types_and_fields() {
-        let mut decoder = Decoder::default();
+        let mut decoder = FrameDecoder::default();
         decoder.push(&bytes("04000000 02 f0 0000"));
         decoder.push(&bytes("08000000 02 81 39300000 beef"));
         assert_eq!(
             decoder.next_report(),
-            Ok(Some(Report::Hello { shim_pid: 12_345, features: 0 }))
+            Ok(Some(ShimReport::Hello { shim_pid: 12_345, features: 0 }))
         );
         assert_eq!(decoder.next_report(), Ok(None));
     }
 
     #[test]
-    fn garbage_is_refused() {
+    fn garbage_is_rejected() {
         let cases: [(&str, FrameError); 4] = [
             ("ffffffff", FrameError::TooLong { length: 0xffff_ffff }),
             ("01000000 01", FrameError::Short { kind: 0 }),
@@ -622,7 +628,7 @@ mod tests {
             ("0c000000 01 83 01 7f000000 01000000 ff", FrameError::Text { kind: 0x83 }),
         ];
         for (hex, error) in cases {
-            let mut decoder = Decoder::default();
+            let mut decoder = FrameDecoder::default();
             decoder.push(&bytes(hex));
             assert_eq!(decoder.next_report(), Err(error), "{hex}");
         }

@@ -17,14 +17,14 @@ use crate::sys::check;
 /// Mounts the container's file system image, and returns the directory of its writable layer.
 /// Without an image, that is the container's directory.
 pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
-    let (image, at) = (dir.join(crate::files::SPACE), dir.join(crate::files::SPACE_MOUNT));
+    let (image, at) = (dir.join(crate::files::QUOTA_IMAGE), dir.join(crate::files::QUOTA_MOUNT));
     if !image.exists() {
         return Ok(dir.to_owned());
     }
     wait_for_writer(&image)?;
     let file = OpenOptions::new().read(true).write(access == Access::Write).open(&image)?;
     // Busy while the mount is, and free when this descriptor and the mount are gone.
-    let (_device, path) = attach(&file, access)?;
+    let (_device, path) = attach_loop_device(&file, access)?;
     let flags = match access {
         Access::Write => MsFlags::MS_NOATIME,
         Access::Read => MsFlags::MS_RDONLY,
@@ -71,7 +71,7 @@ pub enum Access {
 }
 
 /// Attaches the file to a free loop device.
-fn attach(file: &File, access: Access) -> io::Result<(File, PathBuf)> {
+fn attach_loop_device(file: &File, access: Access) -> io::Result<(File, PathBuf)> {
     let control = OpenOptions::new().read(true).write(true).open("/dev/loop-control")?;
     for _ in 0..TRIES_MAX {
         // SAFETY: takes no argument and answers with a number.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::launch::Launch;
+use crate::launch::LaunchRecord;
 
 /// Leaves the daemon's mount namespace, so that later mounts disappear with this process. The
 /// daemon's unmounts still propagate here.
@@ -23,7 +23,7 @@ pub(crate) fn leave_mount_namespace() -> io::Result<()> {
 /// that goes with its container: after one write error on the disk, of whatever file, every later
 /// sync in such a mount fails, and new ones are refused
 /// (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
-pub(crate) fn mount_overlay(launch: &Launch, own: &Path, dir: &Path) -> io::Result<PathBuf> {
+pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
     std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
     let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 
-use crate::proto::DataFilePiece;
+use crate::proto::FileChunk;
 
 /// The directory of the files, inside the container's directory.
 pub const DIR: &str = "given";
@@ -23,13 +23,13 @@ pub fn path(dir: &Path, number: u32) -> PathBuf {
 
 /// Receives secrets and configs from the daemon.
 #[derive(Default)]
-pub(crate) struct IncomingDataFiles {
+pub(crate) struct SecretReceiver {
     dir: PathBuf,
-    partial: Vec<DataFilePiece>,
+    partial: Vec<FileChunk>,
     whole: u32,
 }
 
-impl IncomingDataFiles {
+impl SecretReceiver {
     /// Mounts the memory file system.
     pub(crate) fn prepare(dir: &Path) -> io::Result<Self> {
         let target = dir.join(DIR);
@@ -48,36 +48,36 @@ impl IncomingDataFiles {
     }
 
     /// Adds a chunk. The last chunk of a file replaces its contents.
-    pub(crate) fn take(&mut self, mut piece: DataFilePiece) -> io::Result<()> {
-        let known = self.partial.iter().position(|known| known.number == piece.number);
+    pub(crate) fn receive(&mut self, mut chunk: FileChunk) -> io::Result<()> {
+        let known = self.partial.iter().position(|known| known.number == chunk.number);
         if let Some(at) = known {
             let mut before = self.partial.swap_remove(at);
-            before.bytes.append(&mut piece.bytes);
-            piece.bytes = std::mem::take(&mut before.bytes);
+            before.bytes.append(&mut chunk.bytes);
+            chunk.bytes = std::mem::take(&mut before.bytes);
         }
-        if piece.bytes.len() > FILE_BYTES_MAX {
+        if chunk.bytes.len() > FILE_BYTES_MAX {
             return Err(io::Error::other("a file is larger than any secret or config"));
         }
-        if !piece.last {
-            self.partial.push(piece);
+        if !chunk.last {
+            self.partial.push(chunk);
             return Ok(());
         }
-        let written = self.write(&piece);
-        piece.bytes.fill(0);
-        std::hint::black_box(&piece.bytes);
+        let written = self.write(&chunk);
+        chunk.bytes.fill(0);
+        std::hint::black_box(&chunk.bytes);
         self.whole += 1;
         written
     }
 
     /// Writes in place, because a running container has this very file mounted.
-    fn write(&self, piece: &DataFilePiece) -> io::Result<()> {
-        let path = path(&self.dir, piece.number);
+    fn write(&self, chunk: &FileChunk) -> io::Result<()> {
+        let path = path(&self.dir, chunk.number);
         let file: File =
             OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-        file.write_all_at(&piece.bytes, 0)?;
-        file.set_len(piece.bytes.len() as u64)?;
-        fchown(&file, Some(piece.uid), Some(piece.gid))?;
-        file.set_permissions(fs::Permissions::from_mode(piece.mode))
+        file.write_all_at(&chunk.bytes, 0)?;
+        file.set_len(chunk.bytes.len() as u64)?;
+        fchown(&file, Some(chunk.uid), Some(chunk.gid))?;
+        file.set_permissions(fs::Permissions::from_mode(chunk.mode))
     }
 }
 

@@ -10,32 +10,32 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::{Gid, Uid, fchown, pipe2};
 use safefs::Root;
-use safefs::passwd::{User, resolve_user};
+use safefs::passwd::{ResolvedUser, resolve_user};
 
 use crate::cgroup::Cgroups;
-use crate::executor::{self, Failure, Job, NOT_STARTED};
+use crate::executor::{self, NOT_STARTED, SpawnError, SpawnRequest};
 use crate::files;
-use crate::launch::Launch;
-use crate::oci::{self, Capabilities, Config};
+use crate::launch::LaunchRecord;
+use crate::oci::{self, Capabilities, OciConfig};
 use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
+use crate::quota::{self, Access};
 use crate::rootfs::mount_overlay;
-use crate::space::{self, Access};
 use crate::sys::{self, check};
 use crate::volumes;
 
 /// A process that has been executed.
-pub(crate) struct Running {
+pub(crate) struct RunningProcess {
     pub(crate) pid: i32,
-    pub(crate) ends: Ends,
+    pub(crate) stdio: StdioFds,
     /// The configuration that it runs with. A health check uses the same with another command.
-    pub(crate) config: Config,
+    pub(crate) config: OciConfig,
     pub(crate) filter: Vec<libc::sock_filter>,
 }
 
 /// The shim's ends of the process's streams. With a terminal, one descriptor serves all three.
-pub(crate) struct Ends {
+pub(crate) struct StdioFds {
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: OwnedFd,
     pub(crate) stderr: Option<OwnedFd>,
@@ -60,7 +60,7 @@ impl StartFailure {
     }
 
     /// Docker reports only the codes 126 and 127 for an exec process, whichever step failed.
-    fn of_joining(self) -> Self {
+    fn for_exec(self) -> Self {
         if self.kind != FailureKind::Other {
             return self;
         }
@@ -73,9 +73,9 @@ impl StartFailure {
     }
 }
 
-impl From<Failure> for StartFailure {
-    fn from(failure: Failure) -> Self {
-        let Failure { code, no_space, message } = failure;
+impl From<SpawnError> for StartFailure {
+    fn from(failure: SpawnError) -> Self {
+        let SpawnError { code, no_space, message } = failure;
         let kind = match code {
             _ if no_space => FailureKind::NoSpace,
             NOT_STARTED => FailureKind::Other,
@@ -88,20 +88,20 @@ impl From<Failure> for StartFailure {
 /// Runs all steps. `dir` is the container's directory.
 pub(crate) fn start(
     dir: &Path,
-    launch: &Launch,
+    launch: &LaunchRecord,
     cgroups: &Cgroups,
-) -> Result<Running, StartFailure> {
+) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
     if let Some(container) = &launch.more.join {
-        let (config, process) = complete_joining(dir, launch, container)?;
-        return execute(launch, config, Some(process), cgroups).map_err(StartFailure::of_joining);
+        let (config, process) = complete_exec_config(dir, launch, container)?;
+        return execute(launch, config, Some(process), cgroups).map_err(StartFailure::for_exec);
     }
-    let rootfs = space::open(dir, Access::Write)
+    let rootfs = quota::open(dir, Access::Write)
         .and_then(|own| mount_overlay(launch, &own, dir))
         .map_err(step("mount the root filesystem"))?;
     volumes::mount_images(&launch.layers_dir, &launch.more.images)
         .map_err(step("mount an image"))?;
-    let config = complete(dir, launch, &rootfs)?;
+    let config = complete_config(dir, launch, &rootfs)?;
     cgroups
         .create(&launch.cgroup, &config.linux.resources)
         .map_err(step("make the container's group"))?;
@@ -113,45 +113,45 @@ pub(crate) fn start(
 }
 
 fn execute(
-    launch: &Launch,
-    config: Config,
+    launch: &LaunchRecord,
+    config: OciConfig,
     join: Option<OwnedFd>,
     cgroups: &Cgroups,
-) -> Result<Running, StartFailure> {
+) -> Result<RunningProcess, StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
-    let (streams, ends) = match config.process.terminal {
+    let (streams, stdio) = match config.process.terminal {
         true => (None, None),
         false => {
-            let (streams, ends) = pipes(&config.process.user, launch.more.stdin)
+            let (streams, stdio) = create_pipes(&config.process.user, launch.more.stdin)
                 .map_err(step("make the program's pipes"))?;
-            (Some(streams), Some(ends))
+            (Some(streams), Some(stdio))
         }
     };
     let filter = read_filter(&launch.seccomp).map_err(step("read the system call filter"))?;
     let init = launch.more.init;
-    let mut job = Job { config, filter, join, streams, dies_with_parent: true, init };
+    let mut job = SpawnRequest { config, filter, join, streams, dies_with_parent: true, init };
     let started = executor::spawn(&job, cgroups)?;
     job.streams = None;
-    let ends = match started.terminal {
-        None => ends
+    let stdio = match started.terminal {
+        None => stdio
             .ok_or_else(|| StartFailure::step("find the streams", &io::ErrorKind::Other.into()))?,
         Some(master) => {
             let copy = master.try_clone().and_then(|copy| set_nonblocking(&copy).map(|()| copy));
             let stdin = copy.map_err(step("copy the terminal"))?;
-            Ends { stdin: Some(stdin), stdout: master, stderr: None, terminal: true }
+            StdioFds { stdin: Some(stdin), stdout: master, stderr: None, terminal: true }
         }
     };
-    Ok(Running { pid: started.pid, ends, config: job.config, filter: job.filter })
+    Ok(RunningProcess { pid: started.pid, stdio, config: job.config, filter: job.filter })
 }
 
 /// Returns the configuration of an exec process, and the container's init process.
-fn complete_joining(
+fn complete_exec_config(
     dir: &Path,
-    launch: &Launch,
+    launch: &LaunchRecord,
     container: &ProcessIdentity,
-) -> Result<(Config, OwnedFd), StartFailure> {
+) -> Result<(OciConfig, OwnedFd), StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
-    let process = sys::open_process(container.pid as i32).map_err(step("find the container"))?;
+    let process = sys::pidfd_open(container.pid as i32).map_err(step("find the container"))?;
     // The number may be another process's by now; from here on it cannot become one.
     if !container.is_alive() {
         let message = "the container does not run any more".to_owned();
@@ -165,17 +165,17 @@ fn complete_joining(
     set_home(&mut process_config.env, &user);
     (process_config.user.uid, process_config.user.gid) = (user.uid, user.gid);
     process_config.user.additional_gids = user.groups;
-    open_files::limit(process_config);
+    open_files::apply_original(process_config);
     Ok((config, process))
 }
 
-fn read_spec(dir: &Path) -> Result<Config, StartFailure> {
-    safefs::read_record::<Config>(&dir.join(files::SPEC))
+fn read_spec(dir: &Path) -> Result<OciConfig, StartFailure> {
+    safefs::read_record::<OciConfig>(&dir.join(files::SPEC))
         .and_then(|config| config.ok_or_else(|| io::ErrorKind::NotFound.into()))
         .map_err(|error| StartFailure::step("read the configuration", &error))
 }
 
-fn find_user(root: &Root, launch: &Launch) -> Result<User, StartFailure> {
+fn find_user(root: &Root, launch: &LaunchRecord) -> Result<ResolvedUser, StartFailure> {
     let text = |path: &str| {
         let text = root.read_text(Path::new(path));
         let text = text.map_err(|error| StartFailure::step("read the image's users", &error))?;
@@ -187,14 +187,18 @@ fn find_user(root: &Root, launch: &Launch) -> Result<User, StartFailure> {
 
 /// Resolves the user in the image, creates the working directory, and saves the final configuration
 /// in the container's directory.
-fn complete(dir: &Path, launch: &Launch, rootfs: &Path) -> Result<Config, StartFailure> {
+fn complete_config(
+    dir: &Path,
+    launch: &LaunchRecord,
+    rootfs: &Path,
+) -> Result<OciConfig, StartFailure> {
     let io_step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let root = Root::open(rootfs).map_err(io_step("open the root filesystem"))?;
     let user = find_user(&root, launch)?;
     let mut config = read_spec(dir)?;
     volumes::prepare(&root, &launch.more.volumes).map_err(io_step("prepare a volume"))?;
-    make_directories(&root, &launch.directories)?;
-    make_workdir(&root, &config.process.cwd, &user)?;
+    create_directories(&root, &launch.directories)?;
+    create_workdir(&root, &config.process.cwd, &user)?;
     let process = &mut config.process;
     set_home(&mut process.env, &user);
     (process.user.uid, process.user.gid) = (user.uid, user.gid);
@@ -203,7 +207,7 @@ fn complete(dir: &Path, launch: &Launch, rootfs: &Path) -> Result<Config, StartF
     process.user.additional_gids.sort_unstable();
     process.user.additional_gids.dedup();
     process.capabilities.get_or_insert_with(|| capabilities(launch.capabilities));
-    open_files::limit(process);
+    open_files::apply_original(process);
     // Needed by whoever joins the container later; a crash loses the container too.
     serde_json::to_vec(&config)
         .map_err(io::Error::from)
@@ -226,11 +230,11 @@ fn capabilities(bits: u64) -> Capabilities {
 }
 
 /// Creates the directories that the image lacks.
-fn make_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> {
+fn create_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> {
     for path in paths {
         // Whatever else is there is the image's own affair.
         if root.open_at(path, OFlag::O_PATH).is_err() {
-            root.open_or_make_dir(path).map_err(|error| {
+            root.open_or_create_dir(path).map_err(|error| {
                 let message = format!("make {} in the image: {error}", path.display());
                 StartFailure::new(FailureKind::Other, message)
             })?;
@@ -240,7 +244,7 @@ fn make_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> 
 }
 
 /// Without HOME, many programs ask the C library, which would look it up wherever the image says.
-fn set_home(env: &mut Vec<String>, user: &User) {
+fn set_home(env: &mut Vec<String>, user: &ResolvedUser) {
     let home = env.iter().rev().find_map(|entry| entry.strip_prefix("HOME="));
     if home.is_none_or(str::is_empty) {
         env.retain(|entry| !entry.starts_with("HOME="));
@@ -249,16 +253,16 @@ fn set_home(env: &mut Vec<String>, user: &User) {
 }
 
 /// Creates the working directory as a start would.
-pub(crate) fn make_workdir_of(
+pub(crate) fn prepare_workdir(
     root: &Root,
-    launch: &Launch,
-    config: &Config,
+    launch: &LaunchRecord,
+    config: &OciConfig,
 ) -> Result<(), StartFailure> {
-    make_workdir(root, &config.process.cwd, &find_user(root, launch)?)
+    create_workdir(root, &config.process.cwd, &find_user(root, launch)?)
 }
 
 /// Like Docker, creates a missing working directory and gives it to the user.
-fn make_workdir(root: &Root, path: &Path, user: &User) -> Result<(), StartFailure> {
+fn create_workdir(root: &Root, path: &Path, user: &ResolvedUser) -> Result<(), StartFailure> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
     let failed = |error: io::Error| {
         let message = format!("working directory {}: {error}", path.display());
@@ -269,13 +273,13 @@ fn make_workdir(root: &Root, path: &Path, user: &User) -> Result<(), StartFailur
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error)),
     }
-    let made = root.open_or_make_dir(path).map_err(failed)?;
-    safefs::set_owner(&made, user.uid, user.gid).map_err(failed)
+    let created = root.open_or_create_dir(path).map_err(failed)?;
+    safefs::set_owner(&created, user.uid, user.gid).map_err(failed)
 }
 
 /// Creates the process's stdin, stdout and stderr, and the shim's ends of them. The user owns its
 /// ends, so that it can reopen `/dev/stdout`.
-fn pipes(user: &oci::User, open_stdin: bool) -> io::Result<([OwnedFd; 3], Ends)> {
+fn create_pipes(user: &oci::OciUser, open_stdin: bool) -> io::Result<([OwnedFd; 3], StdioFds)> {
     let own = |fd: &OwnedFd| {
         fchown(fd.as_fd(), Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))
     };
@@ -297,8 +301,8 @@ fn pipes(user: &oci::User, open_stdin: bool) -> io::Result<([OwnedFd; 3], Ends)>
     } else {
         (std::fs::File::open("/dev/null")?.into(), None)
     };
-    let ends = Ends { stdin, stdout, stderr: Some(stderr), terminal: false };
-    Ok(([child_stdin, child_stdout, child_stderr], ends))
+    let stdio = StdioFds { stdin, stdout, stderr: Some(stderr), terminal: false };
+    Ok(([child_stdin, child_stdout, child_stderr], stdio))
 }
 
 /// Reads a seccomp filter that the daemon compiled, with eight bytes per instruction in native byte

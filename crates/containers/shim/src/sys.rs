@@ -72,7 +72,7 @@ fn close_each_but(keep: &[u32]) -> io::Result<()> {
 }
 
 /// Copies extended attributes, unless the file system does not support them.
-pub(crate) fn copy_attributes(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
+pub(crate) fn copy_xattrs(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let (from, into) = (from.as_raw_fd(), into.as_raw_fd());
     let mut names = vec![0u8; ATTRIBUTE_BYTES_MAX];
     // SAFETY: the kernel writes at most as many bytes as the buffer has.
@@ -103,7 +103,7 @@ pub(crate) fn copy_attributes(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> 
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns a descriptor for a process, which is unaffected by PID reuse.
-pub(crate) fn open_process(pid: i32) -> io::Result<OwnedFd> {
+pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: takes numbers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) } as libc::c_int;
     check(fd)?;
@@ -112,7 +112,7 @@ pub(crate) fn open_process(pid: i32) -> io::Result<OwnedFd> {
 }
 
 /// Returns the PID behind a pidfd, and fails if the process is gone.
-pub(crate) fn number_of(process: &OwnedFd) -> io::Result<i32> {
+pub(crate) fn pid_of(process: &OwnedFd) -> io::Result<i32> {
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd()))?;
     let number = text.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());
     number.filter(|pid| *pid > 0).ok_or_else(|| io::Error::from_raw_os_error(libc::ESRCH))
@@ -126,7 +126,7 @@ pub(crate) fn set_domain_name(name: &str) -> io::Result<()> {
 
 /// Returns a detached copy of the mounts at a path. It stays in their peer group, and can be
 /// mounted elsewhere.
-pub(crate) fn copy_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
+pub(crate) fn clone_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
     const OPEN_TREE_CLONE: libc::c_int = 1;
     let path = std::ffi::CString::new(source.as_os_str().as_encoded_bytes())?;
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | AT_RECURSIVE;
@@ -138,7 +138,7 @@ pub(crate) fn copy_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
 }
 
 /// Mounts such a copy at a path.
-pub(crate) fn place_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<()> {
+pub(crate) fn attach_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<()> {
     const MOVE_MOUNT_F_EMPTY_PATH: libc::c_int = 4;
     let path = std::ffi::CString::new(at.as_os_str().as_encoded_bytes())?;
     let (fd, empty) = (copy.as_raw_fd(), c"".as_ptr());
@@ -159,7 +159,7 @@ pub(crate) fn place_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<(
 const AT_RECURSIVE: libc::c_int = 0x8000;
 
 /// Makes a mount and its submounts read-only.
-pub(crate) fn set_read_only_below(target: &OwnedFd) -> io::Result<()> {
+pub(crate) fn set_recursive_read_only(target: &OwnedFd) -> io::Result<()> {
     const ATTRIBUTE_READ_ONLY: u64 = 1;
     // The kernel's structure: attributes to set, to clear, propagation, user namespace.
     let attributes = [ATTRIBUTE_READ_ONLY, 0, 0, 0];
@@ -185,7 +185,7 @@ pub(crate) fn set_name(name: &std::ffi::CStr) -> io::Result<()> {
 
 /// Drops the pages of the binary that only starting the container needed. The kernel loads them
 /// again on demand.
-pub(crate) fn give_back_memory() {
+pub(crate) fn release_code_pages() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else { return };
     for (start, end) in clean_file_mappings(&smaps) {
         // SAFETY: the range is a mapping of a file in which this process has changed nothing
@@ -243,7 +243,7 @@ Anonymous:             0 kB
 ";
 
     #[test]
-    fn only_unchanged_read_only_file_pages_are_given_back() {
+    fn only_clean_read_only_file_pages_are_released() {
         assert_eq!(clean_file_mappings(SMAPS), [(0x1000, 0x3000), (0x7000, 0x9000)]);
         assert_eq!(clean_file_mappings("nonsense"), []);
     }
@@ -275,14 +275,14 @@ Anonymous:             0 kB
     }
 
     #[test]
-    fn a_process_is_found_by_its_descriptor() {
+    fn a_pid_is_found_by_its_pidfd() {
         let me = std::process::id() as i32;
-        assert_eq!(number_of(&open_process(me).unwrap()).unwrap(), me);
+        assert_eq!(pid_of(&pidfd_open(me).unwrap()).unwrap(), me);
     }
 
     #[test]
-    fn the_process_goes_on_afterwards() {
-        give_back_memory();
+    fn the_process_keeps_running_after_releasing_pages() {
+        release_code_pages();
         assert_eq!(format!("{:?}", clean_file_mappings("")), "[]");
     }
 }

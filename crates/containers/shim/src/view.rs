@@ -1,7 +1,7 @@
 //! Gives the daemon access to a container's files, even if it is not running.
 //!
 //! For a stopped container, the layers, volumes and bind mounts are mounted in a private namespace
-//! that disappears with the [`View`]. Only a writable view changes the container's layer, and the
+//! that disappears with the [`FilesystemView`]. Only a writable view changes the container's layer, and the
 //! caller must keep the container from starting meanwhile.
 
 use std::fs::{self, File};
@@ -13,15 +13,15 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use safefs::Root;
 
-use crate::launch::{Launch, VolumeUse};
-use crate::oci::Config;
+use crate::launch::{LaunchRecord, VolumeSetup};
+use crate::oci::OciConfig;
+pub use crate::quota::Access;
 use crate::rootfs::{leave_mount_namespace, mount_overlay};
-pub use crate::space::Access;
-use crate::{executor, files, space, volumes};
+use crate::{executor, files, quota, volumes};
 
 /// Which of a container's files a view shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum ViewScope {
     /// Its writable layer, with overlayfs whiteouts.
     Layer,
     /// All layers, merged.
@@ -31,16 +31,16 @@ pub enum Scope {
 }
 
 #[derive(Debug)]
-pub struct View {
+pub struct FilesystemView {
     pub root: Root,
     /// Keeps the mounts below the root alive.
     _namespace: Option<File>,
 }
 
-impl View {
+impl FilesystemView {
     /// Mounts the files of the container in `dir`. Blocks.
-    pub fn of_stopped(dir: &Path, scope: Scope) -> io::Result<Self> {
-        if scope == Scope::Layer && !dir.join(files::SPACE).exists() {
+    pub fn of_stopped(dir: &Path, scope: ViewScope) -> io::Result<Self> {
+        if scope == ViewScope::Layer && !dir.join(files::QUOTA_IMAGE).exists() {
             return Ok(Self { root: Root::open(&dir.join("upper"))?, _namespace: None });
         }
         Self::mounted(|| mount_scope(dir, scope))
@@ -48,14 +48,14 @@ impl View {
 
     /// Mounts the layers of `launch`, with the upper directory in `dir` as the writable layer.
     /// Blocks.
-    pub fn of_layers(dir: &Path, launch: &Launch) -> io::Result<Self> {
+    pub fn of_layers(dir: &Path, launch: &LaunchRecord) -> io::Result<Self> {
         // The root alone keeps its mount. The namespace would keep all others of the host, too.
         Self::mounted(|| mount_overlay(launch, dir, dir))
             .map(|view| Self { _namespace: None, ..view })
     }
 
     fn mounted(mount: impl FnOnce() -> io::Result<PathBuf> + Send) -> io::Result<Self> {
-        in_own_mounts(|| {
+        in_private_mount_namespace(|| {
             let root = Root::open(&mount()?)?;
             Ok(Self { root, _namespace: Some(File::open("/proc/thread-self/ns/mnt")?) })
         })
@@ -63,14 +63,14 @@ impl View {
 
     /// Opens the same view through the container's init process and its shim. The caller must check
     /// afterwards that `pid` is still that process.
-    pub fn of_running(dir: &Path, scope: Scope, pid: u32) -> io::Result<Self> {
+    pub fn of_running(dir: &Path, scope: ViewScope, pid: u32) -> io::Result<Self> {
         let below = match scope {
-            Scope::Mounts(_) => None,
-            Scope::Rootfs => Some(dir.join(files::ROOTFS)),
-            Scope::Layer if dir.join(files::SPACE).exists() => {
-                Some(dir.join(files::SPACE_MOUNT).join("upper"))
+            ViewScope::Mounts(_) => None,
+            ViewScope::Rootfs => Some(dir.join(files::ROOTFS)),
+            ViewScope::Layer if dir.join(files::QUOTA_IMAGE).exists() => {
+                Some(dir.join(files::QUOTA_MOUNT).join("upper"))
             }
-            Scope::Layer => return Self::of_stopped(dir, scope),
+            ViewScope::Layer => return Self::of_stopped(dir, scope),
         };
         let Some(below) = below else {
             let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
@@ -79,20 +79,22 @@ impl View {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let shim = status.lines().find_map(|line| line.strip_prefix("PPid:"));
         let shim = shim.ok_or(io::ErrorKind::NotFound)?.trim();
-        let root = Root::open(Path::new(&format!("/proc/{shim}/root")))?.below(&below)?;
+        let root = Root::open(Path::new(&format!("/proc/{shim}/root")))?.subdir(&below)?;
         Ok(Self { root, _namespace: None })
     }
 }
 
 /// Fills the empty volumes of `launch` with the files that its layers have at their targets.
-pub fn fill_volumes(dir: &Path, launch: &Launch) -> io::Result<()> {
-    in_own_mounts(|| {
+pub fn fill_volumes(dir: &Path, launch: &LaunchRecord) -> io::Result<()> {
+    in_private_mount_namespace(|| {
         let root = Root::open(&mount_overlay(launch, &scratch(dir)?, dir)?)?;
         volumes::prepare(&root, &launch.more.volumes)
     })
 }
 
-fn in_own_mounts<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn in_private_mount_namespace<T: Send>(
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     let alone = || {
         // Mounts and the working directory of this thread alone.
         unshare(CloneFlags::CLONE_FS)?;
@@ -104,16 +106,16 @@ fn in_own_mounts<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
 }
 
 /// Returns the path of the mounted root.
-fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
-    let mut launch: Launch =
+fn mount_scope(dir: &Path, scope: ViewScope) -> io::Result<PathBuf> {
+    let mut launch: LaunchRecord =
         safefs::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
-    let access = if let Scope::Mounts(access) = scope { access } else { Access::Read };
-    let mut own = space::open(dir, access)?;
+    let access = if let ViewScope::Mounts(access) = scope { access } else { Access::Read };
+    let mut own = quota::open(dir, access)?;
     if access == Access::Read {
         // A file system of its own has none before its first use.
         let upper = Some(own.join("upper")).filter(|upper| upper.exists());
         let upper = upper.unwrap_or_else(|| dir.join("upper"));
-        if scope == Scope::Layer {
+        if scope == ViewScope::Layer {
             return Ok(upper);
         }
         launch.layers.push(upper.display().to_string());
@@ -121,7 +123,7 @@ fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
         safefs::set_mode(safefs::open(&own.join("upper"))?, fs::metadata(upper)?.mode())?;
     }
     let rootfs = mount_overlay(&launch, &own, dir)?;
-    if scope != Scope::Rootfs {
+    if scope != ViewScope::Rootfs {
         mount_binds(dir, &launch, &rootfs)?;
     }
     Ok(rootfs)
@@ -135,17 +137,17 @@ fn scratch(dir: &Path) -> io::Result<PathBuf> {
     Ok(at)
 }
 
-fn mount_binds(dir: &Path, launch: &Launch, rootfs: &Path) -> io::Result<()> {
-    let config: Config =
+fn mount_binds(dir: &Path, launch: &LaunchRecord, rootfs: &Path) -> io::Result<()> {
+    let config: OciConfig =
         safefs::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
     let root = Root::open(rootfs)?;
     volumes::mount_images(&launch.layers_dir, &launch.more.images)?;
-    let unfilled = |volume: &VolumeUse| VolumeUse { fill: false, ..volume.clone() };
+    let unfilled = |volume: &VolumeSetup| VolumeSetup { fill: false, ..volume.clone() };
     volumes::prepare(&root, &launch.more.volumes.iter().map(unfilled).collect::<Vec<_>>())?;
     // Files are copied there before the first start. The start says what is wrong with it.
-    let _ = crate::container::make_workdir_of(&root, launch, &config);
+    let _ = crate::start::prepare_workdir(&root, launch, &config);
     for mut bind in config.mounts.iter().filter(|mount| mount.kind == "bind").cloned() {
-        let shared = launch.more.shared.iter().find(|one| one.at == Path::new(&bind.source));
+        let shared = launch.more.shared.iter().find(|item| item.at == Path::new(&bind.source));
         if let Some(shared) = shared {
             bind.source = shared.source.display().to_string();
         }

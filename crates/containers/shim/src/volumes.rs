@@ -20,7 +20,7 @@ use safefs::Root;
 use safefs::{Cursor, Mounts, Step, TreeError, Walk, names};
 
 use crate::executor::os_text;
-use crate::launch::{ImageUse, SharedSource, VolumeUse};
+use crate::launch::{ImageMount, SharedSource, VolumeSetup};
 use crate::process::ProcessIdentity;
 use crate::sys;
 
@@ -36,7 +36,7 @@ const COPIED: &str = ".shoal-copied";
 const OLD_MARK: &str = "filling";
 
 /// Does everything that has to happen before the configuration's mounts.
-pub(crate) fn prepare(root: &Root, volumes: &[VolumeUse]) -> io::Result<()> {
+pub(crate) fn prepare(root: &Root, volumes: &[VolumeSetup]) -> io::Result<()> {
     volumes.iter().try_for_each(|volume| {
         let done = || {
             if volume.fill {
@@ -56,14 +56,14 @@ pub(crate) fn prepare(root: &Root, volumes: &[VolumeUse]) -> io::Result<()> {
 }
 
 /// Mounts an image's layers, read-only, in the shim's own mounts.
-pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageUse]) -> io::Result<()> {
+pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageMount]) -> io::Result<()> {
     for image in images {
         let whole = image.at.with_extension("image");
         fs::create_dir_all(&whole)?;
         let lower: Vec<&str> = image.layers.iter().rev().map(String::as_str).collect();
         std::env::set_current_dir(layers_dir)?;
         let mounted = match lower.as_slice() {
-            [one] => mount(Some(*one), &whole, NONE, MsFlags::MS_BIND, NONE),
+            [item] => mount(Some(*item), &whole, NONE, MsFlags::MS_BIND, NONE),
             _ => {
                 let data = format!("lowerdir={}", lower.join(":"));
                 let flags = MsFlags::MS_RDONLY;
@@ -78,28 +78,28 @@ pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageUse]) -> io::Result
 }
 
 /// Call this in the host's mount namespace, where the copies join the host's peer groups.
-pub(crate) fn take_shared(sources: &[SharedSource]) -> io::Result<Vec<(OwnedFd, &Path)>> {
-    sources.iter().map(|one| Ok((sys::copy_mounts(&one.source)?, one.at.as_path()))).collect()
+pub(crate) fn clone_shared(sources: &[SharedSource]) -> io::Result<Vec<(OwnedFd, &Path)>> {
+    sources.iter().map(|item| Ok((sys::clone_mounts(&item.source)?, item.at.as_path()))).collect()
 }
 
 /// Copies the mount of another container's `/dev/shm`, which is possible only inside its mount
 /// namespace.
-pub(crate) fn take_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
+pub(crate) fn clone_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
     let own = File::open("/proc/self/ns/mnt")?;
     let theirs =
         File::open(format!("/proc/{}/ns/mnt", donor.pid)).ok().filter(|_| donor.is_alive());
     let gone = || io::Error::other("the container whose memory it shares does not run any more");
     setns(theirs.ok_or_else(gone)?, CloneFlags::CLONE_NEWNS)?;
-    let copy = sys::copy_mounts(Path::new("/dev/shm"));
+    let copy = sys::clone_mounts(Path::new("/dev/shm"));
     setns(own, CloneFlags::CLONE_NEWNS)?;
     copy
 }
 
 /// Call this in the shim's own mount namespace.
-pub(crate) fn place_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
+pub(crate) fn attach_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
     taken.into_iter().try_for_each(|(copy, at)| {
         fs::create_dir_all(at)?;
-        sys::place_mounts(&copy, at)
+        sys::attach_mounts(&copy, at)
     })
 }
 
@@ -121,16 +121,16 @@ fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
 
 /// Takes a lock, because several containers may start with the same empty volume. If a killed shim
 /// left a copy behind, it is redone, or moved into place if it was complete.
-fn fill(root: &Root, volume: &VolumeUse) -> io::Result<()> {
+fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
     let holder =
         volume.path.parent().ok_or_else(|| io::Error::other("a volume without a place"))?;
     let lock = File::open(holder)?;
     lock.lock()?;
-    unless_missing(fs::remove_file(holder.join(OLD_MARK)))?;
+    ignore_missing(fs::remove_file(holder.join(OLD_MARK)))?;
     let into: OwnedFd = File::open(&volume.path)?.into();
     safefs::remove_at(&into, COPYING.as_ref())?;
-    match open_folder(&into, COPIED) {
-        Ok(copied) => return place(&copied, &into),
+    match open_dir(&into, COPIED) {
+        Ok(copied) => return move_into_place(&copied, &into),
         // None, or something that a container has given this name.
         Err(nix::Error::ENOENT | nix::Error::ENOTDIR | nix::Error::ELOOP) => {}
         Err(error) => return Err(error.into()),
@@ -151,10 +151,10 @@ fn fill(root: &Root, volume: &VolumeUse) -> io::Result<()> {
         // Its room may be what is missing.
         let _ = safefs::remove_at(&into, COPYING.as_ref());
     })?;
-    place(&copied, &into)
+    move_into_place(&copied, &into)
 }
 
-fn unless_missing(done: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -162,7 +162,7 @@ fn unless_missing(done: io::Result<()>) -> io::Result<()> {
 }
 
 /// Does not follow a symlink, which another container could point at the host's files.
-fn open_folder(dir: &OwnedFd, name: impl AsRef<OsStr>) -> nix::Result<OwnedFd> {
+fn open_dir(dir: &OwnedFd, name: impl AsRef<OsStr>) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_DIRECTORY;
     openat(dir, name.as_ref(), flags, Mode::empty())
 }
@@ -170,20 +170,20 @@ fn open_folder(dir: &OwnedFd, name: impl AsRef<OsStr>) -> nix::Result<OwnedFd> {
 /// Copies a directory into the volume, and renames it once it is complete.
 fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
     mkdirat(into, COPYING, Mode::from_bits_truncate(0o700))?;
-    let folder = open_folder(into, COPYING)?;
-    copy_below(from, &folder)?;
-    take_over(&folder, &fstat(from)?)?;
-    if !names(&folder)?.is_empty() {
+    let dir = open_dir(into, COPYING)?;
+    copy_below(from, &dir)?;
+    copy_metadata(&dir, &fstat(from)?)?;
+    if !names(&dir)?.is_empty() {
         // Else a crash of the host could leave the names with empty files.
         nix::unistd::syncfs(into)?;
     }
     renameat(into, COPYING, into, COPIED)?;
-    Ok(folder)
+    Ok(dir)
 }
 
 /// Moves the copied entries into the volume, except for names that have appeared meanwhile. The
 /// volume gets the owner and mode of the image's directory.
-fn place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
+fn move_into_place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let like = fstat(copied)?;
     for name in names(copied)? {
         let name = name.as_os_str();
@@ -200,10 +200,10 @@ fn place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
-    take_over(into, &like)?;
+    copy_metadata(into, &like)?;
     safefs::remove_at(into, COPIED.as_ref())?;
     // Again for its time, which the removal has changed.
-    take_over(into, &like)
+    copy_metadata(into, &like)
 }
 
 /// Copies everything inside `from`, with owners, modes, times and attributes.
@@ -229,9 +229,9 @@ fn copy_below(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
             }
             // A directory gets its metadata last, because creating entries changes its time.
             Step::Left(name) => {
-                let original = open_folder(source.dir(), &name)?;
-                take_over(target.dir(), &fstat(&original)?)?;
-                sys::copy_attributes(&original, target.dir())?;
+                let original = open_dir(source.dir(), &name)?;
+                copy_metadata(target.dir(), &fstat(&original)?)?;
+                sys::copy_xattrs(&original, target.dir())?;
                 target.leave()?;
                 name
             }
@@ -251,14 +251,14 @@ fn copy_entry(from: &OwnedFd, like: &FileStat, into: &OwnedFd, name: &OsStr) -> 
             let mut copy = safefs::create_file(into, name)?;
             io::copy(&mut original, &mut copy)?;
             let copy = OwnedFd::from(copy);
-            take_over(&copy, like)?;
+            copy_metadata(&copy, like)?;
             // After the owner, whose change clears file capabilities.
-            sys::copy_attributes(&original.into(), &copy)
+            sys::copy_xattrs(&original.into(), &copy)
         }
         SFlag::S_IFLNK => {
-            take_over(&safefs::create_symlink(into, name, &readlinkat(from, "")?)?, like)
+            copy_metadata(&safefs::create_symlink(into, name, &readlinkat(from, "")?)?, like)
         }
-        kind => take_over(&safefs::create_node(into, name, kind, like.st_rdev)?, like),
+        kind => copy_metadata(&safefs::create_node(into, name, kind, like.st_rdev)?, like),
     }
 }
 
@@ -267,7 +267,7 @@ fn replaced(name: &OsStr) -> io::Error {
 }
 
 /// Gives `fd` the owner, mode and times of `like`.
-fn take_over(fd: &OwnedFd, like: &FileStat) -> io::Result<()> {
+fn copy_metadata(fd: &OwnedFd, like: &FileStat) -> io::Result<()> {
     safefs::set_owner(fd, like.st_uid, like.st_gid)?;
     safefs::set_mode(fd, like.st_mode)?;
     let accessed = TimeSpec::new(like.st_atime, like.st_atime_nsec);
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_volume_gets_what_the_image_has() {
+    fn an_empty_volume_is_filled_from_the_image() {
         let dir = std::env::temp_dir().join(format!("shoal-volume-{}", std::process::id()));
         let (image, volume) = (dir.join("image"), dir.join("volume/_data"));
         fs::create_dir_all(image.join("srv/deep")).unwrap();
@@ -293,7 +293,7 @@ mod tests {
         let root = Root::open(&image).unwrap();
         let target = "/srv".into();
         let volume_use =
-            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+            VolumeSetup { path: volume.clone(), fill: true, target, ..VolumeSetup::default() };
         prepare(&root, std::slice::from_ref(&volume_use)).unwrap();
         assert_eq!(fs::read_to_string(volume.join("deep/file")).unwrap(), "text");
         assert_eq!(fs::metadata(volume.join("deep/file")).unwrap().mode() & 0o7777, 0o4751);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_shim_has_left_is_repaired_and_nothing_else_is_touched() {
+    fn an_interrupted_fill_is_repaired_without_touching_other_files() {
         let dir = std::env::temp_dir().join(format!("shoal-half-{}", std::process::id()));
         let (image, volume) = (dir.join("image"), dir.join("volume/_data"));
         for folder in [image.join("srv"), volume.join(COPYING).join("part")] {
@@ -320,11 +320,11 @@ mod tests {
             fs::write(image.join("srv").join(name), "of the image").unwrap();
         }
         let root = Root::open(&image).unwrap();
-        let volume_use = VolumeUse {
+        let volume_use = VolumeSetup {
             path: volume.clone(),
             fill: true,
             target: "/srv".into(),
-            ..VolumeUse::default()
+            ..VolumeSetup::default()
         };
         let content = || {
             let names = fs::read_dir(&volume).unwrap().map(|entry| entry.unwrap().path());
@@ -365,7 +365,7 @@ mod tests {
         safefs::create_file(last, "file".as_ref()).unwrap().set_len(5).unwrap();
         let target = "/image".into();
         let volume_use =
-            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+            VolumeSetup { path: volume.clone(), fill: true, target, ..VolumeSetup::default() };
         prepare(&Root::open(&dir).unwrap(), &[volume_use]).unwrap();
         assert_eq!(safefs::size(&volume), 5);
         safefs::remove(&dir).unwrap();
@@ -386,7 +386,7 @@ mod tests {
         let mode = victim.metadata().unwrap().mode();
         let target = "/image".into();
         let volume_use =
-            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+            VolumeSetup { path: volume.clone(), fill: true, target, ..VolumeSetup::default() };
         std::thread::scope(|scope| {
             let filling = scope.spawn(|| prepare(&Root::open(&dir).unwrap(), &[volume_use]));
             let sub = volume.join(COPYING).join("sub");
@@ -410,7 +410,7 @@ mod tests {
         let root = Root::open(&image).unwrap();
         let target = "/srv".into();
         let volume_use =
-            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+            VolumeSetup { path: volume.clone(), fill: true, target, ..VolumeSetup::default() };
         let error = prepare(&root, &[volume_use]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         // So that what is written there now is not taken for a part of it.

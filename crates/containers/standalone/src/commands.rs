@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use base::Millis;
 use docker_api::object::create::HostConfig;
-use lifecycle::keep::{Goal, Policy};
+use lifecycle::standalone::{ContainerGoal, ExitPolicy};
 use nix::libc::SIGKILL;
-use runtime::{Attach, Reader, Writer};
+use runtime::{AttachOptions, InputWriter, OutputReader};
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::{Instant, timeout_at};
-use types::{Fault, container_id_of};
+use types::{Fault, container_id_for_name};
 
-use crate::container::{Pending, Snapshot, Standalone, StopOrder};
-use crate::fault::{self, conflict, during, failed, invalid, not_running};
+use crate::container::{ContainerSnapshot, PendingRequests, StandaloneContainer, StopRequest};
+use crate::errors::{self, conflict, failed, invalid, not_running, with_step};
 use crate::request::resources;
-use crate::{Keeper, Settings, Status, locked};
+use crate::{ContainerSettings, ContainerStatus, Supervisor, locked};
 
 /// Signal and grace of one stop; `None`: the container's own.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,39 +34,42 @@ pub enum WaitCondition {
     Removed,
 }
 
-type Turn<'a> = MutexGuard<'a, Pending>;
+type ContainerGuard<'a> = MutexGuard<'a, PendingRequests>;
 
 impl StopOptions {
-    pub(crate) fn order(self, settings: &Settings) -> StopOrder {
+    pub(crate) fn order(self, settings: &ContainerSettings) -> StopRequest {
         let grace = self.grace.unwrap_or_else(|| settings.stop_grace());
         let signal = self.signal.or(Some(settings.stop_signal()));
-        StopOrder { signal, kill_at: Instant::now() + grace.as_duration(), is_orderly: true }
+        StopRequest { signal, kill_at: Instant::now() + grace.as_duration(), is_orderly: true }
     }
 }
 
-impl StopOrder {
+impl StopRequest {
     fn kill() -> Self {
         Self { signal: Some(SIGKILL), kill_at: Instant::now(), is_orderly: false }
     }
 }
 
-impl Pending {
+impl PendingRequests {
     /// If two stops overlap, the shorter grace period applies. Returns the deadline for the stop.
-    fn order_stop(&mut self, order: StopOrder) -> Instant {
+    fn request_stop(&mut self, order: StopRequest) -> Instant {
         let kill_at =
             self.stop.as_ref().map_or(order.kill_at, |old| old.kill_at).min(order.kill_at);
-        self.stop = Some(StopOrder { kill_at, ..order });
-        kill_at.max(Instant::now()) + STEP_LIMIT
+        self.stop = Some(StopRequest { kill_at, ..order });
+        kill_at.max(Instant::now()) + STEP_TIMEOUT
     }
 }
 
-impl Keeper {
+impl Supervisor {
     /// Takes the container's lock, unless it is being removed.
-    pub(crate) async fn turn<'a>(&self, container: &'a Standalone) -> Result<Turn<'a>, Fault> {
+    pub(crate) async fn lock_container<'a>(
+        &self,
+        container: &'a StandaloneContainer,
+    ) -> Result<ContainerGuard<'a>, Fault> {
         let turn = self.catch_up(container).await;
         match container.snapshot() {
-            Snapshot { removal: Some(Ok(())), .. } => {
-                Err(fault::no_container(&container_id_of(&container.id)))
+            ContainerSnapshot { removal: Some(Ok(())), .. } => {
+                Err(errors::no_container(&container_id_for_name(&container.id)))
             }
             now if now.removal.is_some() || now.settings.record.goal.is_removal() => {
                 Err(conflict("container is marked for removal"))
@@ -76,10 +79,10 @@ impl Keeper {
     }
 
     /// Returns `false` if the container is already running.
-    pub async fn start(&self, container: &Standalone) -> Result<bool, Fault> {
-        let turn = self.turn(container).await?;
+    pub async fn start(&self, container: &StandaloneContainer) -> Result<bool, Fault> {
+        let turn = self.lock_container(container).await?;
         if !container.snapshot().running {
-            let deadline = Instant::now() + STEP_LIMIT;
+            let deadline = Instant::now() + STEP_TIMEOUT;
             return self.next_run(container, turn, deadline).await.map(|()| true);
         }
         match self.is_paused(container) {
@@ -88,9 +91,13 @@ impl Keeper {
         }
     }
 
-    pub async fn restart(&self, container: &Standalone, options: StopOptions) -> Result<(), Fault> {
-        let mut turn = self.turn(container).await?;
-        let deadline = turn.order_stop(options.order(&container.settings()));
+    pub async fn restart(
+        &self,
+        container: &StandaloneContainer,
+        options: StopOptions,
+    ) -> Result<(), Fault> {
+        let mut turn = self.lock_container(container).await?;
+        let deadline = turn.request_stop(options.order(&container.settings()));
         self.next_run(container, turn, deadline).await?;
         self.emit(container, "restart", &[]);
         Ok(())
@@ -98,8 +105,8 @@ impl Keeper {
 
     async fn next_run(
         &self,
-        container: &Standalone,
-        mut turn: Turn<'_>,
+        container: &StandaloneContainer,
+        mut turn: ContainerGuard<'_>,
         deadline: Instant,
     ) -> Result<(), Fault> {
         let mut settings = container.draft();
@@ -109,102 +116,121 @@ impl Keeper {
         let (starter, result) = oneshot::channel();
         turn.starters.push(starter);
         drop(turn);
-        let result = within(deadline, result).await?;
+        let result = with_deadline(deadline, result).await?;
         let result = result.map_err(|_| conflict("the container was stopped before it started"))?;
         if result.is_err() && container.settings().host.auto_remove {
-            within(deadline, container.until(|_| false)).await?;
+            with_deadline(deadline, container.wait_until(|_| false)).await?;
         }
         result
     }
 
     /// Returns `false` if the container is already stopped.
-    pub async fn stop(&self, container: &Standalone, options: StopOptions) -> Result<bool, Fault> {
+    pub async fn stop(
+        &self,
+        container: &StandaloneContainer,
+        options: StopOptions,
+    ) -> Result<bool, Fault> {
         let turn = self.catch_up(container).await;
-        self.end_run(container, turn, options.order(&container.settings())).await
+        self.stop_run(container, turn, options.order(&container.settings())).await
     }
 
-    async fn end_run(
+    async fn stop_run(
         &self,
-        container: &Standalone,
-        mut turn: Turn<'_>,
-        order: StopOrder,
+        container: &StandaloneContainer,
+        mut turn: ContainerGuard<'_>,
+        order: StopRequest,
     ) -> Result<bool, Fault> {
         let mut settings = container.draft();
         let (run, policy, goal) = (settings.record.run, settings.policy(), settings.record.goal);
-        if !container.snapshot().running && goal != Goal::Running {
+        if !container.snapshot().running && goal != ContainerGoal::Running {
             return Ok(false);
         }
-        settings.record.goal = if goal.is_removal() { goal } else { Goal::Stopped };
+        settings.record.goal = if goal.is_removal() { goal } else { ContainerGoal::Stopped };
         match policy {
-            Policy::No | Policy::Remove => self.store_anyway(container, settings).await,
+            ExitPolicy::No | ExitPolicy::Remove => {
+                self.store_best_effort(container, settings).await
+            }
             _ => self.store(container, settings).await?,
         }
         turn.starters.clear();
-        let deadline = turn.order_stop(order);
+        let deadline = turn.request_stop(order);
         drop(turn);
-        let is_done = |now: &Snapshot| {
+        let is_done = |now: &ContainerSnapshot| {
             let record = &now.settings.record;
             let is_overtaken = record.run > run && record.ended >= run;
-            is_overtaken || (!now.running && !now.attached && policy != Policy::Remove)
+            is_overtaken || (!now.running && !now.attached && policy != ExitPolicy::Remove)
         };
-        within(deadline, container.until(is_done)).await.map(|_| true)
+        with_deadline(deadline, container.wait_until(is_done)).await.map(|_| true)
     }
 
     /// Stops it for the shutdown of the machine: its policy holds at the next boot.
-    pub(crate) async fn halt(&self, container: &Standalone) -> Result<(), Fault> {
+    pub(crate) async fn halt(&self, container: &StandaloneContainer) -> Result<(), Fault> {
         let mut turn = self.catch_up(container).await;
         turn.starters.clear();
-        let deadline = turn.order_stop(StopOptions::default().order(&container.settings()));
+        let deadline = turn.request_stop(StopOptions::default().order(&container.settings()));
         container.publish(|now| now.halted = true);
         container.wake.notify_one();
         drop(turn);
-        within(deadline, container.until(|now| !now.running || !now.halted)).await.map(drop)
+        with_deadline(deadline, container.wait_until(|now| !now.running || !now.halted))
+            .await
+            .map(drop)
     }
 
     /// Sends a signal. After SIGKILL or its stop signal no policy starts the container again.
-    pub async fn kill(&self, container: &Standalone, signal: i32) -> Result<(), Fault> {
+    pub async fn kill(&self, container: &StandaloneContainer, signal: i32) -> Result<(), Fault> {
         let turn = self.catch_up(container).await;
         let (mut settings, status) = (container.draft(), container.snapshot().status());
         let is_stop = signal == settings.stop_signal();
         if !status.is_active() {
             return Err(not_running(&container.id));
         }
-        if signal == SIGKILL || (is_stop && status == Status::Restarting) {
-            return self.end_run(container, turn, StopOrder::kill()).await.map(drop);
+        if signal == SIGKILL || (is_stop && status == ContainerStatus::Restarting) {
+            return self.stop_run(container, turn, StopRequest::kill()).await.map(drop);
         }
-        if is_stop && settings.record.goal == Goal::Running && turn.starters.is_empty() {
-            settings.record.goal = Goal::LastRun;
+        if is_stop && settings.record.goal == ContainerGoal::Running && turn.starters.is_empty() {
+            settings.record.goal = ContainerGoal::LastRun;
             self.store(container, settings).await?;
         }
         self.send_signal(container, signal).await
     }
 
     /// Removes a stopped container. `goal` says whether to remove its anonymous volumes too.
-    pub async fn remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
+    pub async fn remove(
+        &self,
+        container: &StandaloneContainer,
+        goal: ContainerGoal,
+    ) -> Result<(), Fault> {
         let turn = self.catch_up(container).await;
-        let why = match container.snapshot().status() {
-            Status::Running if self.is_paused(container) => {
+        let reason = match container.snapshot().status() {
+            ContainerStatus::Running if self.is_paused(container) => {
                 "container is paused and must be unpaused first".to_owned()
             }
             status if status.is_active() => format!(
                 "container is {}: stop the container before removing or force remove",
                 status.name()
             ),
-            _ => return self.remove_in_turn(container, turn, goal).await,
+            _ => return self.remove_locked(container, turn, goal).await,
         };
-        Err(conflict(format!("cannot remove container \"{}\": {why}", container.settings().name)))
+        Err(conflict(format!(
+            "cannot remove container \"{}\": {reason}",
+            container.settings().name
+        )))
     }
 
     /// Removes a container in any state.
-    pub async fn kill_and_remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
-        self.remove_in_turn(container, self.catch_up(container).await, goal).await
+    pub async fn kill_and_remove(
+        &self,
+        container: &StandaloneContainer,
+        goal: ContainerGoal,
+    ) -> Result<(), Fault> {
+        self.remove_locked(container, self.catch_up(container).await, goal).await
     }
 
-    async fn remove_in_turn(
+    async fn remove_locked(
         &self,
-        container: &Standalone,
-        mut turn: Turn<'_>,
-        goal: Goal,
+        container: &StandaloneContainer,
+        mut turn: ContainerGuard<'_>,
+        goal: ContainerGoal,
     ) -> Result<(), Fault> {
         if container.snapshot().removal == Some(Ok(())) {
             return Ok(());
@@ -213,32 +239,34 @@ impl Keeper {
         settings.record.goal = goal;
         container.publish(|now| now.removal = None);
         // Removing is the way out of a full disk.
-        self.store_anyway(container, settings).await;
+        self.store_best_effort(container, settings).await;
         turn.starters.clear();
-        let deadline = turn.order_stop(StopOrder::kill());
+        let deadline = turn.request_stop(StopRequest::kill());
         drop(turn);
-        within(deadline, container.until(|_| false)).await?.removal.unwrap_or(Ok(()))
+        with_deadline(deadline, container.wait_until(|_| false)).await?.removal.unwrap_or(Ok(()))
     }
 
-    pub async fn pause(&self, container: &Standalone) -> Result<(), Fault> {
-        let (_turn, id) = (self.turn(container).await?, container_id_of(&container.id));
+    pub async fn pause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
+        let (_turn, id) =
+            (self.lock_container(container).await?, container_id_for_name(&container.id));
         if !container.snapshot().running {
             return Err(not_running(&container.id));
         }
         if self.is_paused(container) {
             return Err(conflict(format!("container {id} is already paused")));
         }
-        self.runtime().pause(&container.id).await.map_err(fault::of_runtime)?;
+        self.runtime().pause(&container.id).await.map_err(errors::from_runtime)?;
         self.emit(container, "pause", &[]);
         Ok(())
     }
 
-    pub async fn unpause(&self, container: &Standalone) -> Result<(), Fault> {
-        let (_turn, id) = (self.turn(container).await?, container_id_of(&container.id));
+    pub async fn unpause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
+        let (_turn, id) =
+            (self.lock_container(container).await?, container_id_for_name(&container.id));
         if !self.is_paused(container) {
             return Err(failed(format!("Container {id} is not paused")));
         }
-        self.runtime().unpause(&container.id).await.map_err(fault::of_runtime)?;
+        self.runtime().unpause(&container.id).await.map_err(errors::from_runtime)?;
         self.emit(container, "unpause", &[]);
         Ok(())
     }
@@ -246,11 +274,11 @@ impl Keeper {
     /// Waits from this call on, not from the first poll: the client starts the container next.
     /// Gives the exit code, and the fault of a removal that failed.
     pub fn wait(
-        container: Arc<Standalone>,
+        container: Arc<StandaloneContainer>,
         condition: WaitCondition,
     ) -> impl Future<Output = (i32, Option<Fault>)> {
         let before = container.settings().record.ended;
-        let is_reached = move |now: &Snapshot| {
+        let is_reached = move |now: &ContainerSnapshot| {
             let has_exited = now.settings.record.ended > before;
             match condition {
                 WaitCondition::NotRunning => has_exited || !now.status().is_active(),
@@ -259,7 +287,7 @@ impl Keeper {
             }
         };
         async move {
-            let end = container.until(is_reached).await;
+            let end = container.wait_until(is_reached).await;
             (end.settings.record.exit.code, end.removal.and_then(Result::err))
         }
     }
@@ -268,16 +296,16 @@ impl Keeper {
     /// that start fails.
     pub async fn attach(
         &self,
-        container: &Standalone,
-        wanted: Attach,
-    ) -> Result<oneshot::Receiver<(Reader, Writer)>, Fault> {
-        let mut turn = self.turn(container).await?;
+        container: &StandaloneContainer,
+        wanted: AttachOptions,
+    ) -> Result<oneshot::Receiver<(OutputReader, InputWriter)>, Fault> {
+        let mut turn = self.lock_container(container).await?;
         let (client, streams) = oneshot::channel();
         if container.snapshot().running {
             match self.runtime().attach(&container.id, wanted).await {
                 Ok(attached) => drop(client.send(attached)),
                 Err(_) if !self.has_process(&container.id) => {}
-                Err(error) => return Err(fault::of_runtime(error)),
+                Err(error) => return Err(errors::from_runtime(error)),
             }
         } else {
             // A client that has left looks like one that has no more input, so the oldest goes.
@@ -289,8 +317,8 @@ impl Keeper {
         Ok(streams)
     }
 
-    pub async fn rename(&self, container: &Standalone, name: &str) -> Result<(), Fault> {
-        let _turn = self.turn(container).await?;
+    pub async fn rename(&self, container: &StandaloneContainer, name: &str) -> Result<(), Fault> {
+        let _turn = self.lock_container(container).await?;
         let (old, name) = (container.settings(), name.strip_prefix('/').unwrap_or(name));
         if name.is_empty() {
             return Err(invalid("Neither old nor new names may be empty"));
@@ -299,15 +327,15 @@ impl Keeper {
             return Err(invalid("Renaming a container with the same name as its current name"));
         }
         let reserved = self.reserve_name(&format!("/{name}"), &container.id);
-        let name = reserved.map_err(during("Error when allocating new name"))?;
-        let settings = Settings { name: name.clone(), ..container.draft() };
+        let name = reserved.map_err(with_step("Error when allocating new name"))?;
+        let settings = ContainerSettings { name: name.clone(), ..container.draft() };
         let changed = self.change_network(container, settings).await;
         let renamed = match &changed {
             Ok(()) => self.runtime().rename(&container.id, &name).await,
             Err(_) => Ok(()),
         };
         locked(&self.0.names).remove(if changed.is_ok() { &old.name } else { &name });
-        changed.and(renamed.map_err(fault::of_runtime))?;
+        changed.and(renamed.map_err(errors::from_runtime))?;
         self.emit(container, "rename", &[("oldName", &format!("/{}", old.name))]);
         Ok(())
     }
@@ -315,26 +343,28 @@ impl Keeper {
     /// Changes limits and the restart policy. Returns warnings.
     pub async fn update(
         &self,
-        container: &Standalone,
+        container: &StandaloneContainer,
         mut change: HostConfig,
     ) -> Result<Vec<String>, Fault> {
-        let (runtime, _turn) = (self.runtime(), self.turn(container).await?);
+        let (runtime, _turn) = (self.runtime(), self.lock_container(container).await?);
         let warnings = resources::check_update(&mut change, &runtime.host_features())?;
-        let step = format!("Cannot update container {}", container_id_of(&container.id));
+        let step = format!("Cannot update container {}", container_id_for_name(&container.id));
         let mut settings = container.draft();
         let before = resources::limits(&settings.host);
-        resources::apply_update(&mut settings.host, change).map_err(during(&step))?;
+        resources::apply_update(&mut settings.host, change).map_err(with_step(&step))?;
         let after = resources::limits(&settings.host);
         let is_live = container.snapshot().running && before != after;
-        if container.snapshot().status() == Status::Restarting && settings.policy() == Policy::No {
+        if container.snapshot().status() == ContainerStatus::Restarting
+            && settings.policy() == ExitPolicy::No
+        {
             // A restart by hand goes on.
             if settings.record.restarts > 0 {
-                settings.record.goal = Goal::Stopped;
+                settings.record.goal = ContainerGoal::Stopped;
             }
         }
         let updated = async {
             if is_live {
-                runtime.update_limits(&container.id, &after).await.map_err(fault::of_runtime)?;
+                runtime.update_limits(&container.id, &after).await.map_err(errors::from_runtime)?;
             }
             self.store(container, settings).await
         };
@@ -342,14 +372,14 @@ impl Keeper {
             if is_live && let Err(error) = runtime.update_limits(&container.id, &before).await {
                 tracing::warn!(container.id = container.id, %error, "limits not set back");
             }
-            return Err(during(&step)(fault));
+            return Err(with_step(&step)(fault));
         }
         self.emit(container, "update", &[]);
         Ok(warnings)
     }
 }
 
-async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T, Fault> {
+async fn with_deadline<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T, Fault> {
     timeout_at(deadline, work).await.map_err(|_| {
         let message = "the container does not react; the daemon goes on trying";
         Fault::new(types::ErrorCode::TimedOut, message)
@@ -357,5 +387,5 @@ async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T
 }
 
 /// Longer than the timeouts of the runtime and the network together.
-const STEP_LIMIT: Duration = Duration::from_secs(180);
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const WAITING_CLIENTS_MAX: usize = 16;

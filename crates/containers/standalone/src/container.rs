@@ -5,27 +5,27 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use lifecycle::keep::Goal;
-use runtime::{Attach, Reader, Writer};
+use lifecycle::standalone::ContainerGoal;
+use runtime::{AttachOptions, InputWriter, OutputReader};
 use tokio::sync::{Mutex, Notify, oneshot, watch};
 use tokio::time::Instant;
 use types::Fault;
 
-use crate::Settings;
+use crate::ContainerSettings;
 
-pub struct Standalone {
+pub struct StandaloneContainer {
     /// The runtime's id.
     pub id: String,
-    state: watch::Sender<Snapshot>,
+    state: watch::Sender<ContainerSnapshot>,
     /// One command or step at a time.
-    pub(crate) turn: Mutex<Pending>,
+    pub(crate) pending: Mutex<PendingRequests>,
     pub(crate) wake: Notify,
 }
 
 /// The state of a container at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot {
-    pub settings: Arc<Settings>,
+pub struct ContainerSnapshot {
+    pub settings: Arc<ContainerSettings>,
     /// From its start until its end is stored and its network released.
     pub(crate) running: bool,
     /// It has a network namespace.
@@ -38,7 +38,7 @@ pub struct Snapshot {
 
 /// Docker's states of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum ContainerStatus {
     Created,
     Running,
     Paused,
@@ -50,17 +50,17 @@ pub enum Status {
 
 /// Requests that wait for the loop. They are not stored, so a restart drops them.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingRequests {
     /// Commands that wait for the result of the next start.
     pub(crate) starters: Vec<oneshot::Sender<Result<(), Fault>>>,
     /// Clients that attached before the start.
-    pub(crate) clients: Vec<(Attach, oneshot::Sender<(Reader, Writer)>)>,
-    pub(crate) stop: Option<StopOrder>,
+    pub(crate) clients: Vec<(AttachOptions, oneshot::Sender<(OutputReader, InputWriter)>)>,
+    pub(crate) stop: Option<StopRequest>,
     pub(crate) blocked_since: Option<Timestamp>,
 }
 
 /// A stop in progress.
-pub(crate) struct StopOrder {
+pub(crate) struct StopRequest {
     /// `None` once it is sent.
     pub(crate) signal: Option<i32>,
     pub(crate) kill_at: Instant,
@@ -68,52 +68,58 @@ pub(crate) struct StopOrder {
     pub(crate) is_orderly: bool,
 }
 
-impl Standalone {
-    pub(crate) fn new(id: &str, settings: Settings) -> Self {
-        let state = Snapshot { settings: Arc::new(settings), ..Snapshot::default() };
+impl StandaloneContainer {
+    pub(crate) fn new(id: &str, settings: ContainerSettings) -> Self {
+        let state =
+            ContainerSnapshot { settings: Arc::new(settings), ..ContainerSnapshot::default() };
         let state = watch::Sender::new(state);
-        Self { id: id.to_owned(), state, turn: Mutex::default(), wake: Notify::new() }
+        Self { id: id.to_owned(), state, pending: Mutex::default(), wake: Notify::new() }
     }
 
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> ContainerSnapshot {
         self.state.borrow().clone()
     }
 
-    pub fn settings(&self) -> Arc<Settings> {
+    pub fn settings(&self) -> Arc<ContainerSettings> {
         Arc::clone(&self.state.borrow().settings)
     }
 
     /// A copy of the settings, to be changed and stored.
-    pub(crate) fn draft(&self) -> Settings {
-        Settings::clone(&self.settings())
+    pub(crate) fn draft(&self) -> ContainerSettings {
+        ContainerSettings::clone(&self.settings())
     }
 
-    pub(crate) fn publish(&self, change: impl FnOnce(&mut Snapshot)) {
+    pub(crate) fn publish(&self, change: impl FnOnce(&mut ContainerSnapshot)) {
         self.state.send_modify(change);
     }
 
     /// Waits until `reached` holds, or a removal has its result.
-    pub(crate) async fn until(&self, reached: impl Fn(&Snapshot) -> bool) -> Snapshot {
+    pub(crate) async fn wait_until(
+        &self,
+        reached: impl Fn(&ContainerSnapshot) -> bool,
+    ) -> ContainerSnapshot {
         let mut changes = self.state.subscribe();
         let found = changes.wait_for(|now| now.removal.is_some() || reached(now)).await;
         found.expect("the sender lives as long as the container").clone()
     }
 }
 
-impl Snapshot {
+impl ContainerSnapshot {
     /// Never `Paused`: only the kernel knows that.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> ContainerStatus {
         let record = &self.settings.record;
         match record.goal {
-            _ if self.running => Status::Running,
-            _ if matches!(self.removal, Some(Err(_))) => Status::Dead,
-            goal if goal.is_removal() => Status::Removing,
-            Goal::Running if !self.halted && (record.restarts > 0 || self.is_between_runs()) => {
-                Status::Restarting
+            _ if self.running => ContainerStatus::Running,
+            _ if matches!(self.removal, Some(Err(_))) => ContainerStatus::Dead,
+            goal if goal.is_removal() => ContainerStatus::Removing,
+            ContainerGoal::Running
+                if !self.halted && (record.restarts > 0 || self.is_between_runs()) =>
+            {
+                ContainerStatus::Restarting
             }
-            _ if record.exit.span.is_some() => Status::Exited,
-            _ => Status::Created,
+            _ if record.exit.span.is_some() => ContainerStatus::Exited,
+            _ => ContainerStatus::Created,
         }
     }
 
@@ -122,7 +128,7 @@ impl Snapshot {
     }
 }
 
-impl Status {
+impl ContainerStatus {
     /// In the order of the variants.
     pub const NAMES: [&str; 7] =
         ["created", "running", "paused", "restarting", "removing", "exited", "dead"];

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use docker_api::object::create::{CreateRequest, EndpointSettings};
-use docker_api::object::familiar;
-use interfaces::runtime::{ImageRecord, Runtime as _};
+use docker_api::object::familiar_name;
+use interfaces::runtime::{ContainerBackend as _, ImageRecord};
 use runtime::Volume;
-use types::{ErrorCode, Fault, ImageName, MountKind, container_id_of};
+use types::{ErrorCode, Fault, ImageName, MountKind, container_id_for_name};
 
-use crate::fault::{self, conflict, invalid};
+use crate::errors::{self, conflict, invalid};
 use crate::request::{self, endpoints, mounts};
 use crate::settings::container_in;
-use crate::{Keeper, Link, MountPoint, Settings, find, locked, spec};
+use crate::{ContainerLink, ContainerSettings, MountPoint, Supervisor, find, locked, spec};
 
-impl Keeper {
+impl Supervisor {
     /// Creates a container, with a random name if `name` is empty. Returns its long ID and any
     /// warnings.
     pub async fn create(
@@ -26,12 +26,12 @@ impl Keeper {
         mut request: CreateRequest,
     ) -> Result<(String, Vec<String>), Fault> {
         let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
-        let id = self.0.ids.mint().to_string();
+        let id = self.0.ids.generate().to_string();
         let mut settings = self.resolve(&id, request).await?;
         let network = self.network_config(&id, &settings)?;
         for endpoint in &network.endpoints {
             let step = format!("invalid config for network {}", endpoint.network);
-            self.networks().check_endpoint(endpoint).await.map_err(fault::during(&step))?;
+            self.networks().check_endpoint(endpoint).await.map_err(errors::with_step(&step))?;
         }
         if !network.ports.is_empty() {
             warnings.extend(self.networks().firewall_warnings(&network.ports).await);
@@ -40,7 +40,7 @@ impl Keeper {
             "" => self.reserve_random_name(&id)?,
             name => self.reserve_name(name, &id)?,
         };
-        if let Err(fault) = self.make(&id, &mut settings).await {
+        if let Err(fault) = self.create_in_runtime(&id, &mut settings).await {
             self.remove_anonymous_volumes(&settings).await;
             locked(&self.0.names).remove(&settings.name);
             return Err(fault);
@@ -48,16 +48,16 @@ impl Keeper {
         let container = self.insert(&id, settings);
         self.emit(&container, "create", &[]);
         self.spawn_loop(container);
-        Ok((container_id_of(&id), warnings))
+        Ok((container_id_for_name(&id), warnings))
     }
 
-    async fn resolve(&self, id: &str, request: CreateRequest) -> Result<Settings, Fault> {
+    async fn resolve(&self, id: &str, request: CreateRequest) -> Result<ContainerSettings, Fault> {
         let CreateRequest { mut config, mut host, endpoints } = request;
         let image = self.image(&config.image).await?;
         request::merge_config(&mut config, request::image_config(&image)?)?;
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
             if let Some(Ok(other)) = container_in(mode).map(|name| find(self.runtime(), name)) {
-                *mode = format!("container:{}", container_id_of(&other.id));
+                *mode = format!("container:{}", container_id_for_name(&other.id));
             }
         }
         for name in [&host.pid_mode, &host.ipc_mode].into_iter().filter_map(|m| container_in(m)) {
@@ -65,24 +65,29 @@ impl Keeper {
         }
         let mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
         host.mounts.iter().try_for_each(check_bind_source)?;
-        let mut settings =
-            Settings { image_id: image.id, config, host, mounts, ..Settings::default() };
+        let mut settings = ContainerSettings {
+            image_id: image.id,
+            config,
+            host,
+            mounts,
+            ..ContainerSettings::default()
+        };
         self.resolve_endpoints(&mut settings, endpoints).await?;
         self.resolve_links(&mut settings)?;
         if settings.config.hostname.is_empty() {
             settings.config.hostname = match nix::unistd::gethostname() {
                 Ok(name) if settings.host.network_mode == "host" => name.to_string_lossy().into(),
-                _ => container_id_of(id)[..12].to_owned(),
+                _ => container_id_for_name(id)[..12].to_owned(),
             };
         }
         Ok(settings)
     }
 
     async fn image(&self, reference: &str) -> Result<ImageRecord, Fault> {
-        let found = self.runtime().find_image(reference).await.map_err(fault::of_runtime)?;
+        let found = self.runtime().find_image(reference).await.map_err(errors::from_runtime)?;
         found.ok_or_else(|| {
             let name = ImageName::parse(reference).map(|name| name.to_string());
-            let name = name.as_deref().map_or(reference, familiar);
+            let name = name.as_deref().map_or(reference, familiar_name);
             Fault::new(ErrorCode::NotFound, format!("No such image: {name}"))
         })
     }
@@ -109,8 +114,8 @@ impl Keeper {
 
     async fn resolve_endpoints(
         &self,
-        settings: &mut Settings,
-        asked: BTreeMap<String, EndpointSettings>,
+        settings: &mut ContainerSettings,
+        requested: BTreeMap<String, EndpointSettings>,
     ) -> Result<(), Fault> {
         if settings.network_of().is_some() || settings.config.network_disabled {
             return Ok(());
@@ -120,7 +125,7 @@ impl Keeper {
             settings.host.network_mode.clone_from(&first);
         }
         let mut all = BTreeMap::new();
-        for (network, endpoint) in asked {
+        for (network, endpoint) in requested {
             let endpoint = EndpointSettings { network_id: String::new(), ..endpoint };
             all.insert(self.network_name(&network).await, endpoint);
         }
@@ -143,7 +148,7 @@ impl Keeper {
         found.map_or_else(|_| text.to_owned(), |(_, name)| name)
     }
 
-    fn resolve_links(&self, settings: &mut Settings) -> Result<(), Fault> {
+    fn resolve_links(&self, settings: &mut ContainerSettings) -> Result<(), Fault> {
         let links = std::mem::take(&mut settings.host.links);
         if let Some((network, primary)) = settings.endpoints.first_mut()
             && network != "bridge"
@@ -154,41 +159,47 @@ impl Keeper {
             return Ok(());
         }
         for (name, alias) in links.iter().map(|link| endpoints::parse_link(link)) {
-            let other = find(self.runtime(), name)
-                .map_err(|why| invalid(format!("could not get container for {name}: {why}")))?;
-            settings.links.push(Link { container: other.id, alias: alias.to_owned() });
+            let other = find(self.runtime(), name).map_err(|reason| {
+                invalid(format!("could not get container for {name}: {reason}"))
+            })?;
+            settings.links.push(ContainerLink { container: other.id, alias: alias.to_owned() });
         }
         Ok(())
     }
 
-    async fn make(&self, id: &str, settings: &mut Settings) -> Result<(), Fault> {
+    async fn create_in_runtime(
+        &self,
+        id: &str,
+        settings: &mut ContainerSettings,
+    ) -> Result<(), Fault> {
         let runtime = self.runtime();
-        for point in settings.mounts.iter_mut().filter(|one| one.mount.kind == MountKind::Volume) {
+        for point in settings.mounts.iter_mut().filter(|item| item.mount.kind == MountKind::Volume)
+        {
             let options = point.mount.volume.clone().unwrap_or_default();
             let volume = Volume {
                 options: options.driver.unwrap_or_default().options,
                 labels: options.labels,
                 ..Volume::default()
             };
-            let made = runtime.volumes().create(&point.mount.source, volume).await;
-            point.mount.source = made.map_err(fault::of_runtime)?.name;
+            let created = runtime.volumes().create(&point.mount.source, volume).await;
+            point.mount.source = created.map_err(errors::from_runtime)?.name;
         }
         let config = spec::runtime_config(id, settings)?;
-        runtime.make(&config, settings.to_bytes()).await.map_err(fault::of_runtime)
+        runtime.create_standalone(&config, settings.to_bytes()).await.map_err(errors::from_runtime)
     }
 
     /// Takes a name for a container. Returns it without docker's leading slash.
     pub(crate) fn reserve_name(&self, text: &str, id: &str) -> Result<String, Fault> {
         let name = request::parse_name(text)?;
         // The name of a task's container ends with its id.
-        let task = name.rsplit_once('.').and_then(|(_, id)| self.runtime().facts(id));
+        let task = name.rsplit_once('.').and_then(|(_, id)| self.runtime().inspect(id));
         let task = task.filter(|facts| facts.name == name).map(|facts| facts.id);
         let mut names = locked(&self.0.names);
         if let Some(other) = names.get(name).or(task.as_ref()) {
             return Err(conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{}\". \
                  You have to remove (or rename) that container to be able to reuse that name.",
-                container_id_of(other)
+                container_id_for_name(other)
             )));
         }
         names.insert(name.to_owned(), id.to_owned());
@@ -197,7 +208,7 @@ impl Keeper {
 
     fn reserve_random_name(&self, id: &str) -> Result<String, Fault> {
         let mut random = self.0.ids.fork();
-        let mut names = (0..NAME_TRIES).map(|_| types::random_name(random.below(u64::MAX)));
+        let mut names = (0..NAME_TRIES).map(|_| types::random_name(random.random_below(u64::MAX)));
         let free = names.find_map(|name| self.reserve_name(&name, id).ok());
         free.map_or_else(|| self.reserve_name(id, id), Ok)
     }
@@ -209,7 +220,7 @@ fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
     if mount.kind != MountKind::Bind || is_made || Path::new(&mount.source).exists() {
         return Ok(());
     }
-    Err(mounts::wrong(mount, &format!("bind source path does not exist: {}", mount.source)))
+    Err(mounts::invalid_mount(mount, &format!("bind source path does not exist: {}", mount.source)))
 }
 
 const NAME_TRIES: usize = 10;

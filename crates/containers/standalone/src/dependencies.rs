@@ -7,34 +7,34 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use interfaces::runtime::{ContainerState, Health};
-use lifecycle::keep::Goal;
+use lifecycle::standalone::ContainerGoal;
 use types::Fault;
 
 use crate::request::endpoints::parse_link;
 use crate::settings::container_in;
-use crate::{Keeper, Settings, Standalone, find};
+use crate::{ContainerSettings, StandaloneContainer, Supervisor, find};
 
 /// State of another container that a start waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
+enum DependencyCondition {
     Started,
     Healthy,
     Completed,
 }
 
-impl Keeper {
+impl Supervisor {
     /// `true` if a container that this one needs is on its way, and not ready yet.
-    pub(crate) fn is_blocked(&self, container: &Standalone) -> bool {
+    pub(crate) fn is_blocked(&self, container: &StandaloneContainer) -> bool {
         self.dependencies(container).iter().any(|(other, condition)| {
-            let state = self.runtime().facts(&other.id).map(|facts| facts.state);
+            let state = self.runtime().inspect(&other.id).map(|facts| facts.state);
             let is_ready = match (state, condition) {
-                (Some(ContainerState::Running { .. }), Condition::Started) => true,
-                (Some(ContainerState::Running { health, .. }), Condition::Healthy) => {
-                    health.is_none_or(|counts| counts.health() == Health::Good)
+                (Some(ContainerState::Running { .. }), DependencyCondition::Started) => true,
+                (Some(ContainerState::Running { health, .. }), DependencyCondition::Healthy) => {
+                    health.is_none_or(|counts| counts.health() == Health::Healthy)
                 }
                 _ => false,
             };
-            !is_ready && other.settings().record.goal == Goal::Running
+            !is_ready && other.settings().record.goal == ContainerGoal::Running
         })
     }
 
@@ -46,26 +46,32 @@ impl Keeper {
     pub async fn halt_all(&self) -> Result<(), Fault> {
         let (mut left, mut result) = (self.all(), Ok(()));
         while !left.is_empty() {
-            let needed = left.iter().flat_map(|one| self.dependencies(one));
+            let needed = left.iter().flat_map(|item| self.dependencies(item));
             let needed: BTreeSet<String> = needed.map(|(other, _)| other.id.clone()).collect();
-            let mut wave: Vec<_> = left.extract_if(.., |one| !needed.contains(&one.id)).collect();
+            let mut wave: Vec<_> = left.extract_if(.., |item| !needed.contains(&item.id)).collect();
             if wave.is_empty() {
                 wave = std::mem::take(&mut left);
             }
-            let results = futures::future::join_all(wave.iter().map(|one| self.halt(one))).await;
+            let results = futures::future::join_all(wave.iter().map(|item| self.halt(item))).await;
             result = results.into_iter().fold(result, Result::and);
         }
         result
     }
 
-    fn dependencies(&self, container: &Standalone) -> Vec<(Arc<Standalone>, Condition)> {
+    fn dependencies(
+        &self,
+        container: &StandaloneContainer,
+    ) -> Vec<(Arc<StandaloneContainer>, DependencyCondition)> {
         let settings = container.settings();
-        let named = named_by(&settings).filter_map(|name| find(self.runtime(), name).ok());
+        let named =
+            referenced_containers(&settings).filter_map(|name| find(self.runtime(), name).ok());
         let named = named.filter_map(|facts| self.get(&facts.id));
-        let mut all: Vec<_> = named.map(|other| (other, Condition::Started)).collect();
+        let mut all: Vec<_> = named.map(|other| (other, DependencyCondition::Started)).collect();
         let labels = &settings.config.labels;
-        for (service, condition) in labels.get(DEPENDS_ON).into_iter().flat_map(|on| services(on)) {
-            let is_meant = |other: &Arc<Standalone>| {
+        for (service, condition) in
+            labels.get(DEPENDS_ON).into_iter().flat_map(|on| parse_depends_on(on))
+        {
+            let is_meant = |other: &Arc<StandaloneContainer>| {
                 let theirs = &other.settings().config.labels;
                 theirs.get(PROJECT) == labels.get(PROJECT)
                     && theirs.get(SERVICE).is_some_and(|name| name == service)
@@ -78,7 +84,7 @@ impl Keeper {
 }
 
 /// Names or ids of the containers that the settings refer to.
-fn named_by(settings: &Settings) -> impl Iterator<Item = &str> {
+fn referenced_containers(settings: &ContainerSettings) -> impl Iterator<Item = &str> {
     let host = &settings.host;
     let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
     let links = settings.endpoints.iter().flat_map(|(_, endpoint)| endpoint.links.iter());
@@ -89,14 +95,14 @@ fn named_by(settings: &Settings) -> impl Iterator<Item = &str> {
 }
 
 /// Reads `db:service_healthy:false,cache:service_started:true`.
-fn services(label: &str) -> impl Iterator<Item = (&str, Condition)> {
+fn parse_depends_on(label: &str) -> impl Iterator<Item = (&str, DependencyCondition)> {
     label.split(',').filter_map(|entry| {
         let mut parts = entry.split(':');
         let service = parts.next().filter(|name| !name.is_empty())?;
         let condition = match parts.next() {
-            Some("service_healthy") => Condition::Healthy,
-            Some("service_completed_successfully") => Condition::Completed,
-            _ => Condition::Started,
+            Some("service_healthy") => DependencyCondition::Healthy,
+            Some("service_completed_successfully") => DependencyCondition::Completed,
+            _ => DependencyCondition::Started,
         };
         Some((service, condition))
     })

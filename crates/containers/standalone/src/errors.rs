@@ -1,7 +1,7 @@
 //! Errors with Docker's exact wording, which its clients match on.
 
 use interfaces::runtime::RuntimeError;
-use types::{ErrorCode, Fault, container_id_of};
+use types::{ErrorCode, Fault, container_id_for_name};
 
 pub(crate) fn invalid(message: impl Into<String>) -> Fault {
     Fault::new(ErrorCode::Invalid, message)
@@ -23,23 +23,23 @@ pub(crate) fn no_container(text: &str) -> Fault {
 /// The fault of a command that needs a running container.
 #[must_use]
 pub fn not_running(id: &str) -> Fault {
-    conflict(format!("container {} is not running", container_id_of(id)))
+    conflict(format!("container {} is not running", container_id_for_name(id)))
 }
 
 /// Prefixes an error's message with the step that failed.
-pub fn during(step: &str) -> impl Fn(Fault) -> Fault {
+pub fn with_step(step: &str) -> impl Fn(Fault) -> Fault {
     move |fault| Fault { message: format!("{step}: {fault}"), field: String::new(), ..fault }
 }
 
 /// Returns the message of the first rule that is broken.
-pub(crate) fn refuse_first(rules: &[(bool, &str)]) -> Result<(), Fault> {
+pub(crate) fn check_rules(rules: &[(bool, &str)]) -> Result<(), Fault> {
     rules.iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, text)| Err(invalid(*text)))
 }
 
-pub(crate) fn of_runtime(error: RuntimeError) -> Fault {
+pub(crate) fn from_runtime(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::Invalid { field, problem } => Fault::invalid(field, problem),
-        RuntimeError::NoContainer { id } => no_container(&container_id_of(&id)),
+        RuntimeError::NoContainer { id } => no_container(&container_id_for_name(&id)),
         RuntimeError::ImageMissing { reference, .. } => {
             Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
         }
@@ -51,7 +51,7 @@ pub(crate) fn of_runtime(error: RuntimeError) -> Fault {
 }
 
 /// Docker's CLI derives its exit code from this message.
-pub(crate) fn of_start(error: RuntimeError) -> Fault {
+pub(crate) fn from_start(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::NotExecutable { message, .. } => invalid(format!(
             "failed to create task for container: failed to create shim task: OCI runtime create \
@@ -61,6 +61,6 @@ pub(crate) fn of_start(error: RuntimeError) -> Fault {
         RuntimeError::Invalid { problem, .. } | RuntimeError::Failed { problem, .. } => {
             failed(problem)
         }
-        error => of_runtime(error),
+        error => from_runtime(error),
     }
 }

@@ -8,7 +8,7 @@ mod commands;
 mod container;
 mod create;
 mod dependencies;
-mod fault;
+mod errors;
 mod networks;
 mod reconcile;
 pub mod request;
@@ -19,7 +19,7 @@ mod spec;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use events::{Attributes, Events};
+use events::{Attributes, EventLog};
 use interfaces::SharedIds;
 use node_network::NetworkAttacher;
 use runtime::ContainerRuntime;
@@ -27,27 +27,27 @@ use tokio::task::JoinSet;
 use types::Fault;
 
 pub use commands::{StopOptions, WaitCondition};
-pub use container::{Snapshot, Standalone, Status};
-pub use fault::{during, not_running};
-pub use lifecycle::keep::Goal;
-pub use settings::{Link, MountPoint, Settings};
+pub use container::{ContainerSnapshot, ContainerStatus, StandaloneContainer};
+pub use errors::{not_running, with_step};
+pub use lifecycle::standalone::ContainerGoal;
+pub use settings::{ContainerLink, ContainerSettings, MountPoint};
 
 /// Supervises the standalone containers of this node. Clones share their state.
 #[derive(Clone)]
-pub struct Keeper(Arc<Shared>);
+pub struct Supervisor(Arc<Shared>);
 
 struct Shared {
     runtime: ContainerRuntime,
     networks: Arc<NetworkAttacher>,
-    events: Events,
+    events: EventLog,
     ids: SharedIds,
-    containers: Mutex<BTreeMap<String, Arc<Standalone>>>,
+    containers: Mutex<BTreeMap<String, Arc<StandaloneContainer>>>,
     /// Ids by name, also of containers that are being made.
     names: Mutex<BTreeMap<String, String>>,
     loops: Mutex<JoinSet<()>>,
 }
 
-impl Keeper {
+impl Supervisor {
     /// Takes over the containers of an earlier daemon, and starts those that are due.
     ///
     /// # Errors
@@ -55,12 +55,12 @@ impl Keeper {
     pub async fn open(
         runtime: ContainerRuntime,
         networks: Arc<NetworkAttacher>,
-        events: Events,
+        events: EventLog,
         ids: SharedIds,
     ) -> Result<Self, Fault> {
-        let stored = runtime.standalone_settings().await.map_err(fault::of_runtime)?;
+        let stored = runtime.standalone_settings().await.map_err(errors::from_runtime)?;
         let attached = networks.standalone_attachments();
-        let keeper = Self(Arc::new(Shared {
+        let supervisor = Self(Arc::new(Shared {
             runtime,
             networks,
             events,
@@ -70,26 +70,26 @@ impl Keeper {
             loops: Mutex::default(),
         }));
         for (id, bytes) in stored {
-            keeper.adopt(&id, &bytes, attached.contains(&id)).await;
+            supervisor.adopt(&id, &bytes, attached.contains(&id)).await;
         }
-        for id in attached.iter().filter(|id| keeper.runtime().facts(id).is_none()) {
-            if let Err(fault) = keeper.networks().detach_standalone(id).await {
+        for id in attached.iter().filter(|id| supervisor.runtime().inspect(id).is_none()) {
+            if let Err(fault) = supervisor.networks().detach_standalone(id).await {
                 tracing::warn!(container.id = id, %fault, "network of a removed container stays");
             }
         }
         // All goals are known before the first start, which may have to wait for another one.
-        let all = keeper.all();
-        futures::future::join_all(all.iter().map(|one| keeper.catch_up(one))).await;
-        all.into_iter().for_each(|one| keeper.spawn_loop(one));
-        Ok(keeper)
+        let all = supervisor.all();
+        futures::future::join_all(all.iter().map(|item| supervisor.catch_up(item))).await;
+        all.into_iter().for_each(|item| supervisor.spawn_loop(item));
+        Ok(supervisor)
     }
 
     async fn adopt(&self, id: &str, bytes: &[u8], attached: bool) {
         let runtime = self.runtime();
-        let Some(facts) = runtime.facts(id) else { return };
+        let Some(facts) = runtime.inspect(id) else { return };
         let settings = serde_json::from_slice(bytes).unwrap_or_else(|error| {
             tracing::error!(container.name = facts.name, %error, "settings are damaged");
-            Settings::salvaged(&facts)
+            ContainerSettings::salvaged(&facts)
         });
         // A rename stores the settings first.
         if facts.name != settings.name
@@ -116,7 +116,7 @@ impl Keeper {
         &self.0.networks
     }
 
-    fn events(&self) -> &Events {
+    fn events(&self) -> &EventLog {
         &self.0.events
     }
 
@@ -124,10 +124,10 @@ impl Keeper {
         interfaces::Clock::now(&clock::SystemClock)
     }
 
-    fn emit(&self, container: &Standalone, action: &str, more: Attributes<'_>) {
+    fn emit(&self, container: &StandaloneContainer, action: &str, more: Attributes<'_>) {
         let settings = container.settings();
         let own = [("image", settings.config.image.as_str()), ("name", &settings.name)];
-        self.events().labelled(
+        self.events().container_with_labels(
             &container.id,
             action,
             &settings.config.labels,
@@ -137,22 +137,22 @@ impl Keeper {
 
     /// By the runtime's id. `None` for a task's container.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<Arc<Standalone>> {
+    pub fn get(&self, id: &str) -> Option<Arc<StandaloneContainer>> {
         locked(&self.0.containers).get(id).cloned()
     }
 
     #[must_use]
-    pub fn all(&self) -> Vec<Arc<Standalone>> {
+    pub fn all(&self) -> Vec<Arc<StandaloneContainer>> {
         locked(&self.0.containers).values().cloned().collect()
     }
 
-    fn insert(&self, id: &str, settings: Settings) -> Arc<Standalone> {
-        let container = Arc::new(Standalone::new(id, settings));
+    fn insert(&self, id: &str, settings: ContainerSettings) -> Arc<StandaloneContainer> {
+        let container = Arc::new(StandaloneContainer::new(id, settings));
         locked(&self.0.containers).insert(id.to_owned(), Arc::clone(&container));
         container
     }
 
-    fn spawn_loop(&self, container: Arc<Standalone>) {
+    fn spawn_loop(&self, container: Arc<StandaloneContainer>) {
         let mut loops = locked(&self.0.loops);
         while loops.try_join_next().is_some() {}
         loops.spawn(self.clone().reconcile(container));
@@ -163,25 +163,25 @@ impl Keeper {
 ///
 /// # Errors
 /// There is none, or several ids begin so.
-pub fn find(runtime: &ContainerRuntime, text: &str) -> Result<runtime::ContainerFacts, Fault> {
+pub fn find(runtime: &ContainerRuntime, text: &str) -> Result<runtime::ContainerInfo, Fault> {
     let name = text.trim_start_matches('/');
     let id = types::task_of_container(text).map_or_else(|| name.to_owned(), |id| id.to_string());
-    if let Some(found) = runtime.facts(&id) {
+    if let Some(found) = runtime.inspect(&id) {
         return Ok(found);
     }
     let mut all = runtime.containers();
-    if let Some(at) = all.iter().position(|one| one.name == name) {
+    if let Some(at) = all.iter().position(|item| item.name == name) {
         return Ok(all.swap_remove(at));
     }
     // The runtime's id of a standalone container is shown nowhere: a word must not hit it.
-    all.retain(|one| {
-        let by_task = !one.standalone && one.id.starts_with(name);
-        !name.is_empty() && (by_task || types::container_id_of(&one.id).starts_with(name))
+    all.retain(|item| {
+        let by_task = !item.standalone && item.id.starts_with(name);
+        !name.is_empty() && (by_task || types::container_id_for_name(&item.id).starts_with(name))
     });
     match (all.pop(), all.is_empty()) {
-        (Some(one), true) => Ok(one),
-        (None, _) => Err(fault::no_container(text)),
-        _ => Err(fault::invalid(format!("multiple IDs found with provided prefix: {text}"))),
+        (Some(item), true) => Ok(item),
+        (None, _) => Err(errors::no_container(text)),
+        _ => Err(errors::invalid(format!("multiple IDs found with provided prefix: {text}"))),
     }
 }
 

@@ -4,22 +4,22 @@
 //! accepted it.
 
 use docker_api::object::create::EndpointSettings;
-use interfaces::network::ContainerSetup;
-use node_network::{EndpointFacts, KnownNetwork, StandaloneNetwork};
-use types::{ErrorCode, Fault, container_id_of};
+use interfaces::network::NetworkSandbox;
+use node_network::{EndpointInfo, KnownNetwork, StandaloneNetwork};
+use types::{ErrorCode, Fault, container_id_for_name};
 
-use crate::fault::{self, failed, refuse_first};
+use crate::errors::{self, check_rules, failed};
 use crate::request::{endpoints, ports as published};
-use crate::{Keeper, Settings, Standalone, spec};
+use crate::{ContainerSettings, StandaloneContainer, Supervisor, spec};
 
-impl Keeper {
+impl Supervisor {
     pub async fn connect(
         &self,
-        container: &Standalone,
+        container: &StandaloneContainer,
         network: &str,
         mut endpoint: EndpointSettings,
     ) -> Result<(), Fault> {
-        let _turn = self.turn(container).await?;
+        let _turn = self.lock_container(container).await?;
         let (_, network) = self.networks().resolve_network(network).await?;
         let mut settings = container.draft();
         if settings.endpoints.iter().any(|(name, _)| *name == network) {
@@ -43,23 +43,27 @@ impl Keeper {
     }
 
     /// Also from a network that is gone.
-    pub async fn disconnect(&self, container: &Standalone, network: &str) -> Result<(), Fault> {
-        let _turn = self.turn(container).await?;
+    pub async fn disconnect(
+        &self,
+        container: &StandaloneContainer,
+        network: &str,
+    ) -> Result<(), Fault> {
+        let _turn = self.lock_container(container).await?;
         let mut settings = container.draft();
-        let is_meant = |(name, one): &&(String, EndpointSettings)| {
-            name == network || one.network_id == network
+        let is_meant = |(name, item): &&(String, EndpointSettings)| {
+            name == network || item.network_id == network
         };
         let network = match settings.endpoints.iter().find(is_meant) {
             Some((name, _)) => name.clone(),
             None => self.networks().resolve_network(network).await?.1,
         };
         let Some(at) = settings.endpoints.iter().position(|(name, _)| *name == network) else {
-            let id = container_id_of(&container.id);
+            let id = container_id_for_name(&container.id);
             return Err(failed(format!("container {id} is not connected to network {network}")));
         };
         let text = "cannot disconnect container from host network - container was created in host \
                     network mode";
-        refuse_first(&[(network == "host", text)])?;
+        check_rules(&[(network == "host", text)])?;
         settings.endpoints.remove(at);
         let before = self.endpoint_facts(container);
         self.change_network(container, settings).await?;
@@ -70,11 +74,11 @@ impl Keeper {
     }
 
     /// `rm --link`.
-    pub async fn unlink(&self, container: &Standalone, alias: &str) -> Result<(), Fault> {
-        let _turn = self.turn(container).await?;
+    pub async fn unlink(&self, container: &StandaloneContainer, alias: &str) -> Result<(), Fault> {
+        let _turn = self.lock_container(container).await?;
         let mut settings = container.draft();
         let at = settings.links.iter().position(|link| link.alias == alias);
-        let at = at.ok_or_else(|| fault::no_container(&format!("{}/{alias}", settings.name)))?;
+        let at = at.ok_or_else(|| errors::no_container(&format!("{}/{alias}", settings.name)))?;
         settings.links.remove(at);
         self.change_network(container, settings).await
     }
@@ -82,18 +86,19 @@ impl Keeper {
     /// Stores settings, after a namespace that is there has taken them.
     pub(crate) async fn change_network(
         &self,
-        container: &Standalone,
-        mut settings: Settings,
+        container: &StandaloneContainer,
+        mut settings: ContainerSettings,
     ) -> Result<(), Fault> {
         if !container.snapshot().attached {
             return self.store(container, settings).await;
         }
         // The mark lets the next daemon take back a change that this one did not finish.
-        self.store(container, Settings { network_in_flux: true, ..container.draft() }).await?;
+        self.store(container, ContainerSettings { network_in_flux: true, ..container.draft() })
+            .await?;
         settings.network_in_flux = false;
         let changed = match self.apply_network(container, &mut settings).await {
             Ok(()) => self.store(container, settings).await,
-            refused => refused,
+            rejected => rejected,
         };
         if changed.is_err() {
             self.repair_network(container).await;
@@ -102,32 +107,32 @@ impl Keeper {
     }
 
     /// Brings the namespace back to the stored settings after a change that broke off.
-    pub(crate) async fn repair_network(&self, container: &Standalone) {
-        let mut settings = Settings { network_in_flux: false, ..container.draft() };
+    pub(crate) async fn repair_network(&self, container: &StandaloneContainer) {
+        let mut settings = ContainerSettings { network_in_flux: false, ..container.draft() };
         if container.snapshot().attached
             && let Err(fault) = self.apply_network(container, &mut settings).await
         {
             tracing::warn!(container.name = settings.name, %fault, "network not repaired");
             return;
         }
-        self.store_anyway(container, settings).await;
+        self.store_best_effort(container, settings).await;
     }
 
     async fn apply_network(
         &self,
-        container: &Standalone,
-        settings: &mut Settings,
+        container: &StandaloneContainer,
+        settings: &mut ContainerSettings,
     ) -> Result<(), Fault> {
         let hosts = self.attach_network(container, settings).await?.hosts;
-        self.runtime().set_hosts(&container.id, &hosts).await.map_err(fault::of_runtime)
+        self.runtime().set_hosts(&container.id, &hosts).await.map_err(errors::from_runtime)
     }
 
     /// Makes or changes the namespace, and notes the ids of its networks in `settings`.
     pub(crate) async fn attach_network(
         &self,
-        container: &Standalone,
-        settings: &mut Settings,
-    ) -> Result<ContainerSetup, Fault> {
+        container: &StandaloneContainer,
+        settings: &mut ContainerSettings,
+    ) -> Result<NetworkSandbox, Fault> {
         let wanted = self.network_config(&container.id, settings)?;
         let setup = self.networks().attach_standalone(&wanted).await?;
         container.publish(|now| now.attached = true);
@@ -140,7 +145,7 @@ impl Keeper {
         Ok(setup)
     }
 
-    pub(crate) async fn release_network(&self, container: &Standalone) {
+    pub(crate) async fn release_network(&self, container: &StandaloneContainer) {
         if !container.snapshot().attached {
             return;
         }
@@ -153,9 +158,9 @@ impl Keeper {
     pub(crate) fn network_config(
         &self,
         id: &str,
-        settings: &Settings,
+        settings: &ContainerSettings,
     ) -> Result<StandaloneNetwork, Fault> {
-        let all = settings.endpoints.iter().map(|(name, one)| endpoints::parse(name, one));
+        let all = settings.endpoints.iter().map(|(name, item)| endpoints::parse(name, item));
         let mut endpoints = all.collect::<Result<Vec<_>, Fault>>()?;
         for endpoint in &mut endpoints {
             if endpoint.network == "bridge" {
@@ -170,7 +175,7 @@ impl Keeper {
             }
         }
         let mut ports = published::requests(&settings.config, &settings.host)?;
-        if endpoints.iter().all(|one| matches!(one.network.as_str(), "host" | "none")) {
+        if endpoints.iter().all(|item| matches!(item.network.as_str(), "host" | "none")) {
             ports.clear();
         }
         Ok(StandaloneNetwork {
@@ -185,28 +190,28 @@ impl Keeper {
         })
     }
 
-    fn endpoint_facts(&self, container: &Standalone) -> Vec<EndpointFacts> {
+    fn endpoint_facts(&self, container: &StandaloneContainer) -> Vec<EndpointInfo> {
         self.networks()
-            .network_facts(&container.id)
+            .inspect_container(&container.id)
             .map(|facts| facts.endpoints)
             .unwrap_or_default()
     }
 
-    pub(crate) fn emit_endpoints(&self, container: &Standalone, action: &str) {
+    pub(crate) fn emit_endpoints(&self, container: &StandaloneContainer, action: &str) {
         for facts in self.endpoint_facts(container) {
             self.emit_endpoint(container, action, &facts);
         }
     }
 
-    fn emit_endpoint(&self, container: &Standalone, action: &str, facts: &EndpointFacts) {
+    fn emit_endpoint(&self, container: &StandaloneContainer, action: &str, facts: &EndpointInfo) {
         let network = facts.network.to_string();
         let driver = match self.networks().network().find(&network) {
-            Ok(KnownNetwork::Own(own)) => own.spec.driver.name(),
+            Ok(KnownNetwork::Local(own)) => own.spec.driver.name(),
             Ok(KnownNetwork::Cluster(part)) => part.driver.name(),
             // The node forgets an overlay with its last container there.
             Err(_) => "overlay",
         };
-        let id = container_id_of(&container.id);
+        let id = container_id_for_name(&container.id);
         let all = [("container", id.as_str()), ("name", &facts.network_name), ("type", driver)];
         self.events().emit("network", action, &network, &all);
     }

@@ -8,18 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Millis;
-use interfaces::runtime::{ContainerState, Runtime as _};
-use lifecycle::keep::{Goal, KeepStep, RunExit, RunObservation, Surroundings, decide_keep};
+use interfaces::runtime::{ContainerBackend as _, ContainerState};
+use lifecycle::standalone::{
+    ContainerGoal, HostContext, RunExit, RunObservation, StandaloneStep, decide_standalone,
+};
 use nix::libc::SIGKILL;
 use tokio::time::{Instant, sleep_until};
 use types::Fault;
-use types::last_copy::Permit;
+use types::last_copy::DeletionPermit;
 
-use crate::container::{Pending, Standalone};
-use crate::{Keeper, Settings, StopOptions, fault, locked};
+use crate::container::{PendingRequests, StandaloneContainer};
+use crate::{ContainerSettings, StopOptions, Supervisor, errors, locked};
 
-impl Keeper {
-    pub(crate) async fn reconcile(self, container: Arc<Standalone>) {
+impl Supervisor {
+    pub(crate) async fn reconcile(self, container: Arc<StandaloneContainer>) {
         if container.settings().network_in_flux {
             let _turn = self.catch_up(&container).await;
             self.repair_network(&container).await;
@@ -46,36 +48,38 @@ impl Keeper {
     }
 
     /// Acts until there is something to wait for. Returns the time of the next look.
-    async fn perform_steps(&self, container: &Standalone) -> Option<Instant> {
+    async fn perform_steps(&self, container: &StandaloneContainer) -> Option<Instant> {
         loop {
             let mut turn = self.catch_up(container).await;
-            let may_start =
-                container.settings().record.goal == Goal::Running && !container.snapshot().running;
+            let may_start = container.settings().record.goal == ContainerGoal::Running
+                && !container.snapshot().running;
             // A start by hand waits for nobody.
             let is_blocked = may_start && turn.starters.is_empty() && self.is_blocked(container);
             let since = turn.blocked_since.unwrap_or_else(|| self.now());
             turn.blocked_since = is_blocked.then_some(since);
             match self.decide(container, &turn) {
-                KeepStep::Wait if self.has_process(&container.id) => {
+                StandaloneStep::Wait if self.has_process(&container.id) => {
                     // A start of the last daemon may have come through only now.
                     container.publish(|now| now.running = true);
                     return None;
                 }
-                KeepStep::Wait if container.snapshot().running => return None,
-                KeepStep::Wait => {
+                StandaloneStep::Wait if container.snapshot().running => return None,
+                StandaloneStep::Wait => {
                     self.release_network(container).await;
                     return None;
                 }
-                KeepStep::Sleep(length) => return Some(Instant::now() + length.as_duration()),
-                KeepStep::Start => self.perform_start(container, &mut turn).await,
-                KeepStep::Stop => return Some(self.perform_stop(container, &mut turn).await),
-                KeepStep::Remove => {
+                StandaloneStep::Sleep(length) => {
+                    return Some(Instant::now() + length.as_duration());
+                }
+                StandaloneStep::Start => self.perform_start(container, &mut turn).await,
+                StandaloneStep::Stop => return Some(self.perform_stop(container, &mut turn).await),
+                StandaloneStep::Remove => {
                     turn.clients.clear();
                     let result = self.perform_removal(container).await;
                     container.publish(|now| now.removal = Some(result));
                     return Some(Instant::now() + RETRY_PERIOD);
                 }
-                KeepStep::Finish(_) | KeepStep::Store(_) => {}
+                StandaloneStep::Finish(_) | StandaloneStep::Store(_) => {}
             }
         }
     }
@@ -84,14 +88,20 @@ impl Keeper {
     /// look.
     pub(crate) async fn catch_up<'a>(
         &self,
-        container: &'a Standalone,
-    ) -> tokio::sync::MutexGuard<'a, Pending> {
-        let mut turn = container.turn.lock().await;
+        container: &'a StandaloneContainer,
+    ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
+        let mut turn = container.pending.lock().await;
         loop {
             match self.decide(container, &turn) {
-                KeepStep::Finish(record) => self.finish_run(container, &mut turn, record).await,
-                KeepStep::Store(record) => {
-                    self.store_anyway(container, Settings { record, ..container.draft() }).await;
+                StandaloneStep::Finish(record) => {
+                    self.finish_run(container, &mut turn, record).await
+                }
+                StandaloneStep::Store(record) => {
+                    self.store_best_effort(
+                        container,
+                        ContainerSettings { record, ..container.draft() },
+                    )
+                    .await;
                 }
                 _ => return turn,
             }
@@ -99,20 +109,20 @@ impl Keeper {
         }
     }
 
-    fn decide(&self, container: &Standalone, turn: &Pending) -> KeepStep {
+    fn decide(&self, container: &StandaloneContainer, turn: &PendingRequests) -> StandaloneStep {
         let now = container.snapshot();
-        let around = Surroundings {
+        let around = HostContext {
             now: self.now(),
             boot: self.runtime().boot_id(),
             halted: now.halted,
             blocked_since: turn.blocked_since,
         };
         let seen = self.observe(&container.id);
-        decide_keep(&now.settings.record, now.settings.policy(), &seen, around)
+        decide_standalone(&now.settings.record, now.settings.policy(), &seen, around)
     }
 
     fn observe(&self, id: &str) -> RunObservation {
-        let Some(facts) = self.runtime().facts(id) else { return RunObservation::NotBegun };
+        let Some(facts) = self.runtime().inspect(id) else { return RunObservation::NotBegun };
         let (code, oom, at) = match facts.state {
             ContainerState::Created => return RunObservation::NotBegun,
             ContainerState::Running { .. } => return RunObservation::Running(facts.run),
@@ -130,7 +140,11 @@ impl Keeper {
     }
 
     /// Sends the signal that is due. Returns the time for the next one.
-    async fn perform_stop(&self, container: &Standalone, turn: &mut Pending) -> Instant {
+    async fn perform_stop(
+        &self,
+        container: &StandaloneContainer,
+        turn: &mut PendingRequests,
+    ) -> Instant {
         let (runtime, id) = (self.runtime(), &container.id);
         let order =
             turn.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
@@ -143,9 +157,9 @@ impl Keeper {
                 self.send_signal(container, signal).await?;
             }
             if is_over {
-                runtime.stop(id, Millis::ZERO).await.map_err(fault::of_runtime)?;
+                runtime.stop(id, Millis::ZERO).await.map_err(errors::from_runtime)?;
             } else if was_paused {
-                runtime.unpause(id).await.map_err(fault::of_runtime)?;
+                runtime.unpause(id).await.map_err(errors::from_runtime)?;
             }
             Ok::<(), Fault>(())
         };
@@ -160,23 +174,23 @@ impl Keeper {
 
     pub(crate) async fn send_signal(
         &self,
-        container: &Standalone,
+        container: &StandaloneContainer,
         signal: i32,
     ) -> Result<(), Fault> {
-        self.runtime().signal(&container.id, signal).await.map_err(fault::of_runtime)?;
+        self.runtime().signal(&container.id, signal).await.map_err(errors::from_runtime)?;
         self.emit(container, "kill", &[("signal", &signal.to_string())]);
         Ok(())
     }
 
-    pub(crate) fn is_paused(&self, container: &Standalone) -> bool {
-        self.runtime().facts(&container.id).is_some_and(|facts| facts.paused)
+    pub(crate) fn is_paused(&self, container: &StandaloneContainer) -> bool {
+        self.runtime().inspect(&container.id).is_some_and(|facts| facts.paused)
     }
 
-    async fn perform_removal(&self, container: &Standalone) -> Result<(), Fault> {
+    async fn perform_removal(&self, container: &StandaloneContainer) -> Result<(), Fault> {
         let settings = container.settings();
         self.release_network(container).await;
-        self.runtime().remove(&container.id).await.map_err(fault::of_runtime)?;
-        if settings.host.auto_remove || settings.record.goal == Goal::RemovedWithVolumes {
+        self.runtime().remove(&container.id).await.map_err(errors::from_runtime)?;
+        if settings.host.auto_remove || settings.record.goal == ContainerGoal::RemovedWithVolumes {
             self.remove_anonymous_volumes(&settings).await;
         }
         locked(&self.0.containers).remove(&container.id);
@@ -185,13 +199,14 @@ impl Keeper {
         Ok(())
     }
 
-    pub(crate) async fn remove_anonymous_volumes(&self, settings: &Settings) {
+    pub(crate) async fn remove_anonymous_volumes(&self, settings: &ContainerSettings) {
         let runtime = self.runtime();
         for point in settings.volumes().filter(|point| point.anonymous) {
             let volume = &point.mount.source;
             if !volume.is_empty()
                 && !runtime.is_volume_used(volume)
-                && let Err(error) = runtime.volumes().remove(volume, Permit::named_by_user()).await
+                && let Err(error) =
+                    runtime.volumes().remove(volume, DeletionPermit::named_by_user()).await
             {
                 tracing::warn!(volume, %error, "an anonymous volume stays");
             }
@@ -201,26 +216,34 @@ impl Keeper {
     /// Stores the effect of a command, and has the loop look at it.
     pub(crate) async fn store(
         &self,
-        container: &Standalone,
-        mut settings: Settings,
+        container: &StandaloneContainer,
+        mut settings: ContainerSettings,
     ) -> Result<(), Fault> {
         let runtime = self.runtime();
         runtime.boot_id().clone_into(&mut settings.record.boot);
         let saved = runtime.save_settings(&container.id, settings.to_bytes()).await;
-        saved.map_err(fault::of_runtime)?;
+        saved.map_err(errors::from_runtime)?;
         container.publish(|now| now.settings = Arc::new(settings));
         container.wake.notify_one();
         Ok(())
     }
 
     /// Continues if the disk is full. Use it for changes that the next daemon can do without.
-    pub(crate) async fn store_anyway(&self, container: &Standalone, settings: Settings) {
+    pub(crate) async fn store_best_effort(
+        &self,
+        container: &StandaloneContainer,
+        settings: ContainerSettings,
+    ) {
         self.try_save(container, &settings).await;
         container.publish(|now| now.settings = Arc::new(settings));
         container.wake.notify_one();
     }
 
-    pub(crate) async fn try_save(&self, container: &Standalone, settings: &Settings) {
+    pub(crate) async fn try_save(
+        &self,
+        container: &StandaloneContainer,
+        settings: &ContainerSettings,
+    ) {
         let saved = self.runtime().save_settings(&container.id, settings.to_bytes()).await;
         if let Err(error) = saved {
             tracing::warn!(container.id = container.id, %error, "settings not stored");

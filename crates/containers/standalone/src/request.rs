@@ -10,13 +10,13 @@ pub mod ports;
 pub(crate) mod resources;
 
 use base::Millis;
-use docker_api::object::create::{Config, CreateRequest, HostConfig, RestartPolicy};
+use docker_api::object::create::{ContainerCreateConfig, CreateRequest, HostConfig, RestartPolicy};
 use runtime::HostFeatures;
-use types::{Capability, Fault, SHIPPING_DRIVERS, TaskSpec, limits};
+use types::{Capability, Fault, REMOTE_LOG_DRIVERS, TaskSpec, limits};
 
 pub use defaults::{image_config, merge_config};
 
-use crate::fault::{invalid, refuse_first};
+use crate::errors::{check_rules, invalid};
 use crate::settings::container_in;
 use crate::spec;
 
@@ -49,7 +49,7 @@ pub fn check(request: &mut CreateRequest, features: &HostFeatures) -> Result<Vec
 
 /// Docker's clients send a negative number for no limit.
 #[must_use]
-pub fn grace_of(seconds: i64) -> Millis {
+pub fn stop_grace_period(seconds: i64) -> Millis {
     Millis::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX).min(GRACE_SECONDS_MAX))
 }
 
@@ -68,15 +68,15 @@ pub(crate) fn parse_name(text: &str) -> Result<&str, Fault> {
         return Err(Fault::invalid("name", format!("at most {NAME_BYTES_MAX} characters")));
     }
     // Docker has one rule for the names of both.
-    types::check_volume_name("name", name).map(|()| name).map_err(|_| {
+    types::validate_volume_name("name", name).map(|()| name).map_err(|_| {
         let allowed = "[a-zA-Z0-9][a-zA-Z0-9_.-]";
         invalid(format!("Invalid container name ({text}), only {allowed} are allowed"))
     })
 }
 
-fn check_config(config: &Config) -> Result<(), Fault> {
-    let Config { hostname, working_dir: dir, .. } = config;
-    refuse_first(&[
+fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
+    let ContainerCreateConfig { hostname, working_dir: dir, .. } = config;
+    check_rules(&[
         (config.image.is_empty(), "config cannot be empty in order to create a container"),
         (
             !dir.is_empty() && !dir.starts_with('/'),
@@ -117,7 +117,7 @@ fn check_config(config: &Config) -> Result<(), Fault> {
 pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
     let (windows, realtime) = ("is for Windows", "real-time scheduling is not supported");
     let kernel_memory = "kernel memory has no limit of its own any more: use Memory";
-    let has_options = host.device_requests.iter().any(|one| !one.options.is_empty());
+    let has_options = host.device_requests.iter().any(|item| !item.options.is_empty());
     let fields = [
         ("CpuCount", host.cpu_count != 0, windows),
         ("CpuPercent", host.cpu_percent != 0, windows),
@@ -131,7 +131,7 @@ pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
         ("DeviceRequests.Options", has_options, "no device driver here takes options"),
     ];
     let given = fields.into_iter().find(|(_, is_given, _)| *is_given);
-    given.map_or(Ok(()), |(field, _, why)| Err(Fault::invalid(field, why)))
+    given.map_or(Ok(()), |(field, _, reason)| Err(Fault::invalid(field, reason)))
 }
 
 fn check_modes(host: &HostConfig) -> Result<(), Fault> {
@@ -154,13 +154,13 @@ fn check_modes(host: &HostConfig) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_network_mode(config: &Config, host: &HostConfig) -> Result<(), Fault> {
+fn check_network_mode(config: &ContainerCreateConfig, host: &HostConfig) -> Result<(), Fault> {
     let is_shared = container_in(&host.network_mode).is_some();
     let (is_named, has_links) = (!config.hostname.is_empty(), !host.links.is_empty());
     let publishes = host.publish_all_ports || !host.port_bindings.is_empty();
     let links = "type networking can't be used with links. This would result in undefined behavior";
     let exposes = !config.exposed_ports.is_empty();
-    let conflict = refuse_first(&[
+    let conflict = check_rules(&[
         (is_shared && is_named, "hostname and the network mode"),
         (host.uts_mode == "host" && is_named, "hostname and the UTS mode"),
         (host.network_mode == "host" && has_links, &format!("host {links}")),
@@ -174,11 +174,11 @@ fn check_network_mode(config: &Config, host: &HostConfig) -> Result<(), Fault> {
         (is_shared && publishes, "port publishing and the container type network mode"),
         (is_shared && exposes, "port exposing and the container type network mode"),
     ]);
-    conflict.map_err(crate::fault::during("conflicting options"))
+    conflict.map_err(crate::errors::with_step("conflicting options"))
 }
 
 pub(crate) fn check_restart_policy(policy: &RestartPolicy) -> Result<(), Fault> {
-    let why = match (policy.name.as_str(), policy.maximum_retry_count) {
+    let reason = match (policy.name.as_str(), policy.maximum_retry_count) {
         ("on-failure", 0..) | ("" | "no" | "always" | "unless-stopped", 0) => return Ok(()),
         ("on-failure", _) => "maximum retry count cannot be negative".to_owned(),
         ("" | "no" | "always" | "unless-stopped", _) => {
@@ -188,7 +188,7 @@ pub(crate) fn check_restart_policy(policy: &RestartPolicy) -> Result<(), Fault> 
             "unknown policy '{name}'; use one of 'no', 'always', 'on-failure', or 'unless-stopped'"
         ),
     };
-    Err(invalid(format!("invalid restart policy: {why}")))
+    Err(invalid(format!("invalid restart policy: {reason}")))
 }
 
 fn check_host(host: &HostConfig) -> Result<(), Fault> {
@@ -198,7 +198,7 @@ fn check_host(host: &HostConfig) -> Result<(), Fault> {
         }
     }
     let HostConfig { runtime, isolation, oom_score_adj: score, .. } = host;
-    refuse_first(&[
+    check_rules(&[
         (
             host.auto_remove && host.restart_policy.name != "no",
             "can't create 'AutoRemove' container with restart policy",
@@ -227,9 +227,9 @@ fn check_logs(host: &HostConfig) -> Result<(), Fault> {
     let (name, options) = (host.log_config.driver.as_str(), &host.log_config.config);
     let option = |key: &str| options.get(key).map(String::as_str);
     let mode = option("mode").unwrap_or_default();
-    refuse_first(&[
+    check_rules(&[
         (
-            !matches!(name, "json-file" | "local" | "none") && !SHIPPING_DRIVERS.contains(&name),
+            !matches!(name, "json-file" | "local" | "none") && !REMOTE_LOG_DRIVERS.contains(&name),
             &format!("error looking up logging plugin {name}: plugin \"{name}\" not found"),
         ),
         (
@@ -249,14 +249,14 @@ fn check_logs(host: &HostConfig) -> Result<(), Fault> {
 
 /// Applies the rules of services to the fields that both have: devices, DNS, ulimits, log options.
 fn check_as_task(host: &HostConfig) -> Result<(), Fault> {
-    let mut container = spec::of_host(host)?;
+    let mut container = spec::host_spec(host)?;
     container.image = "any".to_owned();
     // Services have fewer modes.
     container.host.pid_mode.clear();
     container.host.ipc_mode.clear();
     let log_driver = Some(spec::log_driver(host));
     let checked =
-        TaskSpec { container, log_driver, ..TaskSpec::default() }.check(limits::FORMAT_LEVEL);
+        TaskSpec { container, log_driver, ..TaskSpec::default() }.validate(limits::FORMAT_LEVEL);
     checked.map_err(|fault| if fault.field == "--log-opt" { invalid(fault.message) } else { fault })
 }
 

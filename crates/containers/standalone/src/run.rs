@@ -7,21 +7,25 @@
 use std::sync::Arc;
 
 use interfaces::runtime::ContainerState;
-use lifecycle::keep::{Goal, Policy, RunExit, RunRecord};
-use runtime::{Attach, Reader, StandaloneConfig, Writer};
-use types::{Fault, container_id_of};
+use lifecycle::standalone::{ContainerGoal, ExitPolicy, RunExit, RunRecord};
+use runtime::{AttachOptions, InputWriter, OutputReader, StandaloneConfig};
+use types::{Fault, container_id_for_name};
 
-use crate::container::{Pending, Standalone};
-use crate::fault::{self, conflict, during, failed, invalid};
+use crate::container::{PendingRequests, StandaloneContainer};
+use crate::errors::{self, conflict, failed, invalid, with_step};
 use crate::settings::container_in;
-use crate::{Keeper, Settings, Status, find, spec};
+use crate::{ContainerSettings, ContainerStatus, Supervisor, find, spec};
 
-impl Keeper {
-    pub(crate) async fn perform_start(&self, container: &Standalone, turn: &mut Pending) {
+impl Supervisor {
+    pub(crate) async fn perform_start(
+        &self,
+        container: &StandaloneContainer,
+        turn: &mut PendingRequests,
+    ) {
         let waiting = turn.clients.drain(..).filter(|(_, client)| !client.is_closed());
-        let (wishes, clients): (Vec<Attach>, Vec<_>) = waiting.unzip();
+        let (options, clients): (Vec<AttachOptions>, Vec<_>) = waiting.unzip();
         (turn.stop, turn.blocked_since) = (None, None);
-        let result = self.begin_run(container, wishes).await.map(|streams| {
+        let result = self.begin_run(container, options).await.map(|streams| {
             self.emit_mounts(container, "mount");
             self.emit_endpoints(container, "connect");
             self.emit(container, "start", &[]);
@@ -32,7 +36,7 @@ impl Keeper {
         if let Err(fault) = &result {
             // A user who is told of the failure does not expect another try.
             let is_by_hand = !turn.starters.is_empty();
-            let policy = if is_by_hand { Policy::No } else { container.settings().policy() };
+            let policy = if is_by_hand { ExitPolicy::No } else { container.settings().policy() };
             self.fail_run(container, fault, policy).await;
         }
         for starter in turn.starters.drain(..) {
@@ -42,23 +46,23 @@ impl Keeper {
 
     async fn begin_run(
         &self,
-        container: &Standalone,
-        clients: Vec<Attach>,
-    ) -> Result<Vec<(Reader, Writer)>, Fault> {
+        container: &StandaloneContainer,
+        clients: Vec<AttachOptions>,
+    ) -> Result<Vec<(OutputReader, InputWriter)>, Fault> {
         let (runtime, mut settings) = (self.runtime(), container.draft());
         let mut config = spec::runtime_config(&container.id, &settings)?;
         self.join_namespaces(&mut settings, &mut config)?;
         if config.network_of.is_none() {
             self.check_links(&settings)?;
             let setup = self.attach_network(container, &mut settings).await;
-            let setup = setup.map_err(during("failed to set up container networking"))?;
+            let setup = setup.map_err(with_step("failed to set up container networking"))?;
             let inner = &mut config.container;
             (inner.netns, inner.hosts) = (setup.netns, setup.hosts);
             inner.resolv_conf = setup.resolv_conf;
         }
-        runtime.arm(&config, settings.record.run).await.map_err(fault::of_start)?;
+        runtime.prepare_run(&config, settings.record.run).await.map_err(errors::from_start)?;
         let streams =
-            runtime.start_attached(&container.id, clients).await.map_err(fault::of_start)?;
+            runtime.start_attached(&container.id, clients).await.map_err(errors::from_start)?;
         container.publish(|now| (now.settings, now.running) = (Arc::new(settings), true));
         Ok(streams)
     }
@@ -66,17 +70,18 @@ impl Keeper {
     /// Finds the containers whose namespaces this one shares.
     fn join_namespaces(
         &self,
-        settings: &mut Settings,
+        settings: &mut ContainerSettings,
         config: &mut StandaloneConfig,
     ) -> Result<(), Fault> {
         let spec = &mut config.container.spec;
         if let Some(name) = settings.network_of() {
             let other = find(self.runtime(), name);
-            let other = other
-                .map_err(|why| failed(format!("joining network namespace of container: {why}")))?;
+            let other = other.map_err(|reason| {
+                failed(format!("joining network namespace of container: {reason}"))
+            })?;
             let kept = self.get(&other.id).map(|other| other.snapshot());
             if !matches!(other.state, ContainerState::Running { .. }) {
-                let status = kept.map_or(Status::Exited, |now| now.status()).name();
+                let status = kept.map_or(ContainerStatus::Exited, |now| now.status()).name();
                 return Err(conflict(format!(
                     "cannot join network namespace of a non running container: container {} is \
                      {status}",
@@ -92,18 +97,18 @@ impl Keeper {
         for (kind, mode) in [("PID", &mut spec.host.pid_mode), ("IPC", &mut spec.host.ipc_mode)] {
             let Some(name) = container_in(mode) else { continue };
             let step = format!("failed to join {kind} namespace");
-            let other = find(self.runtime(), name).map_err(during(&step))?.id;
+            let other = find(self.runtime(), name).map_err(with_step(&step))?.id;
             if !self.has_process(&other) {
-                return Err(failed(format!("{step}: {}", fault::not_running(&other))));
+                return Err(failed(format!("{step}: {}", errors::not_running(&other))));
             }
-            let is_private = |other: Arc<Standalone>| {
+            let is_private = |other: Arc<StandaloneContainer>| {
                 matches!(other.settings().host.ipc_mode.as_str(), "private" | "none")
             };
             if kind == "IPC" && self.get(&other).is_none_or(is_private) {
                 return Err(invalid(format!(
                     "{step}: container {}: non-shareable IPC (hint: use IpcMode:shareable for the \
                      donor container)",
-                    container_id_of(&other)
+                    container_id_for_name(&other)
                 )));
             }
             *mode = format!("container:{other}");
@@ -111,9 +116,9 @@ impl Keeper {
         Ok(())
     }
 
-    fn check_links(&self, settings: &Settings) -> Result<(), Fault> {
+    fn check_links(&self, settings: &ContainerSettings) -> Result<(), Fault> {
         for link in settings.links.iter().filter(|link| !self.has_process(&link.container)) {
-            if let Some(other) = self.runtime().facts(&link.container) {
+            if let Some(other) = self.runtime().inspect(&link.container) {
                 return Err(failed(format!(
                     "cannot link to a non running container: /{} AS /{}/{}",
                     other.name, settings.name, link.alias
@@ -123,7 +128,7 @@ impl Keeper {
         Ok(())
     }
 
-    async fn fail_run(&self, container: &Standalone, fault: &Fault, policy: Policy) {
+    async fn fail_run(&self, container: &StandaloneContainer, fault: &Fault, policy: ExitPolicy) {
         let mut settings = container.draft();
         tracing::warn!(container.name = settings.name, %fault, "container not started");
         let error = fault.to_string();
@@ -131,26 +136,26 @@ impl Keeper {
         let exit = RunExit { code, error, at, ..RunExit::default() };
         settings.record = settings.record.finished(settings.record.run, &exit, policy);
         self.emit_endpoints(container, "disconnect");
-        if settings.record.goal != Goal::Running {
+        if settings.record.goal != ContainerGoal::Running {
             self.release_network(container).await;
         }
-        self.store_anyway(container, settings).await;
+        self.store_best_effort(container, settings).await;
     }
 
     pub(crate) async fn finish_run(
         &self,
-        container: &Standalone,
-        turn: &mut Pending,
+        container: &StandaloneContainer,
+        turn: &mut PendingRequests,
         record: RunRecord,
     ) {
         let code = record.exit.code.to_string();
         let seconds = record.exit.span.map_or(0, |(start, end)| end.since(start).0 / 1_000);
         self.emit_endpoints(container, "disconnect");
         self.emit_mounts(container, "unmount");
-        let settings = Settings { record, ..container.draft() };
+        let settings = ContainerSettings { record, ..container.draft() };
         let released = async {
             // A restart keeps the namespace, and with it the address and those who joined it.
-            if settings.record.goal != Goal::Running {
+            if settings.record.goal != ContainerGoal::Running {
                 self.release_network(container).await;
             }
         };
@@ -163,8 +168,8 @@ impl Keeper {
         self.emit(container, "die", &more);
     }
 
-    fn emit_mounts(&self, container: &Standalone, action: &str) {
-        let id = container_id_of(&container.id);
+    fn emit_mounts(&self, container: &StandaloneContainer, action: &str) {
+        let id = container_id_for_name(&container.id);
         for mount in container.settings().volumes().map(|point| &point.mount) {
             let mut all = vec![("container", id.as_str()), ("driver", "local")];
             if action == "mount" {

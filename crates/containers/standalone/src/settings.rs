@@ -3,18 +3,18 @@
 //! This is a stored format: fields may only be added, and each needs a default.
 
 use base::Millis;
-use docker_api::object::create::{Config, EndpointSettings, HostConfig};
-use lifecycle::keep::{Goal, Policy, RunRecord};
+use docker_api::object::create::{ContainerCreateConfig, EndpointSettings, HostConfig};
+use lifecycle::standalone::{ContainerGoal, ExitPolicy, RunRecord};
 use serde::{Deserialize, Serialize};
 use types::{Mount, MountKind, limits};
 
 /// The user's request with all defaults filled in, and the container's progress.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Settings {
+pub struct ContainerSettings {
     pub name: String,
     pub image_id: String,
-    pub config: Config,
+    pub config: ContainerCreateConfig,
     pub host: HostConfig,
     /// By the name of their network, in the order of the interfaces. A network that is made anew
     /// under its name is found again.
@@ -22,7 +22,7 @@ pub struct Settings {
     /// All but those of `--tmpfs`.
     pub mounts: Vec<MountPoint>,
     /// Links on the network `bridge`.
-    pub links: Vec<Link>,
+    pub links: Vec<ContainerLink>,
     /// A connect, disconnect or rename is under way: the namespace may differ from these settings.
     pub network_in_flux: bool,
     pub record: RunRecord,
@@ -42,17 +42,18 @@ pub struct MountPoint {
 /// Another container under a name that only this one sees.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Link {
+pub struct ContainerLink {
     /// The runtime's id.
     pub container: String,
     pub alias: String,
 }
 
-impl Settings {
+impl ContainerSettings {
     /// Stands in for a file that is damaged. The container goes on, and its user can still copy
     /// its files out and remove it.
-    pub(crate) fn salvaged(facts: &runtime::ContainerFacts) -> Self {
-        let record = RunRecord { goal: Goal::LastRun, run: facts.run, ..RunRecord::default() };
+    pub(crate) fn salvaged(facts: &runtime::ContainerInfo) -> Self {
+        let record =
+            RunRecord { goal: ContainerGoal::LastRun, run: facts.run, ..RunRecord::default() };
         Self { name: facts.name.clone(), record, ..Self::default() }
     }
 
@@ -60,14 +61,14 @@ impl Settings {
         serde_json::to_vec(self).expect("all keys of maps are strings")
     }
 
-    pub(crate) fn policy(&self) -> Policy {
+    pub(crate) fn policy(&self) -> ExitPolicy {
         let policy = &self.host.restart_policy;
         match policy.name.as_str() {
-            "always" => Policy::Always,
-            "unless-stopped" => Policy::UnlessStopped,
-            "on-failure" => Policy::OnFailure(policy.maximum_retry_count.unsigned_abs()),
-            _ if self.host.auto_remove => Policy::Remove,
-            _ => Policy::No,
+            "always" => ExitPolicy::Always,
+            "unless-stopped" => ExitPolicy::UnlessStopped,
+            "on-failure" => ExitPolicy::OnFailure(policy.maximum_retry_count.unsigned_abs()),
+            _ if self.host.auto_remove => ExitPolicy::Remove,
+            _ => ExitPolicy::No,
         }
     }
 
@@ -76,7 +77,9 @@ impl Settings {
     }
 
     pub(crate) fn stop_grace(&self) -> Millis {
-        self.config.stop_timeout.map_or(limits::STOP_GRACE_DEFAULT, crate::request::grace_of)
+        self.config
+            .stop_timeout
+            .map_or(limits::STOP_GRACE_DEFAULT, crate::request::stop_grace_period)
     }
 
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &MountPoint> {
@@ -103,8 +106,8 @@ mod tests {
     #[test]
     fn recorded_settings_are_read_whole() {
         let text = include_str!("../tests/recorded/settings-1.json");
-        let settings: Settings = serde_json::from_str(text).unwrap();
-        assert_eq!((settings.policy(), settings.record.exit.code), (Policy::OnFailure(2), 3));
+        let settings: ContainerSettings = serde_json::from_str(text).unwrap();
+        assert_eq!((settings.policy(), settings.record.exit.code), (ExitPolicy::OnFailure(2), 3));
         assert_eq!(String::from_utf8(settings.to_bytes()).unwrap(), text.trim_end());
     }
 }

@@ -1,18 +1,21 @@
 //! Converts Docker's container settings into the runtime's configuration.
 
-use docker_api::object::create::{self, Config, HostConfig};
+use docker_api::object::create::{self, ContainerCreateConfig, HostConfig};
 use interfaces::runtime::ContainerConfig;
 use runtime::StandaloneConfig;
 use types::{
     ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver,
-    Privileges, SHIPPING_DRIVERS,
+    Privileges, REMOTE_LOG_DRIVERS,
 };
 
-use crate::Settings;
+use crate::ContainerSettings;
 use crate::request::{mounts, resources};
 
-pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<StandaloneConfig, Fault> {
-    let Settings { config, host, .. } = settings;
+pub(crate) fn runtime_config(
+    id: &str,
+    settings: &ContainerSettings,
+) -> Result<StandaloneConfig, Fault> {
+    let ContainerSettings { config, host, .. } = settings;
     let stored = settings.mounts.iter().map(|point| point.mount.clone());
     let spec = ContainerSpec {
         image: settings.image_id.clone(),
@@ -27,7 +30,7 @@ pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<Standalone
         open_stdin: config.open_stdin,
         mounts: stored.chain(mounts::tmpfs(host)).collect(),
         healthcheck: healthcheck(config),
-        ..of_host(host)?
+        ..host_spec(host)?
     };
     let driver = log_driver(host);
     let (log_file_bytes, log_files) = driver.rotation();
@@ -39,7 +42,7 @@ pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<Standalone
             labels: config.labels.clone(),
             log_file_bytes,
             log_files,
-            log_driver: SHIPPING_DRIVERS.contains(&driver.name.as_str()).then_some(driver),
+            log_driver: REMOTE_LOG_DRIVERS.contains(&driver.name.as_str()).then_some(driver),
             ..ContainerConfig::default()
         },
         image_name: config.image.clone(),
@@ -58,12 +61,12 @@ pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<Standalone
 }
 
 /// The part of the spec that comes from `HostConfig`, without mounts and limits.
-pub(crate) fn of_host(host: &HostConfig) -> Result<ContainerSpec, Fault> {
-    let request = |one: &create::DeviceRequest| DeviceRequest {
-        driver: one.driver.clone(),
-        count: one.count,
-        device_ids: one.device_ids.to_vec(),
-        capabilities: one.capabilities.to_vec(),
+pub(crate) fn host_spec(host: &HostConfig) -> Result<ContainerSpec, Fault> {
+    let request = |item: &create::DeviceRequest| DeviceRequest {
+        driver: item.driver.clone(),
+        count: item.count,
+        device_ids: item.device_ids.to_vec(),
+        capabilities: item.capabilities.to_vec(),
     };
     Ok(ContainerSpec {
         groups: host.group_add.to_vec(),
@@ -94,7 +97,7 @@ pub(crate) fn of_host(host: &HostConfig) -> Result<ContainerSpec, Fault> {
 }
 
 /// A shell that the request names takes the place of the image's.
-fn healthcheck(config: &Config) -> Option<Healthcheck> {
+fn healthcheck(config: &ContainerCreateConfig) -> Option<Healthcheck> {
     let mut check = config.healthcheck.clone()?;
     if !config.shell.is_empty() && check.test.first().is_some_and(|kind| kind == "CMD-SHELL") {
         check.test = [&["CMD".to_owned()], &config.shell[..], &check.test[1..]].concat();

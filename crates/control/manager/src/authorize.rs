@@ -5,25 +5,25 @@
 
 use base::Timestamp;
 use interfaces::store::Store;
-use pki::{Roles, require};
+use pki::{AllowedRoles, require_role};
 use state::Snapshot;
 use tonic::{Request, Status};
 use types::{ErrorCode, Fault, NodeId, NodeRole};
-use wire::status_of;
+use wire::fault_to_status;
 
 /// Returns the caller's node if its certificate has one of `roles` and it has not been removed. The
 /// leader also requires the store to agree. A follower may not know of a new manager yet, and only
 /// responds with the leader's address.
-pub(crate) fn check_caller<S: Store, T>(
+pub(crate) fn authorize_node<S: Store, T>(
     store: &S,
     request: &Request<T>,
-    roles: Roles,
+    roles: AllowedRoles,
     now: Timestamp,
 ) -> Result<NodeId, Status> {
-    let node = NodeId(require(request, roles, now)?.node);
+    let node = NodeId(require_role(request, roles, now)?.node);
     let view = store.snapshot();
     check_present(&view, node)?;
-    if roles == Roles::Manager && store.leadership().borrow().is_leader {
+    if roles == AllowedRoles::Manager && store.leadership().borrow().is_leader {
         check_manages(&view, node)?;
     }
     Ok(node)
@@ -31,12 +31,12 @@ pub(crate) fn check_caller<S: Store, T>(
 
 /// For calls that read or change the cluster. A follower may answer those from its own copy, so the
 /// store must always agree.
-pub(crate) fn check_manager<S: Store, T>(
+pub(crate) fn authorize_manager<S: Store, T>(
     store: &S,
     request: &Request<T>,
     now: Timestamp,
 ) -> Result<NodeId, Status> {
-    let node = NodeId(require(request, Roles::Manager, now)?.node);
+    let node = NodeId(require_role(request, AllowedRoles::Manager, now)?.node);
     let view = store.snapshot();
     check_present(&view, node)?;
     check_manages(&view, node)?;
@@ -45,7 +45,7 @@ pub(crate) fn check_manager<S: Store, T>(
 
 fn check_present(view: &Snapshot, node: NodeId) -> Result<(), Status> {
     match view.is_removed(node) {
-        true => Err(status_of(&removed(node))),
+        true => Err(fault_to_status(&removed_error(node))),
         false => Ok(()),
     }
 }
@@ -55,13 +55,13 @@ fn check_manages(view: &Snapshot, node: NodeId) -> Result<(), Status> {
         Some(NodeRole::Manager) => Ok(()),
         Some(NodeRole::Worker) | None => {
             let message = format!("Permission denied: node {node} is not a manager any more");
-            Err(status_of(&Fault::new(ErrorCode::PermissionDenied, message)))
+            Err(fault_to_status(&Fault::new(ErrorCode::PermissionDenied, message)))
         }
     }
 }
 
 /// The error for calls from a removed node, whose certificate is still valid.
-pub(crate) fn removed(node: NodeId) -> Fault {
+pub(crate) fn removed_error(node: NodeId) -> Fault {
     let message = format!("Permission denied: node {node} was removed from swarm");
     Fault::new(ErrorCode::PermissionDenied, message)
 }

@@ -4,34 +4,46 @@
 //! them.
 
 use base::Timestamp;
-use pki::{CaError, JoinToken, RootCa, trust_of};
+use pki::{CaError, JoinToken, RootCa, trust_digest};
 use state::{Change, Snapshot};
-use types::{Cluster, ErrorCode, Fault, NodeState, Succession};
+use types::{CaRotation, Cluster, ErrorCode, Fault, NodeState};
 
 /// The signing CA, with the cross-signed certificate and trusted roots that go out with each
 /// certificate.
-pub(crate) struct Authority {
+pub(crate) struct SigningCa {
     pub root: RootCa,
     /// Appended to the certificate, to link it to the CA that some nodes still trust.
-    pub link: String,
+    pub cross_signed: String,
     /// All that a node should trust.
     pub roots: String,
 }
 
-impl Authority {
-    pub(crate) fn of(cluster: &Cluster) -> Result<Self, Fault> {
+impl SigningCa {
+    pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self, Fault> {
         let read = |certificate, key| RootCa::from_pem(certificate, key).map_err(internal);
         let (known, key) = (&cluster.ca_certificate, &cluster.ca_key);
-        let Some(next) = &cluster.succession else {
-            return Ok(Self { root: read(known, key)?, link: String::new(), roots: known.clone() });
+        let Some(next) = &cluster.ca_rotation else {
+            return Ok(Self {
+                root: read(known, key)?,
+                cross_signed: String::new(),
+                roots: known.clone(),
+            });
         };
         let root = read(&next.certificate, &next.key)?;
-        Ok(Self { root, link: next.link.clone(), roots: known.clone() + &next.certificate })
+        Ok(Self {
+            root,
+            cross_signed: next.cross_signed.clone(),
+            roots: known.clone() + &next.certificate,
+        })
     }
 }
 
 /// Returns the change that starts a CA rotation.
-pub(crate) fn succeed(view: &Snapshot, cluster: &Cluster, now: Timestamp) -> Result<Change, Fault> {
+pub(crate) fn begin_rotation(
+    view: &Snapshot,
+    cluster: &Cluster,
+    now: Timestamp,
+) -> Result<Change, Fault> {
     let is_older = |node: &&std::sync::Arc<types::Node>| {
         node.status.state == NodeState::Ready && node.description.trust.is_empty()
     };
@@ -43,17 +55,18 @@ pub(crate) fn succeed(view: &Snapshot, cluster: &Cluster, now: Timestamp) -> Res
     let old = RootCa::from_pem(&cluster.ca_certificate, &cluster.ca_key).map_err(internal)?;
     let next = RootCa::generate(now).map_err(internal)?;
     let token = || -> Result<String, Fault> {
-        let drawn = JoinToken::mint(next.digest());
+        let drawn = JoinToken::generate(next.digest());
         let drawn = drawn.map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
         Ok(drawn.text().to_string())
     };
     let certificate = next.certificate_pem();
-    Ok(Change::BeginSuccession(Box::new(Succession {
-        link: old.link_to(&next, now).map_err(internal)?,
+    Ok(Change::BeginCaRotation(Box::new(CaRotation {
+        cross_signed: old.cross_sign(&next, now).map_err(internal)?,
         worker_token: token()?,
         manager_token: token()?,
-        trust_both: trust_of(&(cluster.ca_certificate.clone() + &certificate)).map_err(internal)?,
-        trust: trust_of(&certificate).map_err(internal)?,
+        trust_both: trust_digest(&(cluster.ca_certificate.clone() + &certificate))
+            .map_err(internal)?,
+        trust: trust_digest(&certificate).map_err(internal)?,
         key: next.key_pem().to_owned(),
         certificate,
     })))

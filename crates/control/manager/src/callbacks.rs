@@ -18,7 +18,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
 use types::NodeId;
 
-use crate::options::{CALL_LIMIT, CALLS_MAX, CALLS_PER_NODE_MAX};
+use crate::options::{CALL_TIMEOUT, CALLS_MAX, CALLS_PER_NODE_MAX};
 
 /// ALPN protocol name of connections that nodes open for a call: a node sends the number of the
 /// call first, then it answers requests of Docker's API.
@@ -26,25 +26,25 @@ pub const PROTOCOL: &[u8] = b"shoal-call";
 
 /// Calls that wait for their nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Calls(Arc<Mutex<Waiting>>);
+pub struct PendingCalls(Arc<Mutex<Waiting>>);
 
 type Waiting = BTreeMap<Id, (NodeId, oneshot::Sender<TlsConn>)>;
 
 /// One pending call, which is unregistered when this is dropped.
 #[derive(Debug)]
 pub(crate) struct PendingCall {
-    calls: Calls,
+    calls: PendingCalls,
     id: Id,
     arrived: oneshot::Receiver<TlsConn>,
 }
 
-impl Calls {
+impl PendingCalls {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a call to a node. Fails with a message if too many are pending.
-    pub(crate) fn expect(&self, id: Id, node: NodeId) -> Result<PendingCall, &'static str> {
+    pub(crate) fn register(&self, id: Id, node: NodeId) -> Result<PendingCall, &'static str> {
         let mut waiting = self.lock();
         if waiting.len() >= CALLS_MAX {
             return Err("too many requests wait for nodes");
@@ -64,9 +64,9 @@ impl Calls {
     }
 
     /// Finds out which call a connection is for.
-    async fn arrive(&self, mut connection: TlsConn) -> io::Result<()> {
+    async fn accept(&self, mut connection: TlsConn) -> io::Result<()> {
         let mut id = [0; 16];
-        timeout(CALL_LIMIT.as_duration(), connection.read_exact(&mut id)).await??;
+        timeout(CALL_TIMEOUT.as_duration(), connection.read_exact(&mut id)).await??;
         let peer = connection.connect_info().identity.map(|identity| NodeId(identity.node));
         let waits = Id::from_bytes(&id).zip(peer).and_then(|(id, node)| self.take(id, node));
         let waits = waits.ok_or_else(|| io::Error::other("nobody waits for it"))?;
@@ -78,8 +78,8 @@ impl Calls {
 
 impl PendingCall {
     /// The node's connection, once it is there.
-    pub(crate) async fn answered(mut self) -> Option<TlsConn> {
-        timeout(CALL_LIMIT.as_duration(), &mut self.arrived).await.ok()?.ok()
+    pub(crate) async fn wait_for_connection(mut self) -> Option<TlsConn> {
+        timeout(CALL_TIMEOUT.as_duration(), &mut self.arrived).await.ok()?.ok()
     }
 }
 
@@ -90,7 +90,10 @@ impl Drop for PendingCall {
 }
 
 /// Hands incoming node connections to their callers, until the stream ends.
-pub async fn take_answers(incoming: impl Stream<Item = io::Result<TlsConn>>, calls: Calls) {
+pub async fn accept_callbacks(
+    incoming: impl Stream<Item = io::Result<TlsConn>>,
+    calls: PendingCalls,
+) {
     let mut incoming: Pin<&mut _> = std::pin::pin!(incoming);
     let mut arriving = JoinSet::new();
     while let Some(accepted) = incoming.next().await {
@@ -101,7 +104,7 @@ pub async fn take_answers(incoming: impl Stream<Item = io::Result<TlsConn>>, cal
         }
         let calls = calls.clone();
         arriving.spawn(async move {
-            if let Err(error) = calls.arrive(connection).await {
+            if let Err(error) = calls.accept(connection).await {
                 tracing::debug!(%error, "a node's connection for a call is closed");
             }
         });
@@ -117,18 +120,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_waits_for_its_node_only_and_not_for_ever() {
-        let calls = Calls::default();
+    async fn a_call_accepts_only_its_node_and_times_out() {
+        let calls = PendingCalls::default();
         let (a, b) = (NodeId(id(1)), NodeId(id(2)));
-        let called = calls.expect(id(7), a).unwrap();
+        let called = calls.register(id(7), a).unwrap();
         assert!(calls.take(id(7), b).is_none(), "another node");
         assert!(calls.take(id(8), a).is_none(), "another number");
         assert!(calls.take(id(7), a).is_some());
         assert!(calls.take(id(7), a).is_none(), "once");
-        assert!(called.answered().await.is_none());
+        assert!(called.wait_for_connection().await.is_none());
         let waiting: Vec<_> =
-            (0..CALLS_PER_NODE_MAX as u128).map(|n| calls.expect(id(100 + n), a)).collect();
-        assert!(calls.expect(id(9), a).is_err() && calls.expect(id(9), b).is_ok());
+            (0..CALLS_PER_NODE_MAX as u128).map(|n| calls.register(id(100 + n), a)).collect();
+        assert!(calls.register(id(9), a).is_err() && calls.register(id(9), b).is_ok());
         drop(waiting);
         assert!(calls.lock().is_empty(), "who goes away takes its place along");
     }

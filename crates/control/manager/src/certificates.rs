@@ -7,28 +7,28 @@
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use base::{Id, IdSource, Timestamp};
+use base::{Id, IdGenerator, Timestamp};
 use interfaces::Clock;
 use interfaces::store::Store;
-use pki::{JoinToken, Roles, Subject};
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use pki::{AllowedRoles, CertificateSubject, JoinToken};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
 use types::{
     Availability, ErrorCode, Fault, ManagerStatus, Node, NodeDescription, NodeId, NodeRole,
     NodeSpec, NodeStatus,
 };
-use wire::status_of;
+use wire::fault_to_status;
 use wire::v1::bootstrap_server::Bootstrap;
 use wire::v1::certificates_server::Certificates;
 use wire::v1::membership_server::Membership;
 use wire::v1::{self};
 
-use crate::api::settings_of;
-use crate::authority::Authority;
-use crate::authorize::{check_caller, removed};
+use crate::api::cluster_record;
+use crate::authorize::{authorize_node, removed_error};
+use crate::ca::SigningCa;
 use crate::dispatcher_addresses;
-use crate::leader::{fault_of_proposal, not_leader};
-use crate::membership::until_let_go;
+use crate::leader::{not_leader, proposal_fault};
+use crate::membership::wait_until_demoted;
 
 /// Bytes of a host name that a joining node may bring.
 const HOSTNAME_BYTES_MAX: usize = 255;
@@ -38,16 +38,16 @@ const HOSTNAME_BYTES_MAX: usize = 255;
 pub struct CertificateApi<S, C> {
     store: S,
     clock: C,
-    ids: Arc<Mutex<IdSource>>,
+    ids: Arc<Mutex<IdGenerator>>,
 }
 
 impl<S: Store, C: Clock> CertificateApi<S, C> {
-    pub fn new(store: S, clock: C, ids: IdSource) -> Self {
+    pub fn new(store: S, clock: C, ids: IdGenerator) -> Self {
         Self { store, clock, ids: Arc::new(Mutex::new(ids)) }
     }
 
-    fn mint(&self) -> Id {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner).mint()
+    fn new_id(&self) -> Id {
+        self.ids.lock().unwrap_or_else(PoisonError::into_inner).generate()
     }
 
     fn check_leads(&self) -> Result<(), Fault> {
@@ -58,13 +58,12 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         }
     }
 
-    async fn write(&self, author: Author, change: Change) -> Result<(), Fault> {
+    async fn write(&self, author: ChangeAuthor, change: Change) -> Result<(), Fault> {
         let atoms = vec![ChangeSet::one(author, change)];
         let proposal = Proposal::new(self.clock.now(), atoms);
-        let applied =
-            self.store.propose(proposal).await.map_err(|error| fault_of_proposal(&error))?;
+        let applied = self.store.propose(proposal).await.map_err(|error| proposal_fault(&error))?;
         match applied.results.into_iter().next() {
-            Some(Err(refusal)) => Err(refusal.to_fault()),
+            Some(Err(rejection)) => Err(rejection.to_fault()),
             _ => Ok(()),
         }
     }
@@ -89,11 +88,11 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             _ => return Err(Fault::invalid("--availability", "is unknown")),
         };
         let role = self.role_of(&token)?;
-        let id = NodeId(self.mint());
+        let id = NodeId(self.new_id());
         let issued = self.sign(&request.csr, id, role)?;
         let node = Node {
             id,
-            meta: types::Meta::default(),
+            meta: types::ObjectMeta::default(),
             spec: NodeSpec { role, availability, ..NodeSpec::default() },
             description: NodeDescription {
                 hostname: request.hostname,
@@ -106,33 +105,33 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             certificate_expires: self.expiry()?,
             available_since: base::Timestamp::ZERO,
         };
-        self.write(Author::Api, Change::CreateNode(Box::new(node))).await?;
+        self.write(ChangeAuthor::Api, Change::CreateNode(Box::new(node))).await?;
         tracing::info!(node.id = %id, role = role.name(), "node joined");
         Ok(issued)
     }
 
     /// Readmits, as a worker, a node that joined after the restored backup was written.
-    pub(crate) async fn readmit(&self, identity: &pki::Identity) -> Result<(), Fault> {
+    pub(crate) async fn readmit(&self, identity: &pki::NodeIdentity) -> Result<(), Fault> {
         let (view, id) = (self.store.snapshot(), NodeId(identity.node));
         // The backup can't distinguish such a node from one that joined and was then removed.
         let is_recent =
-            view.restoration().is_some_and(|restored| restored.is_recent(self.clock.now()));
+            view.restore_info().is_some_and(|restored| restored.is_recent(self.clock.now()));
         if !is_recent || view.node(id).is_some() || self.check_leads().is_err() {
             return Ok(());
         }
         let node = Node::new(id, NodeRole::Worker, identity.not_after);
-        self.write(Author::Api, Change::CreateNode(Box::new(node))).await
+        self.write(ChangeAuthor::Api, Change::CreateNode(Box::new(node))).await
     }
 
     fn expiry(&self) -> Result<base::Timestamp, Fault> {
         let view = self.store.snapshot();
-        Ok(self.clock.now() + settings_of(&view)?.spec.certificate_expiry)
+        Ok(self.clock.now() + cluster_record(&view)?.spec.certificate_expiry)
     }
 
     /// Returns the role that a token grants, comparing in constant time.
     fn role_of(&self, token: &JoinToken) -> Result<NodeRole, Fault> {
         let view = self.store.snapshot();
-        let cluster = settings_of(&view)?;
+        let cluster = cluster_record(&view)?;
         let same = |text: &str| JoinToken::from_str(text).is_ok_and(|known| known == *token);
         match (same(&cluster.worker_token), same(&cluster.manager_token)) {
             (_, true) => Ok(NodeRole::Manager),
@@ -148,10 +147,10 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
     async fn renew_for(&self, node: NodeId, csr: &str) -> Result<v1::IssueResponse, Fault> {
         self.check_leads()?;
         let view = self.store.snapshot();
-        let known = view.node(node).ok_or_else(|| removed(node))?;
+        let known = view.node(node).ok_or_else(|| removed_error(node))?;
         let issued = self.sign(csr, node, known.role)?;
         let expires = self.expiry()?;
-        self.write(Author::Cluster, Change::SetNodeCertificate { id: node, expires }).await?;
+        self.write(ChangeAuthor::Cluster, Change::SetNodeCertificate { id: node, expires }).await?;
         Ok(issued)
     }
 
@@ -166,7 +165,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             return Err(Fault::invalid("--advertise-addr", "must be an address and a port"));
         }
         let view = self.store.snapshot();
-        let known = view.node(node).ok_or_else(|| removed(node))?;
+        let known = view.node(node).ok_or_else(|| removed_error(node))?;
         let (reads, written) = (format_level.max(1), view.format_level());
         if reads < written {
             let message = format!(
@@ -181,23 +180,23 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         // 63 random bits, so that it is never reused and differs from the node ID.
-        let raft_id = (self.mint().as_u128() as u64 >> 1).max(1);
+        let raft_id = (self.new_id().as_u128() as u64 >> 1).max(1);
         let manager = Some(ManagerStatus { raft_id, address });
-        self.write(Author::Cluster, Change::SetNodeManager { id: node, manager }).await?;
+        self.write(ChangeAuthor::Cluster, Change::SetNodeManager { id: node, manager }).await?;
         Ok(raft_id)
     }
 
     async fn leave_managers(&self, node: NodeId) -> Result<(), Fault> {
         self.check_leads()?;
         let view = self.store.snapshot();
-        let known = view.node(node).ok_or_else(|| removed(node))?;
+        let known = view.node(node).ok_or_else(|| removed_error(node))?;
         if known.spec.role == NodeRole::Manager {
             cluster::check_demotion(&view, known, &self.store.members())?;
             let spec = NodeSpec { role: NodeRole::Worker, ..known.spec.clone() };
             let change = Change::UpdateNode { id: node, expect: known.meta.spec_version, spec };
-            self.write(Author::Api, change).await?;
+            self.write(ChangeAuthor::Api, change).await?;
         }
-        if until_let_go(&self.store, &self.clock, node).await {
+        if wait_until_demoted(&self.store, &self.clock, node).await {
             return Ok(());
         }
         Err(Fault::new(ErrorCode::TimedOut, "the managers have not let this node go yet"))
@@ -210,22 +209,22 @@ fn sign(
     (node, role): (NodeId, NodeRole),
     now: Timestamp,
 ) -> Result<v1::IssueResponse, Fault> {
-    let cluster = settings_of(view)?;
-    let authority = Authority::of(cluster)?;
+    let cluster = cluster_record(view)?;
+    let ca = SigningCa::from_cluster(cluster)?;
     let pki_role = match role {
-        NodeRole::Manager => pki::Role::Manager,
-        NodeRole::Worker => pki::Role::Worker,
+        NodeRole::Manager => pki::CertificateRole::Manager,
+        NodeRole::Worker => pki::CertificateRole::Worker,
     };
-    let subject = Subject { node: node.0, role: pki_role, cluster: cluster.id.0 };
-    let issued = authority
+    let subject = CertificateSubject { node: node.0, role: pki_role, cluster: cluster.id.0 };
+    let issued = ca
         .root
         .issue(csr, &subject, cluster.spec.certificate_expiry, now)
         .map_err(|error| Fault::invalid("csr", error.to_string()))?;
     Ok(v1::IssueResponse {
-        node_id: wire::bytes_of(node.0),
-        cluster_id: wire::bytes_of(cluster.id.0),
-        certificate: issued.chain_pem + &authority.link,
-        root: authority.roots,
+        node_id: wire::id_bytes(node.0),
+        cluster_id: wire::id_bytes(cluster.id.0),
+        certificate: issued.chain_pem + &ca.cross_signed,
+        root: ca.roots,
         role: role as i32,
         managers: dispatcher_addresses(view),
     })
@@ -240,7 +239,7 @@ pub fn sign_for_itself(
     csr: &str,
     now: Timestamp,
 ) -> Result<v1::IssueResponse, Fault> {
-    let known = view.node(node).ok_or_else(|| removed(node))?;
+    let known = view.node(node).ok_or_else(|| removed_error(node))?;
     sign(view, csr, (node, known.role), now)
 }
 
@@ -249,8 +248,8 @@ fn trim_field(text: &str) -> String {
     text.trim_start_matches("--token: ").to_owned()
 }
 
-fn answer<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|fault| status_of(&fault))
+fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(|fault| fault_to_status(&fault))
 }
 
 #[tonic::async_trait]
@@ -260,7 +259,7 @@ impl<S: Store, C: Clock> Bootstrap for CertificateApi<S, C> {
         _: Request<v1::GetRootRequest>,
     ) -> Result<Response<v1::GetRootResponse>, Status> {
         let view = self.store.snapshot();
-        answer(settings_of(&view).map(|cluster| {
+        to_response(cluster_record(&view).map(|cluster| {
             let path = match cluster.data_path_port {
                 0 => u32::from(types::limits::DATA_PATH_PORT_DEFAULT),
                 port => port,
@@ -275,7 +274,7 @@ impl<S: Store, C: Clock> Bootstrap for CertificateApi<S, C> {
         &self,
         request: Request<v1::IssueRequest>,
     ) -> Result<Response<v1::IssueResponse>, Status> {
-        answer(self.issue_new(request.into_inner()).await)
+        to_response(self.issue_new(request.into_inner()).await)
     }
 }
 
@@ -285,8 +284,8 @@ impl<S: Store, C: Clock> Certificates for CertificateApi<S, C> {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::IssueResponse>, Status> {
-        let node = check_caller(&self.store, &request, Roles::AnyNode, self.clock.now())?;
-        answer(self.renew_for(node, &request.into_inner().csr).await)
+        let node = authorize_node(&self.store, &request, AllowedRoles::AnyNode, self.clock.now())?;
+        to_response(self.renew_for(node, &request.into_inner().csr).await)
     }
 }
 
@@ -296,16 +295,16 @@ impl<S: Store, C: Clock> Membership for CertificateApi<S, C> {
         &self,
         request: Request<v1::MembershipJoinRequest>,
     ) -> Result<Response<v1::MembershipJoinResponse>, Status> {
-        let node = check_caller(&self.store, &request, Roles::Manager, self.clock.now())?;
+        let node = authorize_node(&self.store, &request, AllowedRoles::Manager, self.clock.now())?;
         let raft_id = self.join_managers(node, request.into_inner()).await;
-        answer(raft_id.map(|raft_id| v1::MembershipJoinResponse { raft_id }))
+        to_response(raft_id.map(|raft_id| v1::MembershipJoinResponse { raft_id }))
     }
 
     async fn leave(
         &self,
         request: Request<v1::MembershipLeaveRequest>,
     ) -> Result<Response<v1::MembershipLeaveResponse>, Status> {
-        let node = check_caller(&self.store, &request, Roles::Manager, self.clock.now())?;
-        answer(self.leave_managers(node).await.map(|()| v1::MembershipLeaveResponse {}))
+        let node = authorize_node(&self.store, &request, AllowedRoles::Manager, self.clock.now())?;
+        to_response(self.leave_managers(node).await.map(|()| v1::MembershipLeaveResponse {}))
     }
 }

@@ -5,26 +5,27 @@
 use std::time::Duration;
 
 use dispatch::{
-    ImageSource, Transfers, decide_name, decide_offer, decide_prune, decide_withdrawal, may_fetch,
+    ImageSource, ImageTransfers, decide_name, decide_offer, decide_prune, decide_withdrawal,
+    may_fetch,
 };
 use interfaces::{Clock, Store};
-use state::{Author, Change, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use types::{ErrorCode, Fault, Node, NodeId, limits};
 use wire::v1::image_report::Report;
 use wire::v1::{ImageReport, PeerReply, PeerRequest};
 
-use crate::authorize::removed;
-use crate::fault_of_proposal;
-use crate::peers::{Exchange, refusal};
+use crate::authorize::removed_error;
+use crate::proposal_fault;
+use crate::relay::{PeerRelay, refusal};
 
 /// After this long, a node that waits for a sender is told to retry.
-const TURN_WAIT: Duration = Duration::from_secs(5);
+const SENDER_WAIT: Duration = Duration::from_secs(5);
 
 /// An image transfer in progress.
 pub(crate) struct Transfer {
-    transfers: watch::Sender<Transfers>,
+    transfers: watch::Sender<ImageTransfers>,
     image: String,
     pub from: NodeId,
     to: NodeId,
@@ -36,8 +37,12 @@ impl Drop for Transfer {
     }
 }
 
-impl Exchange {
-    pub(crate) async fn take_report(&self, node: NodeId, report: ImageReport) -> Result<(), Fault> {
+impl PeerRelay {
+    pub(crate) async fn handle_image_report(
+        &self,
+        node: NodeId,
+        report: ImageReport,
+    ) -> Result<(), Fault> {
         let store = &self.api.store;
         // Otherwise two workers could both find a name free, or two image replicas could both
         // prune. The many reports of a rollout store nothing, and must not block the others.
@@ -45,13 +50,13 @@ impl Exchange {
             Some(Report::Fetched(_)) => None,
             _ => Some(self.reporting.lock().await),
         };
-        store.read_barrier().await.map_err(|error| fault_of_proposal(&error))?;
+        store.read_barrier().await.map_err(|error| proposal_fault(&error))?;
         let view = store.snapshot();
         if view.format_level() < limits::PEERS_LEVEL {
             let message = "images reach other nodes once all managers are upgraded";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        let sender = view.node(node).ok_or_else(|| removed(node))?;
+        let sender = view.node(node).ok_or_else(|| removed_error(node))?;
         let records = match report.report.ok_or_else(|| Fault::invalid("report", "is missing"))? {
             Report::Named(image) => Vec::from_iter(decide_name(&view, sender, image.try_into()?)?),
             Report::Offered(image) => {
@@ -76,10 +81,10 @@ impl Exchange {
             return Ok(());
         }
         let changes = records.into_iter().map(Box::new).map(Change::SetImage).collect();
-        let atom = ChangeSet { author: Author::Api, changes };
+        let atom = ChangeSet { author: ChangeAuthor::Api, changes };
         let applied = store.propose(Proposal::new(self.api.now(), vec![atom])).await;
-        let results = applied.map_err(|error| fault_of_proposal(&error))?.results;
-        results.into_iter().try_for_each(|result| result.map_err(|refusal| refusal.to_fault()))
+        let results = applied.map_err(|error| proposal_fault(&error))?.results;
+        results.into_iter().try_for_each(|result| result.map_err(|rejection| rejection.to_fault()))
     }
 
     /// Waits for a node that is free to send the image; the error is the answer to the request.
@@ -88,7 +93,7 @@ impl Exchange {
         to: NodeId,
         request: &PeerRequest,
     ) -> Result<Transfer, PeerReply> {
-        let (image, deadline) = (&request.image, Instant::now() + TURN_WAIT);
+        let (image, deadline) = (&request.image, Instant::now() + SENDER_WAIT);
         let avoid: Vec<NodeId> = wire::ids(&request.avoid, "avoid").map_err(refusal)?;
         let mut changes = self.transfers.subscribe();
         loop {

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use docker_api::{Body, Line};
+use docker_api::{Body, HttpConnection};
 use http::{Request, Response, StatusCode};
 use interfaces::AnyStore;
 use interfaces::store::{Leadership, ProposeError, Store};
-use pki::{Connector, ExpectedPeer, NodeTls};
+use pki::{ExpectedPeer, NodeTls, TlsDialer};
 use tonic::transport::Channel;
 use types::{ErrorCode, Fault};
 use wire::v1;
@@ -19,7 +19,7 @@ use wire::v1::control_client::ControlClient;
 /// The ALPN protocol for Docker API requests between managers.
 pub const PROTOCOL: &[u8] = b"shoal-engine";
 /// How many successive leaders a read is forwarded to, before this manager answers it itself.
-pub const LEADERS_ASKED_MAX: usize = 2;
+pub const FORWARD_ATTEMPTS_MAX: usize = 2;
 /// Connections to the leader that are kept for the next request.
 const IDLE_MAX: usize = 16;
 
@@ -44,13 +44,13 @@ pub fn not_leader(leader: Option<&str>) -> Fault {
 
 /// The fault of a change whose leader cannot be reached.
 #[must_use]
-pub fn leader_away(address: &str) -> Fault {
+pub fn leader_unreachable(address: &str) -> Fault {
     not_leader(None).hint(format!("the last known leader, {address}, is away"))
 }
 
 /// Converts any proposal error into a fault.
 #[must_use]
-pub fn fault_of_proposal(error: &ProposeError) -> Fault {
+pub fn proposal_fault(error: &ProposeError) -> Fault {
     let code = match error {
         ProposeError::NotLeader { leader } => return not_leader(leader.as_deref()),
         ProposeError::NoQuorum => return not_leader(None),
@@ -77,48 +77,48 @@ pub async fn unless_replaced<T>(
 ) -> Option<T> {
     tokio::select! {
         biased;
-        answer = call => Some(answer),
+        response = call => Some(response),
         () = replaced => None,
     }
 }
 
 /// The connections from this manager to the leader. Clones share them.
 #[derive(Clone)]
-pub struct Leader {
+pub struct LeaderClient {
     store: AnyStore,
     tls: Arc<NodeTls>,
     /// For calls of gRPC, kept while the leader stays the same.
     channel: Arc<Mutex<Option<(String, Channel)>>>,
-    lines: Arc<Lines>,
+    pool: Arc<ConnectionPool>,
     /// A wait for a leader has timed out. Until there is one again, requests don't wait.
     given_up: Arc<AtomicBool>,
 }
 
 /// Where the leader is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Whereabouts {
-    Here,
+pub enum LeaderLocation {
+    Local,
     /// At this address.
-    There(String),
-    Nowhere,
+    Remote(String),
+    NoLeader,
 }
 
 /// Result of forwarding a request to the leader.
-pub enum Forwarded {
+pub enum ForwardOutcome {
     Answered(Response<Body>),
     /// The leader did not accept the connection.
     Unreachable,
     /// The leader is of a release that does not know this protocol.
-    Older(Box<Request<Body>>),
+    LegacyLeader(Box<Request<Body>>),
     /// The request was sent, and then the connection broke.
     Lost,
 }
 
-impl Leader {
+impl LeaderClient {
     pub(crate) fn new(store: AnyStore, tls: Arc<NodeTls>) -> Result<Self, pki::TlsError> {
         let connector = pki::connector_for(&tls, ExpectedPeer::default(), PROTOCOL)?;
-        let lines = Arc::new(Lines { connector, idle: Mutex::default() });
-        Ok(Self { store, tls, channel: Arc::default(), lines, given_up: Arc::default() })
+        let pool = Arc::new(ConnectionPool { connector, idle: Mutex::default() });
+        Ok(Self { store, tls, channel: Arc::default(), pool, given_up: Arc::default() })
     }
 
     /// Address of the last known leader.
@@ -129,7 +129,7 @@ impl Leader {
 
     /// Finds the leader, waiting for an election in progress. One takes less than a second, and
     /// requests meanwhile would fail or get stale answers.
-    pub async fn whereabouts(&self) -> Whereabouts {
+    pub async fn locate(&self) -> LeaderLocation {
         let own = self.store.raft_id();
         let leads = move |now: &Leadership| {
             now.is_leader || now.leader.as_ref().is_some_and(|(id, _)| *id != own)
@@ -144,37 +144,37 @@ impl Leader {
             self.given_up.store(false, Ordering::Relaxed);
         }
         match now.leader {
-            _ if now.is_leader => Whereabouts::Here,
-            Some((id, address)) if id != own => Whereabouts::There(address),
-            _ => Whereabouts::Nowhere,
+            _ if now.is_leader => LeaderLocation::Local,
+            Some((id, address)) if id != own => LeaderLocation::Remote(address),
+            _ => LeaderLocation::NoLeader,
         }
     }
 
     /// `true` if a leader with a quorum answers a query. If that is another node, it has also
     /// accepted this node as a manager.
-    pub async fn answers(&self) -> bool {
-        let address = match self.whereabouts().await {
-            Whereabouts::Here => return self.store.read_barrier().await.is_ok(),
-            Whereabouts::Nowhere => return false,
-            Whereabouts::There(address) => address,
+    pub async fn is_confirmed(&self) -> bool {
+        let address = match self.locate().await {
+            LeaderLocation::Local => return self.store.read_barrier().await.is_ok(),
+            LeaderLocation::NoLeader => return false,
+            LeaderLocation::Remote(address) => address,
         };
         let Ok(channel) = self.channel(&address) else { return false };
         // Every release answers this call and reports how fresh the result is. No node has this ID,
         // so the response stays small.
         let none = v1::ListNodesRequest { ids: vec!["-".to_owned()], ..Default::default() };
-        let answer = ControlClient::new(channel).list_nodes(none).await;
-        let freshness = answer.ok().and_then(|answer| answer.into_inner().freshness);
+        let response = ControlClient::new(channel).list_nodes(none).await;
+        let freshness = response.ok().and_then(|response| response.into_inner().freshness);
         freshness.is_some_and(|fresh| fresh.leader_known && fresh.behind_ms == 0)
     }
 
     /// Returns when another manager takes over. Calls to the old leader can then be abandoned,
     /// since its connection may take a while to fail.
-    pub fn replaced(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_until_replaced(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leadership = self.store.leadership();
-        let asked = leadership.borrow_and_update().leader.as_ref().map(|(id, _)| *id);
+        let requested = leadership.borrow_and_update().leader.as_ref().map(|(id, _)| *id);
         async move {
             let another = leadership
-                .wait_for(|now| now.leader.as_ref().is_some_and(|(id, _)| Some(*id) != asked));
+                .wait_for(|now| now.leader.as_ref().is_some_and(|(id, _)| Some(*id) != requested));
             if another.await.is_err() {
                 // The store has ended; the call itself will notice.
                 std::future::pending::<()>().await;
@@ -183,8 +183,8 @@ impl Leader {
     }
 
     /// Forwards a Docker API request unchanged.
-    pub async fn forward(&self, address: &str, request: Request<Body>) -> Forwarded {
-        self.lines.forward(address, request).await
+    pub async fn forward(&self, address: &str, request: Request<Body>) -> ForwardOutcome {
+        self.pool.forward(address, request).await
     }
 
     /// A channel to the leader at `address`, for the gRPC of the first release.
@@ -210,28 +210,28 @@ impl Leader {
 }
 
 /// Idle connections to the leader.
-struct Lines {
-    connector: Connector,
+struct ConnectionPool {
+    connector: TlsDialer,
     /// With the address that each leads to.
-    idle: Mutex<Vec<(String, Line)>>,
+    idle: Mutex<Vec<(String, HttpConnection)>>,
 }
 
-impl Lines {
-    async fn forward(&self, address: &str, mut request: Request<Body>) -> Forwarded {
+impl ConnectionPool {
+    async fn forward(&self, address: &str, mut request: Request<Body>) -> ForwardOutcome {
         while let Some(mut line) = self.take(address) {
             match line.send(request).await {
-                Ok(answer) => return self.answered(address, line, answer),
+                Ok(response) => return self.answered(address, line, response),
                 // The connection was closed meanwhile, and nothing was sent.
                 Err(unsent) => match unsent.request {
                     Some(unsent) => request = *unsent,
-                    None => return Forwarded::Lost,
+                    None => return ForwardOutcome::Lost,
                 },
             }
         }
         let opened = match self.connector.open(address).await {
-            Ok(stream) => Line::open(stream).await,
+            Ok(stream) => HttpConnection::open(stream).await,
             Err(error) if pki::is_unknown_protocol(&error) => {
-                return Forwarded::Older(Box::new(request));
+                return ForwardOutcome::LegacyLeader(Box::new(request));
             }
             Err(error) => Err(error),
         };
@@ -239,31 +239,36 @@ impl Lines {
             Ok(line) => line,
             Err(error) => {
                 tracing::debug!(address, %error, "the leader cannot be reached");
-                return Forwarded::Unreachable;
+                return ForwardOutcome::Unreachable;
             }
         };
         match line.send(request).await {
-            Ok(answer) => self.answered(address, line, answer),
+            Ok(response) => self.answered(address, line, response),
             Err(unsent) if pki::is_unknown_protocol(&unsent.error) => match unsent.request {
-                Some(request) => Forwarded::Older(request),
-                None => Forwarded::Lost,
+                Some(request) => ForwardOutcome::LegacyLeader(request),
+                None => ForwardOutcome::Lost,
             },
-            Err(unsent) if unsent.request.is_some() => Forwarded::Unreachable,
-            Err(_) => Forwarded::Lost,
+            Err(unsent) if unsent.request.is_some() => ForwardOutcome::Unreachable,
+            Err(_) => ForwardOutcome::Lost,
         }
     }
 
-    fn answered(&self, address: &str, line: Line, answer: Response<Body>) -> Forwarded {
+    fn answered(
+        &self,
+        address: &str,
+        line: HttpConnection,
+        response: Response<Body>,
+    ) -> ForwardOutcome {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(known, line)| known == address && !line.is_closed());
-        if idle.len() < IDLE_MAX && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if idle.len() < IDLE_MAX && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             idle.push((address.to_owned(), line));
         }
-        Forwarded::Answered(answer)
+        ForwardOutcome::Answered(response)
     }
 
     /// Takes a connection whose last response is complete.
-    fn take(&self, address: &str) -> Option<Line> {
+    fn take(&self, address: &str) -> Option<HttpConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let at = idle.iter().position(|(known, line)| known == address && line.is_ready())?;
         Some(idle.swap_remove(at).1)

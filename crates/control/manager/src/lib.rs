@@ -5,27 +5,29 @@
 //! interface. Leader duties only run while this manager leads.
 
 pub mod api;
-mod authority;
 mod authorize;
-mod calls;
+mod ca;
+mod callbacks;
 pub mod certificates;
-mod connections;
 pub mod dispatcher;
 mod images;
 pub mod leader;
+pub mod may_lead;
 pub mod membership;
+mod network_connect;
 pub mod options;
-pub mod peers;
+pub mod raft_settings;
 pub mod reconcile;
+pub mod relay;
 mod server;
-pub mod standing;
-pub mod tuning;
 
-pub use api::{ClusterApi, EventLog, Freshness, LogBroker, OlderLeader, Turn, fresh_unlock_key};
-pub use calls::{Calls, PROTOCOL as CALL_PROTOCOL, take_answers};
+pub use api::{
+    ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LegacyLeader, LogBroker, new_unlock_key,
+};
+pub use callbacks::{PROTOCOL as CALL_PROTOCOL, PendingCalls, accept_callbacks};
 pub use certificates::{CertificateApi, sign_for_itself};
 pub(crate) use dispatcher::dispatcher_addresses;
 pub use dispatcher::{Dispatcher, DispatcherHandle};
-pub use leader::{Leader, PROTOCOL as ENGINE_PROTOCOL, fault_of_proposal, not_leader};
-pub use options::Timing;
-pub use server::{Answerer, Managers, router, serve_managers};
+pub use leader::{LeaderClient, PROTOCOL as ENGINE_PROTOCOL, not_leader, proposal_fault};
+pub use options::ManagerTiming;
+pub use server::{ForwardedHandler, ManagerServices, router, serve_managers};

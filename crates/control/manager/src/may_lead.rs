@@ -4,28 +4,28 @@
 //! store eventually does so anyway.
 
 use base::Millis;
-use cluster::may_stand;
+use cluster::may_campaign;
 use interfaces::Clock;
 use interfaces::store::Store;
 use tokio::sync::watch;
 
-use crate::options::Timing;
+use crate::options::ManagerTiming;
 
 /// Calls `tell` whenever the permission changes, until shutdown.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
-    timing: Timing,
+    timing: ManagerTiming,
     tell: impl Fn(bool) + Send,
     mut shutdown: watch::Receiver<bool>,
 ) {
-    let mut told = true;
+    let mut reported = true;
     loop {
-        let stands = may_stand(&store.snapshot(), store.raft_id());
-        if stands != told {
+        let stands = may_campaign(&store.snapshot(), store.raft_id());
+        if stands != reported {
             tracing::warn!(stands, "whether this manager may lead has changed");
             tell(stands);
-            told = stands;
+            reported = stands;
         }
         let at = Millis(clock.monotonic().0 + timing.membership_period.0);
         tokio::select! {

@@ -4,7 +4,7 @@
 //! step is safe.
 
 use base::Millis;
-use cluster::{Step, decide_format_level, decide_membership, decide_succession};
+use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_membership};
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::Proposal;
@@ -12,13 +12,13 @@ use tokio::sync::watch;
 use types::NodeId;
 
 use crate::dispatcher::DispatcherHandle;
-use crate::options::Timing;
+use crate::options::ManagerTiming;
 
 /// Runs while the manager does; acts while it leads.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
-    timing: Timing,
+    timing: ManagerTiming,
     dispatcher: DispatcherHandle,
     mut shutdown: watch::Receiver<bool>,
 ) {
@@ -38,9 +38,13 @@ pub async fn run<S: Store, C: Clock>(
     }
 }
 
-/// Waits until a demoted node has left Raft. Returns `false` if it hasn't after [`LET_GO_MAX`].
-pub(crate) async fn until_let_go<S: Store, C: Clock>(store: &S, clock: &C, node: NodeId) -> bool {
-    let deadline = Millis(clock.monotonic().0 + LET_GO_MAX.0);
+/// Waits until a demoted node has left Raft. Returns `false` if it hasn't after [`DEMOTION_WAIT_MAX`].
+pub(crate) async fn wait_until_demoted<S: Store, C: Clock>(
+    store: &S,
+    clock: &C,
+    node: NodeId,
+) -> bool {
+    let deadline = Millis(clock.monotonic().0 + DEMOTION_WAIT_MAX.0);
     loop {
         // A leader that was demoted itself gets no further updates.
         let is_let_go = store.snapshot().node(node).is_none_or(|node| node.manager.is_none());
@@ -51,18 +55,18 @@ pub(crate) async fn until_let_go<S: Store, C: Clock>(store: &S, clock: &C, node:
         if now >= deadline {
             return false;
         }
-        clock.sleep_until(Millis(now.0 + LET_GO_POLL.0)).await;
+        clock.sleep_until(Millis(now.0 + DEMOTION_POLL_PERIOD.0)).await;
     }
 }
 
-const LET_GO_MAX: Millis = Millis::from_secs(20);
-const LET_GO_POLL: Millis = Millis(50);
+const DEMOTION_WAIT_MAX: Millis = Millis::from_secs(20);
+const DEMOTION_POLL_PERIOD: Millis = Millis(50);
 
 async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherHandle) {
     let (view, members) = (store.snapshot(), store.members());
     let step = decide_membership(&view, &members, store.raft_id())
-        .or_else(|| decide_format_level(&view, &members, &dispatcher.levels()))
-        .or_else(|| decide_succession(&view, clock.now()));
+        .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
+        .or_else(|| decide_ca_rotation(&view, clock.now()));
     let Some(step) = step else { return };
     tracing::info!(?step, "changing the managers");
     if let Err(error) = perform(store, clock, step).await {
@@ -70,15 +74,19 @@ async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherH
     }
 }
 
-async fn perform<S: Store, C: Clock>(store: &S, clock: &C, step: Step) -> Result<(), ProposeError> {
+async fn perform<S: Store, C: Clock>(
+    store: &S,
+    clock: &C,
+    step: MembershipStep,
+) -> Result<(), ProposeError> {
     match step {
-        Step::AddLearner { raft_id, node, address } => {
+        MembershipStep::AddLearner { raft_id, node, address } => {
             store.add_learner(raft_id, node, address).await
         }
-        Step::Promote { raft_id } => store.promote(raft_id).await,
-        Step::Remove { raft_id } => store.remove(raft_id).await,
-        Step::TransferLeadership { to } => store.transfer_leadership(to).await,
-        Step::Write(atom) => {
+        MembershipStep::Promote { raft_id } => store.promote(raft_id).await,
+        MembershipStep::Remove { raft_id } => store.remove(raft_id).await,
+        MembershipStep::TransferLeadership { to } => store.transfer_leadership(to).await,
+        MembershipStep::Write(atom) => {
             let proposal = Proposal::new(clock.now(), vec![atom]);
             store.propose(proposal).await.map(drop)
         }

@@ -4,30 +4,31 @@
 
 use std::net::IpAddr;
 
-use allocator::{Connecting, connect, place_guest};
+use allocator::{ConnectOutcome, allocate_external_endpoint, connect};
 use interfaces::Clock;
 use interfaces::store::Store;
-use state::{Author, Change, ChangeSet, Proposal, Refusal, Snapshot};
+use state::{ApplyError, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use types::{
-    Attachment, Connection, ErrorCode, Fault, Guest, NetworkDriver, NetworkId, NodeId, Task, TaskId,
+    Attachment, ErrorCode, ExternalEndpoint, Fault, NetworkConnection, NetworkDriver, NetworkId,
+    NodeId, Task, TaskId,
 };
 use wire::v1;
 
 use crate::api::find;
-use crate::leader::{fault_of_proposal, not_leader};
+use crate::leader::{not_leader, proposal_fault};
 
 /// Retries are needed if another request takes the same address, or the network has to grow first.
 const TRIES_MAX: u32 = 8;
 
 /// The part of the dispatcher service that handles these requests.
-pub(crate) struct Connections<'a, S, C> {
+pub(crate) struct NetworkConnector<'a, S, C> {
     pub(crate) store: &'a S,
     pub(crate) clock: &'a C,
     /// Node that sent the request.
     pub(crate) node: NodeId,
 }
 
-impl<S: Store, C: Clock> Connections<'_, S, C> {
+impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
     /// Resolves a network reference that a user typed on the node.
     pub(crate) async fn find(
         &self,
@@ -37,7 +38,7 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
         let view = self.store.snapshot();
         let network = find::network(&view, &request.r#ref)?;
         Ok(v1::FoundNetwork {
-            id: wire::bytes_of(network.id.0),
+            id: wire::id_bytes(network.id.0),
             name: network.spec.name.clone(),
             attachable: network.spec.attachable,
         })
@@ -48,48 +49,56 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
         request: v1::ConnectTaskRequest,
     ) -> Result<v1::ConnectTaskResponse, Fault> {
         self.check_leads()?;
-        let wish = ConnectRequest::of(request)?;
+        let wish = ConnectRequest::from_wire(request)?;
         for _ in 0..TRIES_MAX {
             let view = self.store.snapshot();
-            let (atom, answer) = plan(&view, self.clock.now(), self.node, &wish)?;
+            let (atom, response) = plan(&view, self.clock.now(), self.node, &wish)?;
             match self.propose(atom).await? {
                 Ok(()) => {
-                    if let Some(answer) = answer {
-                        return Ok(answer);
+                    if let Some(response) = response {
+                        return Ok(response);
                     }
                 }
                 // If this exact address was requested, the next attempt reports that it is taken.
-                Err(Refusal::Taken { .. }) => {}
-                Err(refusal) => return Err(refusal.to_fault()),
+                Err(ApplyError::Taken { .. }) => {}
+                Err(rejection) => return Err(rejection.to_fault()),
             }
         }
-        Err(outrun())
+        Err(too_many_conflicts())
     }
 
     /// Puts a standalone container on exactly these networks. Idempotent.
-    pub(crate) async fn set_guest(&self, request: v1::Guest) -> Result<v1::Guest, Fault> {
+    pub(crate) async fn set_external_endpoint(
+        &self,
+        request: v1::Guest,
+    ) -> Result<v1::Guest, Fault> {
         self.check_leads()?;
-        let wanted = Guest { node: self.node, ..request.try_into()? };
+        let wanted = ExternalEndpoint { node: self.node, ..request.try_into()? };
         for _ in 0..TRIES_MAX {
             let view = self.store.snapshot();
-            let known = view.guest(wanted.id);
+            let known = view.external_endpoint(wanted.id);
             if known.is_none() && wanted.connections.is_empty() {
                 return Ok((&wanted).into());
             }
-            view.check_guest(&wanted).map_err(|refusal| refusal.to_fault())?;
-            let mut guest =
-                Guest { version: known.map_or(0, |known| known.version), ..wanted.clone() };
-            let atom = match place_guest(&view, self.clock.now(), &mut guest)? {
+            view.check_external_endpoint(&wanted).map_err(|rejection| rejection.to_fault())?;
+            let mut guest = ExternalEndpoint {
+                version: known.map_or(0, |known| known.version),
+                ..wanted.clone()
+            };
+            let atom = match allocate_external_endpoint(&view, self.clock.now(), &mut guest)? {
                 Some(larger) => larger,
                 None if known.is_some_and(|known| **known == guest) => return Ok((&guest).into()),
-                None => ChangeSet::one(Author::Allocator, Change::SetGuest(Box::new(guest))),
+                None => ChangeSet::one(
+                    ChangeAuthor::Allocator,
+                    Change::SetExternalEndpoint(Box::new(guest)),
+                ),
             };
             match self.propose(atom).await? {
-                Ok(()) | Err(Refusal::Taken { .. }) => {}
-                Err(refusal) => return Err(refusal.to_fault()),
+                Ok(()) | Err(ApplyError::Taken { .. }) => {}
+                Err(rejection) => return Err(rejection.to_fault()),
             }
         }
-        Err(outrun())
+        Err(too_many_conflicts())
     }
 
     pub(crate) async fn disconnect(
@@ -108,9 +117,9 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
             return Err(Fault::new(ErrorCode::NotFound, message));
         }
         let change = Change::DisconnectTask { task, network };
-        match self.propose(ChangeSet::one(Author::Allocator, change)).await? {
+        match self.propose(ChangeSet::one(ChangeAuthor::Allocator, change)).await? {
             Ok(()) => Ok(v1::Empty {}),
-            Err(refusal) => Err(refusal.to_fault()),
+            Err(rejection) => Err(rejection.to_fault()),
         }
     }
 
@@ -122,15 +131,15 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
         }
     }
 
-    async fn propose(&self, atom: ChangeSet) -> Result<Result<(), Refusal>, Fault> {
+    async fn propose(&self, atom: ChangeSet) -> Result<Result<(), ApplyError>, Fault> {
         let proposal = Proposal::new(self.clock.now(), vec![atom]);
         let applied = self.store.propose(proposal).await;
-        let applied = applied.map_err(|error| fault_of_proposal(&error))?;
+        let applied = applied.map_err(|error| proposal_fault(&error))?;
         Ok(applied.results.into_iter().next().unwrap_or(Ok(())))
     }
 }
 
-fn outrun() -> Fault {
+fn too_many_conflicts() -> Fault {
     let message = "others take the addresses of the network as fast as they are chosen";
     Fault::new(ErrorCode::Unavailable, message)
 }
@@ -149,18 +158,18 @@ struct ConnectRequest {
 }
 
 impl ConnectRequest {
-    fn of(request: v1::ConnectTaskRequest) -> Result<Self, Fault> {
+    fn from_wire(request: v1::ConnectTaskRequest) -> Result<Self, Fault> {
         let task = TaskId(identity(&request.task, "task")?);
         let addresses = match request.wanted {
             Some(wanted) => {
                 // The name identifies the network, so the ID is a placeholder.
-                let network = wire::bytes_of(NetworkId::MIN.0);
+                let network = wire::id_bytes(NetworkId::MIN.0);
                 let wanted: Attachment = v1::Attachment { network, ..wanted }.try_into()?;
                 wanted.addresses().collect()
             }
             None => Vec::new(),
         };
-        types::check_aliases("--alias", &request.aliases)?;
+        types::validate_aliases("--alias", &request.aliases)?;
         Ok(Self { task, network: request.network, addresses, aliases: request.aliases })
     }
 }
@@ -182,10 +191,10 @@ fn plan(
     view: &Snapshot,
     now: base::Timestamp,
     node: NodeId,
-    wish: &ConnectRequest,
+    request: &ConnectRequest,
 ) -> Result<(ChangeSet, Option<v1::ConnectTaskResponse>), Fault> {
-    let task = own_task(view, node, wish.task)?;
-    let network = find::network(view, &wish.network)?;
+    let task = own_task(view, node, request.task)?;
+    let network = find::network(view, &request.network)?;
     let name = &network.spec.name;
     if !network.spec.attachable || network.spec.driver != NetworkDriver::Overlay {
         let message = format!("network {name} not manually attachable");
@@ -193,23 +202,24 @@ fn plan(
             Fault::new(ErrorCode::PermissionDenied, message).hint("make it with --attachable")
         );
     }
-    match connect(view, now, network, &wish.addresses)? {
-        Connecting::After(atom) => Ok((atom, None)),
-        Connecting::With(attachment) => {
-            let answer = v1::ConnectTaskResponse {
+    match connect(view, now, network, &request.addresses)? {
+        ConnectOutcome::GrowFirst(atom) => Ok((atom, None)),
+        ConnectOutcome::Allocated(attachment) => {
+            let response = v1::ConnectTaskResponse {
                 attachment: Some((&attachment).into()),
                 network_name: name.clone(),
             };
-            let connection = Box::new(Connection { attachment, aliases: wish.aliases.clone() });
+            let connection =
+                Box::new(NetworkConnection { attachment, aliases: request.aliases.clone() });
             let change = Change::ConnectTask { task: task.id, connection };
-            Ok((ChangeSet::one(Author::Allocator, change), Some(answer)))
+            Ok((ChangeSet::one(ChangeAuthor::Allocator, change), Some(response)))
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use state::Stamp;
+    use state::EntryStamp;
     use testkit::{apply, fixture, node_id};
     use types::{NetworkSpec, Subnet, TaskState};
 
@@ -219,11 +229,15 @@ mod tests {
         let id = NetworkId(base::Id::from_u128(900 + u128::from(number)).unwrap());
         let name = format!("net{number}");
         let spec = NetworkSpec { name, attachable, ipv4: true, ..NetworkSpec::default() };
-        apply(view, Author::Api, Change::CreateNetwork { id, spec: spec.into() });
+        apply(view, ChangeAuthor::Api, Change::CreateNetwork { id, spec: spec.into() });
         let net = format!("10.{number}.0.0/29").parse().unwrap();
         let subnets = vec![Subnet::new(net, None, None)];
         let vni = 5_000 + u32::from(number);
-        apply(view, Author::Allocator, Change::AllocateNetwork { id, vni, mtu: 1_450, subnets });
+        apply(
+            view,
+            ChangeAuthor::Allocator,
+            Change::AllocateNetwork { id, vni, mtu: 1_450, subnets },
+        );
     }
 
     #[test]
@@ -241,27 +255,27 @@ mod tests {
         network(&mut view, 2, false);
         let of = |view: &Snapshot, node| view.tasks_on_node(node_id(node)).next().unwrap().id;
         let (own, other) = (of(&view, "a"), of(&view, "b"));
-        let wish = |task, network: &str, addresses: &[&str]| ConnectRequest {
+        let request = |task, network: &str, addresses: &[&str]| ConnectRequest {
             task,
             network: network.into(),
             addresses: addresses.iter().map(|text| text.parse().unwrap()).collect(),
             aliases: vec!["db".into()],
         };
-        for (wish, code, part) in [
-            (wish(other, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
-            (wish(TaskId::MAX, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
-            (wish(own, "net2", &[]), ErrorCode::PermissionDenied, "not manually attachable"),
-            (wish(own, "net3", &[]), ErrorCode::NotFound, "network net3 not found"),
-            (wish(own, "net1", &["10.9.0.2"]), ErrorCode::Invalid, "is no address"),
+        for (request, code, part) in [
+            (request(other, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
+            (request(TaskId::MAX, "net1", &[]), ErrorCode::PermissionDenied, "is not one of node"),
+            (request(own, "net2", &[]), ErrorCode::PermissionDenied, "not manually attachable"),
+            (request(own, "net3", &[]), ErrorCode::NotFound, "network net3 not found"),
+            (request(own, "net1", &["10.9.0.2"]), ErrorCode::Invalid, "is no address"),
         ] {
-            let fault = plan(&view, now, node_id("a"), &wish).unwrap_err();
+            let fault = plan(&view, now, node_id("a"), &request).unwrap_err();
             assert_eq!(fault.code, code, "{fault}");
             assert!(fault.message.contains(part), "{fault}");
         }
-        let good = wish(own, "NET1", &["10.1.0.3"]);
-        let (atom, answer) = plan(&view, now, node_id("a"), &good).unwrap();
-        assert_eq!(answer.unwrap().network_name, "net1");
-        let stamp = Stamp { index: view.index() + 1, time: view.time() };
+        let good = request(own, "NET1", &["10.1.0.3"]);
+        let (atom, response) = plan(&view, now, node_id("a"), &good).unwrap();
+        assert_eq!(response.unwrap().network_name, "net1");
+        let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
         view.apply(stamp, &atom, &mut Vec::new()).unwrap();
         let task = view.task(own).unwrap();
         assert_eq!(task.status.state, TaskState::Running);

@@ -4,7 +4,7 @@ use base::Millis;
 
 /// Periods and bounds of a manager's loops.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct ManagerTiming {
     /// How often every decider rescans all its keys, regardless of events.
     pub full_scan_period: Millis,
     /// Assignments and statuses are gathered this long: one message carries many.
@@ -15,7 +15,7 @@ pub struct Timing {
     pub membership_period: Millis,
 }
 
-impl Default for Timing {
+impl Default for ManagerTiming {
     fn default() -> Self {
         Self {
             full_scan_period: Millis::from_secs(30),
@@ -27,8 +27,8 @@ impl Default for Timing {
 }
 
 /// Keys decided in one pass of the loop, before their changes are proposed.
-pub const KEYS_PER_TURN_MAX: usize = 1_000;
-pub const ATOMS_PER_PROPOSAL_MAX: usize = 200;
+pub const KEYS_PER_PASS_MAX: usize = 1_000;
+pub const CHANGE_SETS_PER_PROPOSAL_MAX: usize = 200;
 /// Reports gathered into one proposal.
 pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
 /// Their bytes. With the largest single report on top, they still fit one proposal.
@@ -45,11 +45,11 @@ pub const CONDITION_BYTES_MAX: usize = 256;
 /// Log subscriptions at a time.
 pub const SUBSCRIPTIONS_MAX: usize = 256;
 /// How long a node may take to check one network.
-pub const CHECK_LIMIT: Millis = Millis::from_secs(15);
+pub const CHECK_TIMEOUT: Millis = Millis::from_secs(15);
 /// Nodes that run one `network check` at the same time.
-pub const CHECKS_AT_A_TIME: usize = 32;
+pub const CONCURRENT_CHECKS: usize = 32;
 /// How long a node may take to open the connection that it was asked for.
-pub const CALL_LIMIT: Millis = Millis::from_secs(10);
+pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
 /// Requests that wait for such connections, of one node and of all.
 pub const CALLS_PER_NODE_MAX: usize = 64;
 pub const CALLS_MAX: usize = 512;

@@ -7,19 +7,19 @@ use interfaces::store::Store;
 use tokio::sync::watch;
 use types::Cluster;
 
-use crate::options::Timing;
+use crate::options::ManagerTiming;
 
 /// Calls `tell` with the cluster's settings, until shutdown.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
-    timing: Timing,
+    timing: ManagerTiming,
     tell: impl Fn(&Cluster) + Send,
     mut shutdown: watch::Receiver<bool>,
 ) {
     loop {
         // A copy that has not caught up may be badly outdated.
-        if let Some(cluster) = store.snapshot().cluster().filter(|_| store.is_whole()) {
+        if let Some(cluster) = store.snapshot().cluster().filter(|_| store.is_caught_up()) {
             tell(cluster);
         }
         let at = Millis(clock.monotonic().0 + timing.membership_period.0);

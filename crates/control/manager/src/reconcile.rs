@@ -6,20 +6,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{IdSource, Millis, Timestamp};
+use base::{IdGenerator, Millis, Timestamp};
 use interfaces::store::{ProposeError, Store};
-use interfaces::{Batch, Clock, Cursor};
-use state::{ChangeSet, Ctx, Decider, Event, Plan, Proposal, Snapshot, Stamp};
+use interfaces::{ChangeBatch, ChangeCursor, Clock};
+use state::{
+    ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Proposal, Snapshot, StateEvent,
+};
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::options::{ATOMS_PER_PROPOSAL_MAX, KEYS_PER_TURN_MAX, Timing};
+use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, KEYS_PER_PASS_MAX, ManagerTiming};
 
 /// Why the loop woke up.
-enum Cause {
+enum WakeCause {
     Shutdown,
     Leadership,
-    Changes(Batch),
+    Changes(ChangeBatch),
     Timer,
 }
 
@@ -27,29 +29,29 @@ enum Cause {
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
-    ids: IdSource,
-    timing: Timing,
+    ids: IdGenerator,
+    timing: ManagerTiming,
     mut shutdown: watch::Receiver<bool>,
 ) {
     let mut leadership = store.leadership();
-    let mut turn = Turn::new(store, clock, ids, timing);
+    let mut turn = Reconciler::new(store, clock, ids, timing);
     loop {
         turn.set_leading(leadership.borrow_and_update().led_term());
         let leads = turn.led_term.is_some();
-        let at = turn.next_turn();
+        let at = turn.next_wake();
         let (clock, changes) = (turn.clock.clone(), &mut turn.changes);
         let cause = tokio::select! {
             biased;
-            _ = shutdown.wait_for(|stop| *stop) => Cause::Shutdown,
-            _ = leadership.changed() => Cause::Leadership,
-            batch = changes.next() => Cause::Changes(batch),
-            () = clock.sleep_until(at), if leads => Cause::Timer,
+            _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
+            _ = leadership.changed() => WakeCause::Leadership,
+            batch = changes.next() => WakeCause::Changes(batch),
+            () = clock.sleep_until(at), if leads => WakeCause::Timer,
         };
         match cause {
-            Cause::Shutdown | Cause::Changes(Batch::Closed) => return,
-            Cause::Leadership => continue,
-            Cause::Changes(batch) => turn.mark(&batch),
-            Cause::Timer => {}
+            WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
+            WakeCause::Leadership => continue,
+            WakeCause::Changes(batch) => turn.mark(&batch),
+            WakeCause::Timer => {}
         }
         if leads {
             turn.decide_all().await;
@@ -60,12 +62,12 @@ pub async fn run<S: Store, C: Clock>(
 /// Dirty keys and wake-up times of one decider.
 struct Queue<D: Decider> {
     dirty: BTreeSet<D::Key>,
-    wakes: Wakes<D::Key>,
+    wakes: Timers<D::Key>,
 }
 
 impl<D: Decider> Default for Queue<D> {
     fn default() -> Self {
-        Self { dirty: BTreeSet::new(), wakes: Wakes::default() }
+        Self { dirty: BTreeSet::new(), wakes: Timers::default() }
     }
 }
 
@@ -79,18 +81,18 @@ impl<D: Decider> Queue<D> {
 
 /// At most one wake-up time per key, ordered by time.
 #[derive(Debug)]
-struct Wakes<K> {
+struct Timers<K> {
     times: BTreeMap<K, Timestamp>,
     order: BTreeSet<(Timestamp, K)>,
 }
 
-impl<K> Default for Wakes<K> {
+impl<K> Default for Timers<K> {
     fn default() -> Self {
         Self { times: BTreeMap::new(), order: BTreeSet::new() }
     }
 }
 
-impl<K: Ord + Copy> Wakes<K> {
+impl<K: Ord + Copy> Timers<K> {
     /// Sets a key's wake-up time, replacing any earlier one.
     fn set(&mut self, key: K, at: Option<Timestamp>) {
         if let Some(old) = self.times.remove(&key) {
@@ -115,17 +117,17 @@ impl<K: Ord + Copy> Wakes<K> {
 }
 
 /// The state of the loop.
-struct Turn<S, C> {
+struct Reconciler<S, C> {
     store: S,
     clock: C,
-    ids: IdSource,
-    timing: Timing,
-    changes: Cursor,
+    ids: IdGenerator,
+    timing: ManagerTiming,
+    changes: ChangeCursor,
     led_term: Option<u64>,
-    copy: Snapshot,
+    working_copy: Snapshot,
     allocator: Queue<allocator::Allocator>,
     orchestrator: Queue<orchestrator::Orchestrator>,
-    orphans: Queue<dispatch::Orphans>,
+    orphans: Queue<dispatch::OrphanDecider>,
     scheduler: Queue<scheduler::Scheduler>,
     /// When nodes were first seen down or removed, and since when they are, by their own record.
     silent: BTreeMap<NodeId, (Timestamp, Millis)>,
@@ -133,8 +135,8 @@ struct Turn<S, C> {
     retry_at: Option<Millis>,
 }
 
-impl<S: Store, C: Clock> Turn<S, C> {
-    fn new(store: S, clock: C, ids: IdSource, timing: Timing) -> Self {
+impl<S: Store, C: Clock> Reconciler<S, C> {
+    fn new(store: S, clock: C, ids: IdGenerator, timing: ManagerTiming) -> Self {
         let changes = store.watch();
         Self {
             store,
@@ -143,7 +145,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
             timing,
             changes,
             led_term: None,
-            copy: Snapshot::default(),
+            working_copy: Snapshot::default(),
             allocator: Queue::default(),
             orchestrator: Queue::default(),
             orphans: Queue::default(),
@@ -174,7 +176,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
     }
 
     /// Records when a node went down.
-    fn listen(&mut self, view: &Snapshot, id: NodeId) {
+    fn track_down_time(&mut self, view: &Snapshot, id: NodeId) {
         let since = match view.node(id) {
             Some(node) if !node.is_lost() => {
                 self.silent.remove(&id);
@@ -198,7 +200,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
     }
 
     /// When to run without an event.
-    fn next_turn(&self) -> Millis {
+    fn next_wake(&self) -> Millis {
         let now = self.clock.monotonic();
         if self.is_dirty() {
             return self.retry_at.unwrap_or(now);
@@ -215,28 +217,28 @@ impl<S: Store, C: Clock> Turn<S, C> {
         wake.map_or(self.next_scan, |at| at.min(self.next_scan))
     }
 
-    fn mark(&mut self, batch: &Batch) {
+    fn mark(&mut self, batch: &ChangeBatch) {
         if self.led_term.is_none() {
             return;
         }
         match batch {
-            Batch::Events(batches) => {
+            ChangeBatch::Events(batches) => {
                 let view = self.store.snapshot();
                 for event in batches.iter().flat_map(|events| events.iter()) {
                     self.mark_event(&view, event);
                 }
             }
-            Batch::Resync | Batch::Closed => self.next_scan = Millis::ZERO,
+            ChangeBatch::Resync | ChangeBatch::Closed => self.next_scan = Millis::ZERO,
         }
     }
 
-    fn mark_event(&mut self, view: &Snapshot, event: &Event) {
-        if let Event::Node(id) = event {
-            self.listen(view, *id);
+    fn mark_event(&mut self, view: &Snapshot, event: &StateEvent) {
+        if let StateEvent::Node(id) = event {
+            self.track_down_time(view, *id);
         }
         allocator::Allocator::mark(view, event, &mut self.allocator.dirty);
         orchestrator::Orchestrator::mark(view, event, &mut self.orchestrator.dirty);
-        dispatch::Orphans::mark(view, event, &mut self.orphans.dirty);
+        dispatch::OrphanDecider::mark(view, event, &mut self.orphans.dirty);
         scheduler::Scheduler::mark(view, event, &mut self.scheduler.dirty);
     }
 
@@ -244,10 +246,10 @@ impl<S: Store, C: Clock> Turn<S, C> {
         let removed: BTreeSet<NodeId> = view.removed_nodes().map(|(id, _)| id).collect();
         self.silent.retain(|id, _| removed.contains(id) || view.node(*id).is_some());
         let nodes = view.nodes().map(|node| node.id).chain(removed);
-        nodes.for_each(|id| self.listen(view, id));
+        nodes.for_each(|id| self.track_down_time(view, id));
         allocator::Allocator::mark_all(view, &mut self.allocator.dirty);
         orchestrator::Orchestrator::mark_all(view, &mut self.orchestrator.dirty);
-        dispatch::Orphans::mark_all(view, &mut self.orphans.dirty);
+        dispatch::OrphanDecider::mark_all(view, &mut self.orphans.dirty);
         scheduler::Scheduler::mark_all(view, &mut self.scheduler.dirty);
     }
 
@@ -255,52 +257,61 @@ impl<S: Store, C: Clock> Turn<S, C> {
     async fn decide_all(&mut self) {
         self.retry_at = None;
         let monotonic = self.clock.monotonic();
-        self.copy = self.store.snapshot();
-        if self.copy.is_settling(self.clock.now()) {
+        self.working_copy = self.store.snapshot();
+        if self.working_copy.is_settling(self.clock.now()) {
             self.forget();
             self.next_scan = Millis(monotonic.0 + self.timing.membership_period.0);
             return;
         }
         if self.next_scan <= monotonic {
             self.next_scan = Millis(monotonic.0 + self.timing.full_scan_period.0);
-            let view = self.copy.clone();
+            let view = self.working_copy.clone();
             self.mark_everything(&view);
         }
-        let now = self.clock.now().max(self.copy.time());
+        let now = self.clock.now().max(self.working_copy.time());
         self.allocator.mark_due(now);
         self.orchestrator.mark_due(now);
         self.orphans.mark_due(now);
         self.scheduler.mark_due(now);
-        let atoms = self.decide_turn(now);
-        if !atoms.is_empty() {
-            self.propose(now, atoms).await;
+        let change_sets = self.decide_dirty_keys(now);
+        if !change_sets.is_empty() {
+            self.propose(now, change_sets).await;
         }
     }
 
     /// Runs the deciders in pipeline order, until no key is dirty or the pass is full.
-    fn decide_turn(&mut self, now: Timestamp) -> Vec<ChangeSet> {
-        let mut atoms = Vec::new();
+    fn decide_dirty_keys(&mut self, now: Timestamp) -> Vec<ChangeSet> {
+        let mut change_sets = Vec::new();
         let monotonic = self.clock.monotonic();
         let since = |seen: Millis| Timestamp(now.0.saturating_sub(monotonic.0 - seen.0));
         let silent = self.silent.iter().map(|(id, (_, seen))| (*id, since(*seen))).collect();
         let now = (now, &silent);
-        for _ in 0..KEYS_PER_TURN_MAX {
-            if atoms.len() >= ATOMS_PER_PROPOSAL_MAX {
+        for _ in 0..KEYS_PER_PASS_MAX {
+            if change_sets.len() >= CHANGE_SETS_PER_PROPOSAL_MAX {
                 break;
             }
-            let decided = self.decide_one::<dispatch::Orphans>(|t| &mut t.orphans, now, &mut atoms)
-                || self.decide_one::<orchestrator::Orchestrator>(
-                    |t| &mut t.orchestrator,
-                    now,
-                    &mut atoms,
-                )
-                || self.decide_one::<allocator::Allocator>(|t| &mut t.allocator, now, &mut atoms)
-                || self.decide_one::<scheduler::Scheduler>(|t| &mut t.scheduler, now, &mut atoms);
+            let decided = self.decide_one::<dispatch::OrphanDecider>(
+                |t| &mut t.orphans,
+                now,
+                &mut change_sets,
+            ) || self.decide_one::<orchestrator::Orchestrator>(
+                |t| &mut t.orchestrator,
+                now,
+                &mut change_sets,
+            ) || self.decide_one::<allocator::Allocator>(
+                |t| &mut t.allocator,
+                now,
+                &mut change_sets,
+            ) || self.decide_one::<scheduler::Scheduler>(
+                |t| &mut t.scheduler,
+                now,
+                &mut change_sets,
+            );
             if !decided {
                 break;
             }
         }
-        atoms
+        change_sets
     }
 
     /// Decides the first dirty key of one decider; `false` when it has none.
@@ -308,11 +319,11 @@ impl<S: Store, C: Clock> Turn<S, C> {
         &mut self,
         queue: fn(&mut Self) -> &mut Queue<D>,
         (now, silent): (Timestamp, &BTreeMap<NodeId, Timestamp>),
-        atoms: &mut Vec<ChangeSet>,
+        change_sets: &mut Vec<ChangeSet>,
     ) -> bool {
         let Some(key) = queue(self).dirty.pop_first() else { return false };
-        let view = self.copy.clone();
-        let mut ctx = Ctx { view: &view, now, silent, ids: &mut self.ids };
+        let view = self.working_copy.clone();
+        let mut ctx = DecisionContext { view: &view, now, silent, ids: &mut self.ids };
         let plan = D::decide(&mut ctx, key);
         trace_plan::<D>(key, &plan);
         let queue = queue(self);
@@ -320,22 +331,27 @@ impl<S: Store, C: Clock> Turn<S, C> {
         if plan.more {
             queue.dirty.insert(key);
         }
-        for atom in plan.atoms {
-            self.try_out::<D>(now, atom, atoms);
+        for change_set in plan.change_sets {
+            self.apply_to_copy::<D>(now, change_set, change_sets);
         }
         true
     }
 
     /// Applies a change set to the working copy. One that is rejected there would be rejected
     /// everywhere.
-    fn try_out<D: Decider>(&mut self, now: Timestamp, atom: ChangeSet, atoms: &mut Vec<ChangeSet>) {
-        let stamp = Stamp { index: self.copy.index() + 1, time: now };
+    fn apply_to_copy<D: Decider>(
+        &mut self,
+        now: Timestamp,
+        change_set: ChangeSet,
+        change_sets: &mut Vec<ChangeSet>,
+    ) {
+        let stamp = EntryStamp { index: self.working_copy.index() + 1, time: now };
         let mut events = Vec::new();
-        match self.copy.apply(stamp, &atom, &mut events) {
+        match self.working_copy.apply(stamp, &change_set, &mut events) {
             Ok(()) => {
-                let view = self.copy.clone();
+                let view = self.working_copy.clone();
                 events.iter().for_each(|event| self.mark_event(&view, event));
-                atoms.push(atom);
+                change_sets.push(change_set);
             }
             Err(refusal) => {
                 tracing::error!(decider = D::NAME, %refusal, "plan refused on its own snapshot");
@@ -343,9 +359,9 @@ impl<S: Store, C: Clock> Turn<S, C> {
         }
     }
 
-    async fn propose(&mut self, now: Timestamp, atoms: Vec<ChangeSet>) {
-        let proposal = Proposal::new(now, atoms);
-        match self.store.propose_in(self.led_term, proposal).await {
+    async fn propose(&mut self, now: Timestamp, change_sets: Vec<ChangeSet>) {
+        let proposal = Proposal::new(now, change_sets);
+        match self.store.propose_in_term(self.led_term, proposal).await {
             Ok(applied) => {
                 let refused = applied.results.iter().filter(|result| result.is_err()).count();
                 if refused > 0 {
@@ -366,11 +382,11 @@ impl<S: Store, C: Clock> Turn<S, C> {
 }
 
 fn trace_plan<D: Decider>(key: D::Key, plan: &Plan) {
-    if plan.atoms.is_empty() && plan.notes.is_empty() {
+    if plan.change_sets.is_empty() && plan.notes.is_empty() {
         return;
     }
     let notes = plan.notes.iter().map(|note| note.text.as_str()).collect::<Vec<_>>().join("; ");
-    tracing::debug!(decider = D::NAME, ?key, atoms = plan.atoms.len(), notes, "decided");
+    tracing::debug!(decider = D::NAME, ?key, atoms = plan.change_sets.len(), notes, "decided");
 }
 
 #[cfg(test)]
@@ -379,7 +395,7 @@ mod tests {
 
     #[test]
     fn wakes_come_in_order_and_once() {
-        let mut wakes: Wakes<u32> = Wakes::default();
+        let mut wakes: Timers<u32> = Timers::default();
         for (key, at) in [(1, 30), (2, 10), (3, 20), (2, 25), (4, 10)] {
             wakes.set(key, Some(Timestamp(at)));
         }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use dispatch::Transfers;
+use dispatch::ImageTransfers;
 use interfaces::peers::PeerStream;
-use peers::protocol::{MESSAGE_BYTES_MAX, PeerAnswerer, read_frame, write_frame};
+use peers::protocol::{MESSAGE_BYTES_MAX, PeerHandler, read_frame, write_frame};
 use pki::TlsConn;
 use prost::Message;
 use tokio::io::BufReader;
@@ -21,7 +21,7 @@ use types::{NodeId, NodeRole};
 use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
 use crate::ClusterApi;
-use crate::options::CALL_LIMIT;
+use crate::options::CALL_TIMEOUT;
 
 /// Streams at a time, those that wait for a sender included.
 const STREAMS_MAX: usize = 4_096;
@@ -32,13 +32,13 @@ const RELAY_BYTES: usize = 64 * 1024;
 
 /// Connects nodes to each other. Clones share their state.
 #[derive(Clone)]
-pub struct Exchange {
+pub struct PeerRelay {
     pub(crate) api: ClusterApi,
-    pub(crate) transfers: watch::Sender<Transfers>,
+    pub(crate) transfers: watch::Sender<ImageTransfers>,
     /// Held while a report about an image is decided and stored.
     pub(crate) reporting: Arc<Mutex<()>>,
     node: NodeId,
-    answerer: PeerAnswerer,
+    handler: PeerHandler,
 }
 
 /// Counts the open streams of each node.
@@ -54,10 +54,10 @@ impl StreamShares {
     }
 }
 
-impl Exchange {
+impl PeerRelay {
     #[must_use]
-    pub fn new(api: ClusterApi, node: NodeId, answerer: PeerAnswerer) -> Self {
-        Self { api, transfers: watch::Sender::default(), reporting: Arc::default(), node, answerer }
+    pub fn new(api: ClusterApi, node: NodeId, handler: PeerHandler) -> Self {
+        Self { api, transfers: watch::Sender::default(), reporting: Arc::default(), node, handler }
     }
 
     /// Takes connections until the stream of them ends.
@@ -77,23 +77,24 @@ impl Exchange {
             let exchange = self.clone();
             streams.spawn(async move {
                 let _share = share;
-                if let Err(error) = exchange.take(from, connection).await {
+                if let Err(error) = exchange.handle_stream(from, connection).await {
                     tracing::debug!(%error, "a stream between nodes has ended");
                 }
             });
         }
     }
 
-    async fn take(&self, from: NodeId, connection: TlsConn) -> io::Result<()> {
+    async fn handle_stream(&self, from: NodeId, connection: TlsConn) -> io::Result<()> {
         let mut stream: PeerStream = Box::new(connection);
-        let first = timeout(CALL_LIMIT.as_duration(), read_frame(&mut stream, MESSAGE_BYTES_MAX));
+        let first = timeout(CALL_TIMEOUT.as_duration(), read_frame(&mut stream, MESSAGE_BYTES_MAX));
         let request = PeerRequest::decode(&*first.await??)?;
         if let Some(to) = NodeId::from_bytes(&request.node) {
             if !request.image.is_empty() {
                 let view = self.api.snapshot();
                 let is_manager = view.node(from).is_some_and(|node| node.role == NodeRole::Manager);
-                let is_keeper =
-                    view.images().any(|one| one.id == request.image && one.keepers.contains(&to));
+                let is_keeper = view
+                    .images()
+                    .any(|item| item.id == request.image && item.replicas.contains(&to));
                 if !is_manager && !is_keeper {
                     let reply = refusal("that node is no keeper of the image");
                     return write_frame(&mut stream, &reply.encode_to_vec()).await;
@@ -106,7 +107,7 @@ impl Exchange {
                 .api
                 .snapshot()
                 .volumes()
-                .any(|one| (one.home, one.holder) == (Some(from), Some(to)));
+                .any(|item| (item.primary, item.standby) == (Some(from), Some(to)));
             return match to == self.node || is_holder {
                 true => self.connect(stream, from, to, String::new()).await,
                 false => {
@@ -131,7 +132,7 @@ impl Exchange {
         to: NodeId,
         image: String,
     ) -> io::Result<()> {
-        let mut reply = PeerReply { node: wire::bytes_of(to.0), ..PeerReply::default() };
+        let mut reply = PeerReply { node: wire::id_bytes(to.0), ..PeerReply::default() };
         if from != self.node
             && to != self.node
             && let Some(node) = self.api.snapshot().node(to)
@@ -139,15 +140,15 @@ impl Exchange {
             reply.host.clone_from(&node.status.address);
         }
         let call =
-            PeerCall { from: wire::bytes_of(from.0), image, relayed: !reply.host.is_empty() };
+            PeerCall { from: wire::id_bytes(from.0), image, relayed: !reply.host.is_empty() };
         if to == self.node {
             write_frame(&mut stream, &reply.encode_to_vec()).await?;
-            (self.answerer)(call, stream).await;
+            (self.handler)(call, stream).await;
             return Ok(());
         }
-        let called = self.api.dispatcher.call_for(self.api.mint(), to, Some(call)).await;
-        if let Err(why) = &called {
-            reply.problem = format!("node {}: {why}", self.api.snapshot().node_name(to));
+        let called = self.api.dispatcher.call_for(self.api.new_id(), to, Some(call)).await;
+        if let Err(reason) = &called {
+            reply.problem = format!("node {}: {reason}", self.api.snapshot().node_name(to));
         }
         write_frame(&mut stream, &reply.encode_to_vec()).await?;
         relay(stream, called.map_err(io::Error::other)?).await

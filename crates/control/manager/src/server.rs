@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use docker_api::{Body, Origin};
+use docker_api::{Body, ErrorOrigin};
 use futures::future::BoxFuture;
 use interfaces::store::Store;
-use interfaces::{Clock, Link};
-use pki::{PeerInfo, Roles, TlsConn, peer_info};
+use interfaces::{Clock, SessionLink};
+use pki::{AllowedRoles, PeerInfo, TlsConn, peer_info};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument as _;
 use types::{Fault, NodeId};
-use wire::status_of;
+use wire::fault_to_status;
 use wire::v1::bootstrap_server::BootstrapServer;
 use wire::v1::certificates_server::CertificatesServer;
 use wire::v1::control_server::SERVICE_NAME as CONTROL;
@@ -32,33 +32,33 @@ use wire::v1::membership_server::MembershipServer;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use crate::api::LogBroker;
-use crate::authorize::{check_caller, check_manager};
+use crate::authorize::{authorize_manager, authorize_node};
 use crate::certificates::CertificateApi;
-use crate::connections::Connections;
 use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher_addresses;
+use crate::network_connect::NetworkConnector;
 use crate::options::OUTBOX_MAX;
 
 /// Handles client requests that another manager has forwarded.
-pub type Answerer = Arc<
+pub type ForwardedHandler = Arc<
     dyn Fn(NodeId, http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync,
 >;
 
 /// The parts of a manager that its port serves.
 #[derive(Clone)]
-pub struct Managers<S, C> {
+pub struct ManagerServices<S, C> {
     pub store: S,
     pub clock: C,
     pub certificates: CertificateApi<S, C>,
     pub dispatcher: DispatcherHandle,
     pub broker: LogBroker,
-    pub answerer: Answerer,
-    pub exchange: crate::peers::Exchange,
+    pub forwarded_handler: ForwardedHandler,
+    pub relay: crate::relay::PeerRelay,
 }
 
 /// All services of the managers' port, Raft's own aside.
-pub fn router<S: Store, C: Clock>(managers: Managers<S, C>) -> Routes {
-    let dispatcher = DispatcherServer::new(Sessions { managers: managers.clone() })
+pub fn router<S: Store, C: Clock>(managers: ManagerServices<S, C>) -> Routes {
+    let dispatcher = DispatcherServer::new(DispatcherService { managers: managers.clone() })
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
     Routes::new(BootstrapServer::new(managers.certificates.clone()))
@@ -71,7 +71,7 @@ pub fn router<S: Store, C: Clock>(managers: Managers<S, C>) -> Routes {
 /// Serves the Docker API requests that other managers forward, until the stream ends.
 pub async fn serve_managers<S: Store, C: Clock>(
     incoming: impl Stream<Item = std::io::Result<TlsConn>>,
-    managers: Managers<S, C>,
+    managers: ManagerServices<S, C>,
 ) {
     let mut incoming = std::pin::pin!(incoming);
     let mut connections = JoinSet::new();
@@ -86,12 +86,15 @@ pub async fn serve_managers<S: Store, C: Clock>(
         let span = tracing::info_span!("connection", via = "manager", from = %peer.addr);
         let speaking = async move {
             let served = docker_api::serve(connection, move |request| {
-                let answered = managers.forwarded(Some(peer.clone()), request);
+                let responded = managers.forwarded(Some(peer.clone()), request);
                 async move {
-                    let refused = |status: Status| {
-                        docker_api::refused(&wire::fault_of(&status), Origin::Cluster)
+                    let rejected = |status: Status| {
+                        docker_api::error_response(
+                            &wire::status_to_fault(&status),
+                            ErrorOrigin::Cluster,
+                        )
                     };
-                    answered.await.unwrap_or_else(refused)
+                    responded.await.unwrap_or_else(rejected)
                 }
             });
             if let Err(error) = served.await {
@@ -102,7 +105,7 @@ pub async fn serve_managers<S: Store, C: Clock>(
     }
 }
 
-impl<S: Store, C: Clock> Managers<S, C> {
+impl<S: Store, C: Clock> ManagerServices<S, C> {
     /// Authorizes every request, since a connection can outlive its manager's role.
     fn forwarded(
         &self,
@@ -113,8 +116,8 @@ impl<S: Store, C: Clock> Managers<S, C> {
         if let Some(peer) = peer {
             from.extensions_mut().insert(peer);
         }
-        let node = check_manager(&self.store, &from, self.clock.now());
-        let answerer = Arc::clone(&self.answerer);
+        let node = authorize_manager(&self.store, &from, self.clock.now());
+        let answerer = Arc::clone(&self.forwarded_handler);
         async move { Ok(answerer(node?, request).await) }
     }
 }
@@ -122,7 +125,7 @@ impl<S: Store, C: Clock> Managers<S, C> {
 /// The service `Control` of the first release, whose managers forward its calls.
 #[derive(Clone)]
 struct ForwardedControl<S, C> {
-    managers: Managers<S, C>,
+    managers: ManagerServices<S, C>,
 }
 
 impl<S, C> tonic::server::NamedService for ForwardedControl<S, C> {
@@ -142,11 +145,11 @@ impl<S: Store, C: Clock> tower::Service<http::Request<tonic::body::Body>>
 
     fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
         let peer = request.extensions().get::<PeerInfo>().cloned();
-        let answered = self.managers.forwarded(peer, request.map(docker_api::boxed));
+        let responded = self.managers.forwarded(peer, request.map(docker_api::boxed));
         Box::pin(async move {
-            let refused =
+            let rejected =
                 |status: Status| status.into_http::<tonic::body::Body>().map(docker_api::boxed);
-            Ok(answered.await.unwrap_or_else(refused))
+            Ok(responded.await.unwrap_or_else(rejected))
         })
     }
 }
@@ -155,29 +158,29 @@ impl<S: Store, C: Clock> tower::Service<http::Request<tonic::body::Body>>
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// The `Dispatcher` gRPC service.
-struct Sessions<S, C> {
-    managers: Managers<S, C>,
+struct DispatcherService<S, C> {
+    managers: ManagerServices<S, C>,
 }
 
-impl<S: Store, C: Clock> Sessions<S, C> {
+impl<S: Store, C: Clock> DispatcherService<S, C> {
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let now = self.managers.clock.now();
-        check_caller(&self.managers.store, request, Roles::AnyNode, now)
+        authorize_node(&self.managers.store, request, AllowedRoles::AnyNode, now)
     }
 
-    fn connections(&self, node: NodeId) -> Connections<'_, S, C> {
-        Connections { store: &self.managers.store, clock: &self.managers.clock, node }
+    fn connections(&self, node: NodeId) -> NetworkConnector<'_, S, C> {
+        NetworkConnector { store: &self.managers.store, clock: &self.managers.clock, node }
     }
 }
 
-fn answer<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|fault| status_of(&fault))
+fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(|fault| fault_to_status(&fault))
 }
 
 type Out = Pin<Box<dyn Stream<Item = Result<ManagerMessage, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
+impl<S: Store, C: Clock> Dispatcher for DispatcherService<S, C> {
     type SessionStream = Out;
 
     async fn session(
@@ -189,9 +192,9 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
             peer_info(&request).map_or_else(String::new, |peer| peer.addr.ip().to_string());
         if let Some(identity) = peer_info(&request).and_then(|peer| peer.identity.clone()) {
             let admitted = self.managers.certificates.readmit(&identity).await;
-            admitted.map_err(|fault| status_of(&fault))?;
+            admitted.map_err(|fault| fault_to_status(&fault))?;
         }
-        let (near, far) = Link::pair(OUTBOX_MAX);
+        let (near, far) = SessionLink::pair(OUTBOX_MAX);
         tokio::spawn(pump(request.into_inner(), far.tx));
         self.managers.dispatcher.attach(node, address, near).await;
         Ok(Response::new(Box::pin(ReceiverStream::new(far.rx).map(Ok))))
@@ -214,7 +217,7 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         request: Request<v1::FindNetworkRequest>,
     ) -> Result<Response<v1::FoundNetwork>, Status> {
         let node = self.caller(&request)?;
-        answer(self.connections(node).find(request.get_ref()).await)
+        to_response(self.connections(node).find(request.get_ref()).await)
     }
 
     async fn connect_task(
@@ -222,7 +225,7 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         request: Request<v1::ConnectTaskRequest>,
     ) -> Result<Response<v1::ConnectTaskResponse>, Status> {
         let node = self.caller(&request)?;
-        answer(self.connections(node).connect(request.into_inner()).await)
+        to_response(self.connections(node).connect(request.into_inner()).await)
     }
 
     async fn disconnect_task(
@@ -230,12 +233,12 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         request: Request<v1::DisconnectTaskRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
         let node = self.caller(&request)?;
-        answer(self.connections(node).disconnect(request.get_ref()).await)
+        to_response(self.connections(node).disconnect(request.get_ref()).await)
     }
 
     async fn set_guest(&self, request: Request<v1::Guest>) -> Result<Response<v1::Guest>, Status> {
         let node = self.caller(&request)?;
-        answer(self.connections(node).set_guest(request.into_inner()).await)
+        to_response(self.connections(node).set_external_endpoint(request.into_inner()).await)
     }
 
     async fn report_image(
@@ -243,8 +246,8 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         request: Request<v1::ImageReport>,
     ) -> Result<Response<v1::Empty>, Status> {
         let node = self.caller(&request)?;
-        let taken = self.managers.exchange.take_report(node, request.into_inner()).await;
-        answer(taken.map(|()| v1::Empty {}))
+        let taken = self.managers.relay.handle_image_report(node, request.into_inner()).await;
+        to_response(taken.map(|()| v1::Empty {}))
     }
 
     async fn publish_logs(

@@ -3,7 +3,7 @@
 //!
 //! An entry is recorded before it becomes visible. Only the state machine's thread waits for that,
 //! never Raft's. A daemon crash loses nothing, and a host crash at most what was written since the
-//! last [`Progress::sync`].
+//! last [`AppliedIndex::sync`].
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,7 @@ use crate::raft_types::LogId;
 
 /// The record; clones share it.
 #[derive(Clone)]
-pub(crate) struct Progress(Arc<Inner>);
+pub(crate) struct AppliedIndex(Arc<Inner>);
 
 struct Inner {
     /// `None` if the disk had no space for the file. The copy then needs a leader to catch up.
@@ -26,12 +26,12 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    whole: bool,
+    is_caught_up: bool,
     index: u64,
     unsynced: bool,
 }
 
-impl Progress {
+impl AppliedIndex {
     /// Opens or creates the file, and returns the last entry that was served. The copy is caught up
     /// if the log, which ends before `end`, still has that entry. A power failure may have lost
     /// entries here that the others had confirmed.
@@ -43,22 +43,22 @@ impl Progress {
             }
             Err(_) => (create(disk), None),
         };
-        let whole = found.is_some_and(|shown| shown.index < end);
-        let state = State { whole, ..State::default() };
+        let is_caught_up = found.is_some_and(|shown| shown.index < end);
+        let state = State { is_caught_up, ..State::default() };
         (Self(Arc::new(Inner { file, state: Mutex::new(state) })), found)
     }
 
     /// `true` if this copy has everything that the manager ever served. It is `false` while a new
     /// manager receives its first entries, and after starting from files without this record.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.state().whole
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.state().is_caught_up
     }
 
     /// Marks the copy as caught up as of `applied`. Every entry is recorded from now on.
-    pub(crate) fn set_whole(&self, applied: &LogId) {
+    pub(crate) fn set_caught_up(&self, applied: &LogId) {
         let mut state = self.state();
-        if !state.whole {
-            state.whole = true;
+        if !state.is_caught_up {
+            state.is_caught_up = true;
             self.write(&mut state, applied);
         }
     }
@@ -66,7 +66,7 @@ impl Progress {
     /// Records an entry that is about to become visible.
     pub(crate) fn record(&self, id: &LogId) {
         let mut state = self.state();
-        if state.whole {
+        if state.is_caught_up {
             self.write(&mut state, id);
         }
     }
@@ -148,35 +148,35 @@ mod tests {
     }
 
     #[test]
-    fn what_was_shown_is_found_again_and_nothing_before_the_copy_was_whole() {
+    fn the_index_is_recorded_only_once_caught_up() {
         let disk = FaultyDisk::new();
-        let (progress, found) = Progress::open(&disk, 100);
-        assert_eq!((found, progress.is_whole()), (None, false));
+        let (progress, found) = AppliedIndex::open(&disk, 100);
+        assert_eq!((found, progress.is_caught_up()), (None, false));
         progress.record(&id(4));
         assert_eq!(
-            Progress::open(&disk, 100).1,
+            AppliedIndex::open(&disk, 100).1,
             None,
             "a part of the state was taken for all of it"
         );
-        progress.set_whole(&id(5));
-        assert_eq!(Progress::open(&disk, 100).1, Some(id(5)));
+        progress.set_caught_up(&id(5));
+        assert_eq!(AppliedIndex::open(&disk, 100).1, Some(id(5)));
         progress.record(&id(9));
-        progress.set_whole(&id(8));
-        let (again, found) = Progress::open(&disk, 100);
-        assert_eq!((found, again.is_whole()), (Some(id(9)), true));
-        assert!(!Progress::open(&disk, 9).0.is_whole(), "the log has lost its end");
+        progress.set_caught_up(&id(8));
+        let (again, found) = AppliedIndex::open(&disk, 100);
+        assert_eq!((found, again.is_caught_up()), (Some(id(9)), true));
+        assert!(!AppliedIndex::open(&disk, 9).0.is_caught_up(), "the log has lost its end");
         progress.sync();
         disk.damage(FILE, 12);
-        assert_eq!(Progress::open(&disk, 100).1, None);
+        assert_eq!(AppliedIndex::open(&disk, 100).1, None);
     }
 
     #[test]
     fn a_full_disk_costs_the_record_and_nothing_else() {
         let disk = FaultyDisk::new();
         disk.set_capacity(Some(0));
-        let (progress, found) = Progress::open(&disk, 100);
-        progress.set_whole(&id(5));
-        assert_eq!((found, progress.is_whole()), (None, true));
+        let (progress, found) = AppliedIndex::open(&disk, 100);
+        progress.set_caught_up(&id(5));
+        assert_eq!((found, progress.is_caught_up()), (None, true));
         progress.sync();
     }
 }

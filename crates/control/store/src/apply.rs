@@ -11,9 +11,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::applied_index::AppliedIndex;
 use crate::limits::APPLY_QUEUE_MAX;
-use crate::machine::{Applied, Machine, OnApply};
-use crate::progress::Progress;
+use crate::machine::{ApplyEvent, Machine, OnApply};
 use crate::raft_types::{ErasedReply, LogId};
 
 /// Handle of the thread; it ends when the last clone is dropped.
@@ -40,16 +40,16 @@ enum Command {
     Apply {
         entries: Vec<(u64, Option<Bytes>)>,
         last: LogId,
-        reply: Answer<Vec<ErasedReply>>,
+        reply: ReplySender<Vec<ErasedReply>>,
     },
     Restore {
         index: u64,
         source: Box<dyn Read + Send>,
-        reply: Answer<()>,
+        reply: ReplySender<()>,
     },
 }
 
-type Answer<T> = oneshot::Sender<Result<T, String>>;
+type ReplySender<T> = oneshot::Sender<Result<T, String>>;
 
 /// Joins the thread when the last handle is gone; its queue is closed by then.
 struct ThreadGuard(Option<JoinHandle<()>>);
@@ -68,7 +68,7 @@ impl<M: Machine> Applier<M> {
     pub(crate) fn start(
         machine: M,
         hook: OnApply<M::Reply>,
-        progress: Progress,
+        progress: AppliedIndex,
     ) -> std::io::Result<Self> {
         let (queue, commands) = mpsc::channel(APPLY_QUEUE_MAX);
         let view = Arc::new(ArcSwap::from_pointee(machine.view()));
@@ -97,8 +97,8 @@ impl<M: Machine> Applier<M> {
         entries: Vec<(u64, Option<Bytes>)>,
         last: LogId,
     ) -> Result<Vec<ErasedReply>, String> {
-        let (reply, answer) = oneshot::channel();
-        self.ask(Command::Apply { entries, last, reply }, answer).await
+        let (reply, response) = oneshot::channel();
+        self.send_and_wait(Command::Apply { entries, last, reply }, response).await
     }
 
     /// Replaces the state with the snapshot in `source`, which ends at entry `index`.
@@ -107,18 +107,18 @@ impl<M: Machine> Applier<M> {
         index: u64,
         source: Box<dyn Read + Send>,
     ) -> Result<(), String> {
-        let (reply, answer) = oneshot::channel();
-        self.ask(Command::Restore { index, source, reply }, answer).await
+        let (reply, response) = oneshot::channel();
+        self.send_and_wait(Command::Restore { index, source, reply }, response).await
     }
 
-    async fn ask<T>(
+    async fn send_and_wait<T>(
         &self,
         command: Command,
-        answer: oneshot::Receiver<Result<T, String>>,
+        response: oneshot::Receiver<Result<T, String>>,
     ) -> Result<T, String> {
         let gone = || "the state machine's thread is gone".to_owned();
         self.queue.send(command).await.map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+        response.await.map_err(|_| gone())?
     }
 }
 
@@ -127,7 +127,7 @@ struct Worker<M: Machine> {
     hook: OnApply<M::Reply>,
     view: Arc<ArcSwap<M::View>>,
     applied: watch::Sender<u64>,
-    progress: Progress,
+    progress: AppliedIndex,
 }
 
 impl<M: Machine> Worker<M> {
@@ -166,7 +166,7 @@ impl<M: Machine> Worker<M> {
         self.view.store(Arc::new(self.machine.view()));
         for (index, reply) in &replies {
             if let Some(reply) = reply {
-                (self.hook)(Applied::Entry { index: *index, reply });
+                (self.hook)(ApplyEvent::Entry { index: *index, reply });
             }
         }
         self.applied.send_replace(last.index);
@@ -179,7 +179,7 @@ impl<M: Machine> Worker<M> {
         let machine = M::restore(&mut *source);
         self.machine = machine.map_err(|error| format!("snapshot cannot be restored: {error}"))?;
         self.view.store(Arc::new(self.machine.view()));
-        (self.hook)(Applied::Restored { index });
+        (self.hook)(ApplyEvent::Restored { index });
         self.applied.send_replace(index);
         Ok(())
     }

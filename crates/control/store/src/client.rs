@@ -31,9 +31,9 @@ use crate::convert::{self, ConvertError};
 use crate::limits::{
     MESSAGE_BYTES_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_LIMIT,
 };
-use crate::options::Timing;
+use crate::options::RaftTiming;
 use crate::raft_types::{Ballot, Peer, Types};
-use crate::snapshot::{SnapshotFile, Snapshots};
+use crate::snapshot::{SnapshotFile, SnapshotStore};
 
 type RpcError = RPCError<Types>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
@@ -45,14 +45,14 @@ pub(crate) const PROTOCOL: &[u8] = b"shoal-raft";
 
 /// Creates the clients for openraft.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(crate) struct ClientFactory {
     pub(crate) own: u64,
     pub(crate) tls: Arc<NodeTls>,
-    pub(crate) timing: Timing,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) timing: RaftTiming,
+    pub(crate) snapshots: SnapshotStore,
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<Types> for ClientFactory {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
@@ -68,7 +68,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-impl Network {
+impl ClientFactory {
     fn client(&self, target: u64, node: &Peer) -> Client {
         let client = self.connect(node).map_err(|reason| {
             tracing::error!(raft.peer = target, %reason, "member cannot be dialled");
@@ -108,8 +108,8 @@ pub(crate) struct Client {
     own: u64,
     target: u64,
     client: Result<RaftClient<Channel>, String>,
-    timing: Timing,
-    snapshots: Snapshots,
+    timing: RaftTiming,
+    snapshots: SnapshotStore,
 }
 
 impl Client {
@@ -135,8 +135,8 @@ impl Client {
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, RpcError> {
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(refused(&status)),
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(rpc_error(&status)),
             Err(_) => Err(self.timed_out(action, limit)),
         }
     }
@@ -155,8 +155,8 @@ impl RaftNetworkV2<Types> for Client {
         let request = convert::append_request(self.route(), rpc);
         let mut client = self.client()?;
         let call = client.heartbeat(request);
-        let answer = self.unary(RPCTypes::AppendEntries, option.hard_ttl(), call).await?;
-        match convert::stream_result(answer).map_err(|error| malformed(&error))? {
+        let response = self.unary(RPCTypes::AppendEntries, option.hard_ttl(), call).await?;
+        match convert::stream_result(response).map_err(|error| malformed(&error))? {
             Ok(stored) if stored == last => Ok(AppendEntriesResponse::Success),
             Ok(stored) => Ok(AppendEntriesResponse::PartialSuccess(stored)),
             Err(openraft::raft::StreamAppendError::Conflict(_)) => {
@@ -191,11 +191,11 @@ impl RaftNetworkV2<Types> for Client {
             let opening = tokio::time::timeout(limit, client.append(requests)).await;
             let answers = opening
                 .map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?
-                .map_err(|status| refused(&status))?
+                .map_err(|status| rpc_error(&status))?
                 .into_inner();
-            let results = answers.map(|answer| match answer {
-                Ok(answer) => convert::stream_result(answer).map_err(|error| malformed(&error)),
-                Err(status) => Err(refused(&status)),
+            let results = answers.map(|response| match response {
+                Ok(response) => convert::stream_result(response).map_err(|error| malformed(&error)),
+                Err(status) => Err(rpc_error(&status)),
             });
             // The first error ends the stream; openraft begins a new one.
             let results = results.scan(false, |ended, result| {
@@ -213,8 +213,8 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = convert::vote_request(self.route(), rpc, false);
         let mut client = self.client()?;
-        let answer = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
-        convert::vote_response(answer).map_err(|error| malformed(&error))
+        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
+        convert::vote_response(response).map_err(|error| malformed(&error))
     }
 
     async fn pre_vote(
@@ -224,8 +224,8 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = convert::vote_request(self.route(), rpc, true);
         let mut client = self.client()?;
-        let answer = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
-        convert::vote_response(answer).map_err(|error| malformed(&error))
+        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
+        convert::vote_response(response).map_err(|error| malformed(&error))
     }
 
     async fn full_snapshot(
@@ -247,24 +247,24 @@ impl RaftNetworkV2<Types> for Client {
             send_snapshot(&snapshots, &snapshot.snapshot, head, &sender)
         });
         let call = client.snapshot(ReceiverStream::new(parts));
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            answer = tokio::time::timeout(SNAPSHOT_LIMIT, call) => {
-                answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("snapshot took too long")))
+            response = tokio::time::timeout(SNAPSHOT_LIMIT, call) => {
+                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("snapshot took too long")))
             }
         };
         // Whatever happened, the reader has ended or will at its next piece: its receiver is gone.
-        match (answer, reader.await) {
-            (Ok(answer), _) => {
-                let ballot = answer.into_inner().ballot;
+        match (response, reader.await) {
+            (Ok(response), _) => {
+                let ballot = response.into_inner().ballot;
                 let ballot = convert::required_ballot(ballot).map_err(|error| malformed(&error))?;
                 Ok(SnapshotResponse::new(ballot))
             }
             (Err(_), Ok(Err(error))) if error.kind() != std::io::ErrorKind::BrokenPipe => {
                 Err(NetworkError::<Types>::new(&error).into())
             }
-            (Err(status), _) => Err(refused(&status).into()),
+            (Err(status), _) => Err(rpc_error(&status).into()),
         }
     }
 
@@ -281,8 +281,8 @@ impl RaftNetworkV2<Types> for Client {
         };
         let mut client = self.client()?;
         let call = client.transfer(request);
-        let answer = self.unary(RPCTypes::TransferLeader, option.hard_ttl(), call).await?;
-        match answer.refused.as_str() {
+        let response = self.unary(RPCTypes::TransferLeader, option.hard_ttl(), call).await?;
+        match response.refused.as_str() {
             "" => Ok(Ok(())),
             reason => Err(NetworkError::from_string(reason).into()),
         }
@@ -297,7 +297,7 @@ impl RaftNetworkV2<Types> for Client {
 
 /// Reads a snapshot and queues its pieces; blocks while the queue is full.
 fn send_snapshot(
-    snapshots: &Snapshots,
+    snapshots: &SnapshotStore,
     file: &SnapshotFile,
     head: pb::SnapshotHead,
     parts: &mpsc::Sender<pb::SnapshotPart>,
@@ -323,7 +323,7 @@ fn send_snapshot(
 
 /// Converts a gRPC error into one that decides on the next attempt: wait before dialling again, or
 /// try at once.
-fn refused(status: &Status) -> RpcError {
+fn rpc_error(status: &Status) -> RpcError {
     let text = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
         Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => {

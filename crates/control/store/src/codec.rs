@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_and_no_prefix_of_one_is_taken_for_another() {
+    fn entries_round_trip_and_prefixes_are_rejected() {
         for entry in entries() {
             let bytes = encode_entry(&entry);
             assert_eq!(decode_entry(bytes.clone()).unwrap(), entry);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_log_ids_and_snapshot_heads_come_back() {
+    fn votes_log_ids_and_snapshot_metadata_round_trip() {
         for committed in [false, true] {
             let ballot = Ballot { leader_id: Leader { term: 1, node_id: 2 }, committed };
             assert_eq!(decode_ballot(encode_ballot(&ballot)), Ok(ballot));

@@ -13,18 +13,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, Raft, ServerState};
 use tokio::sync::watch;
 
+use crate::applied_index::AppliedIndex;
 use crate::disk::Disk;
 use crate::limits::{SEGMENT_BYTES, SPACE_PERIOD, SPACE_TRANSFER_RETRY};
 use crate::machine::Machine;
-use crate::options::Tuning;
-use crate::progress::Progress;
+use crate::options::StoreTuning;
 use crate::raft_types::Types;
 use crate::state_machine::StateMachine;
 use crate::wal::Wal;
 
 /// Whether there is enough disk space to write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Space {
+pub enum DiskSpace {
     /// There is.
     Enough,
     /// This many bytes must be freed on the file system of `path` before proposals are accepted
@@ -34,7 +34,7 @@ pub enum Space {
 
 /// How much free disk space an entry requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
+pub enum SpaceNeeded {
     /// The entry is rejected when space is low.
     Plenty,
     /// The entry is stored as long as the log's existing files have space. This is for entries that
@@ -43,40 +43,40 @@ pub enum Room {
 }
 
 /// The task that does the monitoring.
-pub(crate) struct SpaceWatch<M: Machine> {
+pub(crate) struct DiskMonitor<M: Machine> {
     pub(crate) raft: Raft<Types, StateMachine<M>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) wal: Wal,
-    pub(crate) progress: Progress,
-    pub(crate) tuning: Tuning,
-    pub(crate) told: watch::Sender<Space>,
+    pub(crate) progress: AppliedIndex,
+    pub(crate) tuning: StoreTuning,
+    pub(crate) space_tx: watch::Sender<DiskSpace>,
     /// Whether this manager is allowed to lead, apart from disk space.
-    pub(crate) stands: watch::Receiver<bool>,
+    pub(crate) may_lead: watch::Receiver<bool>,
     /// When a leader or candidate last called.
-    pub(crate) heard: Arc<Mutex<Option<Instant>>>,
+    pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
 }
 
-impl<M: Machine> SpaceWatch<M> {
+impl<M: Machine> DiskMonitor<M> {
     /// Runs until it is dropped with the raft thread.
     pub(crate) async fn run(self) {
         let mut transferred: Option<Instant> = None;
-        let mut asked = BTreeSet::new();
-        let (begun, mut needed, mut elected) = (Instant::now(), false, true);
+        let mut requested = BTreeSet::new();
+        let (started, mut needed, mut elected) = (Instant::now(), false, true);
         loop {
-            let before = self.told.borrow().clone();
-            let now = self.look(&before);
+            let before = self.space_tx.borrow().clone();
+            let now = self.check_space(&before);
             if now != before {
                 match &now {
-                    Space::Enough => tracing::info!("disk space is sufficient again"),
-                    Space::Low { path, missing_bytes } => {
+                    DiskSpace::Enough => tracing::info!("disk space is sufficient again"),
+                    DiskSpace::Low { path, missing_bytes } => {
                         tracing::error!(path = %path.display(), missing_bytes, "disk space is low");
                     }
                 }
-                self.told.send_replace(now.clone());
+                self.space_tx.send_replace(now.clone());
             }
-            needed = self.is_needed(begun, needed);
+            needed = self.must_lead_anyway(started, needed);
             // Some manager has to lead, to store the removals that free space.
-            let stands = now == Space::Enough && *self.stands.borrow();
+            let stands = now == DiskSpace::Enough && *self.may_lead.borrow();
             let may_lead = stands || needed || self.is_alone();
             if may_lead != elected {
                 tracing::info!(may_lead, "standing for election has changed");
@@ -84,7 +84,9 @@ impl<M: Machine> SpaceWatch<M> {
                 elected = may_lead;
             }
             let waited = transferred.is_none_or(|at| at.elapsed() > SPACE_TRANSFER_RETRY);
-            if !may_lead && waited && give_up_leadership(&self.raft, self.tuning, &mut asked).await
+            if !may_lead
+                && waited
+                && give_up_leadership(&self.raft, self.tuning, &mut requested).await
             {
                 transferred = Some(Instant::now());
             }
@@ -98,12 +100,12 @@ impl<M: Machine> SpaceWatch<M> {
     }
 
     /// `true` once nobody else has led for a long time, and until somebody does.
-    fn is_needed(&self, begun: Instant, before: bool) -> bool {
+    fn must_lead_anyway(&self, started: Instant, before: bool) -> bool {
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             return before;
         }
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.unwrap_or(begun).elapsed() >= self.tuning.leaderless_patience.as_duration()
+        let received = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        received.unwrap_or(started).elapsed() >= self.tuning.leaderless_timeout.as_duration()
     }
 
     fn is_alone(&self) -> bool {
@@ -112,7 +114,7 @@ impl<M: Machine> SpaceWatch<M> {
         metrics.membership_config.voter_ids().eq([metrics.id])
     }
 
-    fn look(&self, before: &Space) -> Space {
+    fn check_space(&self, before: &DiskSpace) -> DiskSpace {
         let free = match self.disk.free_bytes() {
             Ok(free) => free,
             Err(error) => {
@@ -121,9 +123,9 @@ impl<M: Machine> SpaceWatch<M> {
             }
         };
         let segment = if self.wal.spare_missing() { SEGMENT_BYTES } else { 0 };
-        match missing(free, self.tuning.free_bytes_floor, before).max(segment) {
-            0 => Space::Enough,
-            missing_bytes => Space::Low { path: self.disk.path(""), missing_bytes },
+        match bytes_to_free(free, self.tuning.free_bytes_floor, before).max(segment) {
+            0 => DiskSpace::Enough,
+            missing_bytes => DiskSpace::Low { path: self.disk.path(""), missing_bytes },
         }
     }
 
@@ -138,14 +140,14 @@ impl<M: Machine> SpaceWatch<M> {
             let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
             (index(metrics.last_applied), index(metrics.snapshot), index(metrics.purged))
         };
-        let asked = if snapshot > purged {
+        let requested = if snapshot > purged {
             self.raft.trigger().purge_log(snapshot).await
         } else if applied > snapshot {
             self.raft.trigger().snapshot().await
         } else {
             Ok(())
         };
-        if let Err(error) = asked {
+        if let Err(error) = requested {
             tracing::debug!(%error, "log could not be compacted");
         }
     }
@@ -153,9 +155,9 @@ impl<M: Machine> SpaceWatch<M> {
 
 /// How much must be freed before space counts as enough. It aims above the floor, to avoid
 /// flapping.
-fn missing(free: u64, floor: u64, before: &Space) -> u64 {
+fn bytes_to_free(free: u64, floor: u64, before: &DiskSpace) -> u64 {
     let enough = floor.saturating_add(floor / 4);
-    let is_low = free < if *before == Space::Enough { floor } else { enough };
+    let is_low = free < if *before == DiskSpace::Enough { floor } else { enough };
     if is_low { enough - free } else { 0 }
 }
 
@@ -163,8 +165,8 @@ fn missing(free: u64, floor: u64, before: &Space) -> u64 {
 /// last. Returns `false` if this manager doesn't lead.
 pub(crate) async fn give_up_leadership<M: Machine>(
     raft: &Raft<Types, StateMachine<M>>,
-    tuning: Tuning,
-    asked: &mut BTreeSet<u64>,
+    tuning: StoreTuning,
+    requested: &mut BTreeSet<u64>,
 ) -> bool {
     let target = {
         let metrics = raft.metrics();
@@ -172,11 +174,11 @@ pub(crate) async fn give_up_leadership<M: Machine>(
         if metrics.state != ServerState::Leader {
             return false;
         }
-        let next = best_successor(&metrics, tuning, asked).or_else(|| {
-            asked.clear();
-            best_successor(&metrics, tuning, asked)
+        let next = best_successor(&metrics, tuning, requested).or_else(|| {
+            requested.clear();
+            best_successor(&metrics, tuning, requested)
         });
-        asked.extend(next);
+        requested.extend(next);
         next
     };
     match target {
@@ -193,13 +195,13 @@ pub(crate) async fn give_up_leadership<M: Machine>(
 
 pub(crate) fn best_successor(
     metrics: &openraft::RaftMetrics<Types>,
-    tuning: Tuning,
+    tuning: StoreTuning,
     without: &BTreeSet<u64>,
 ) -> Option<u64> {
     let lease = tuning.timing.election_max() * 2;
     let other = |id: &u64| *id != metrics.id && !without.contains(id);
     let voters = metrics.membership_config.voter_ids().filter(other);
-    let heard = |id: &u64| {
+    let received = |id: &u64| {
         let acked = metrics.heartbeat.as_ref().and_then(|acked| acked.get(id).copied().flatten());
         acked.is_some_and(|at| at.elapsed() < lease)
     };
@@ -207,7 +209,7 @@ pub(crate) fn best_successor(
         let progress = metrics.replication.as_ref()?;
         progress.get(id).copied().flatten().map(|id| id.index)
     };
-    voters.filter(heard).max_by_key(matched)
+    voters.filter(received).max_by_key(matched)
 }
 
 #[cfg(test)]
@@ -215,11 +217,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_enough_when_it_is_freed() {
-        let low = Space::Low { path: PathBuf::new(), missing_bytes: 1 };
-        assert_eq!(missing(100, 100, &Space::Enough), 0);
-        assert_eq!(missing(99, 100, &Space::Enough), 26, "not just what the floor lacks");
-        assert_eq!(missing(99 + 25, 100, &low), 1);
-        assert_eq!(missing(99 + 26, 100, &low), 0);
+    fn freeing_the_reported_amount_is_enough() {
+        let low = DiskSpace::Low { path: PathBuf::new(), missing_bytes: 1 };
+        assert_eq!(bytes_to_free(100, 100, &DiskSpace::Enough), 0);
+        assert_eq!(bytes_to_free(99, 100, &DiskSpace::Enough), 26, "not just what the floor lacks");
+        assert_eq!(bytes_to_free(99 + 25, 100, &low), 1);
+        assert_eq!(bytes_to_free(99 + 26, 100, &low), 0);
     }
 }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_key_salt_position_and_bound_open() {
+    fn decryption_needs_the_same_key_salt_position_and_aad() {
         let data_key = DataKey::from_bytes([7; 32]);
         let key = FileKey::derive(&data_key, &[1; SALT_BYTES], Purpose::Log);
         let mut sealed = b"head plain text".to_vec();

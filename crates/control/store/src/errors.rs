@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pki::TlsError;
 
-use crate::identity::IdentityError;
+use crate::identity::RaftIdError;
 use crate::leadership::LeaderRef;
 use crate::wal::WalError;
 
@@ -22,7 +22,7 @@ pub enum OpenError {
     },
     /// The directory is not this manager's.
     #[error(transparent)]
-    Identity(#[from] IdentityError),
+    Identity(#[from] RaftIdError),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] WalError),

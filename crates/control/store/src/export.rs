@@ -10,10 +10,10 @@ use base::Timestamp;
 use pki::DataKey;
 use state::Snapshot;
 
-use crate::seal::{FileKey, Purpose, SALT_BYTES, TAG_BYTES, salt};
+use crate::encryption::{FileKey, Purpose, SALT_BYTES, TAG_BYTES, salt};
 
 const MAGIC: &str = "shoal-swarm-backup 1\n";
-const PIECE_BYTES: usize = 1024 * 1024;
+const CHUNK_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -22,7 +22,7 @@ pub enum ImportError {
     #[error("the key is not that of this file, or the file is damaged")]
     Seal,
     #[error(transparent)]
-    State(#[from] wire::StoredError),
+    State(#[from] wire::StorageFormatError),
 }
 
 /// Returns the file's bytes, or `None` if there is no cluster or no entropy.
@@ -42,7 +42,7 @@ pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>>
     wire::encode_snapshot(view, |bytes| clear.write_all(bytes)).ok()?;
     let key = FileKey::derive(key, &salt, Purpose::Backup);
     let mut file = [head.as_bytes(), &salt].concat();
-    for (position, piece) in (0..).zip(clear.chunks(PIECE_BYTES)) {
+    for (position, piece) in (0..).zip(clear.chunks(CHUNK_BYTES)) {
         let from = file.len();
         file.extend_from_slice(piece);
         key.seal(position, head.as_bytes(), &mut file, from);
@@ -59,7 +59,7 @@ pub fn import(mut file: Vec<u8>, key: &DataKey) -> Result<Snapshot, ImportError>
     let (salt, sealed) = rest.split_first_chunk_mut::<SALT_BYTES>().ok_or(ImportError::Seal)?;
     let key = FileKey::derive(key, salt, Purpose::Backup);
     let mut clear = Vec::with_capacity(sealed.len());
-    for (position, piece) in (0..).zip(sealed.chunks_mut(PIECE_BYTES + TAG_BYTES)) {
+    for (position, piece) in (0..).zip(sealed.chunks_mut(CHUNK_BYTES + TAG_BYTES)) {
         clear.extend_from_slice(key.open(position, head, piece).ok_or(ImportError::Seal)?);
     }
     Ok(wire::decode_snapshot(&mut clear.as_slice())?)
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_comes_back_whole_or_not_at_all() {
+    fn a_file_is_imported_completely_or_not_at_all() {
         let view = testkit::fixture("node a ready\nservice confidential replicas=1").view;
         let key = DataKey::from_bytes([7; 32]);
         let file = export(&view, &key, Timestamp(1)).unwrap();

@@ -17,50 +17,50 @@ use crate::errors::OpenError;
 use crate::identity;
 use crate::log_store::LogStore;
 use crate::machine::Machine;
-use crate::options::Options;
+use crate::options::StoreOptions;
 use crate::raft_types::{
     Ballot, Entry, Leader, LogId, Membership, Peer, SnapshotMeta, StoredMembership,
 };
-use crate::snapshot::Snapshots;
+use crate::snapshot::SnapshotStore;
 use crate::wal::{Wal, WalOptions};
 
 /// Turns the store in `options.dir` into a cluster of only this manager. The Raft ID in `options`
 /// must be new, so that messages from returning members are rejected. `begin` receives the full
 /// state and its new index, and returns the state to start from. Safe to repeat after an
 /// interruption.
-pub async fn reform<M: Machine>(
-    options: Options<M>,
+pub async fn force_new_cluster<M: Machine>(
+    options: StoreOptions<M>,
     begin: impl FnOnce(&M::View, u64) -> M::View,
 ) -> Result<(), OpenError> {
-    go_alone(options, None, begin).await
+    write_single_member_store(options, None, begin).await
 }
 
 /// Creates a store in an empty directory, whose only manager starts with `view` at `index`.
 ///
 /// # Errors
 /// When the files cannot be written.
-pub async fn seed<M: Machine>(
-    options: Options<M>,
+pub async fn seed_store<M: Machine>(
+    options: StoreOptions<M>,
     view: M::View,
     index: u64,
 ) -> Result<(), OpenError> {
     let before =
         LogId { leader_id: Leader { term: 0, node_id: options.raft_id }, index: index - 1 };
-    go_alone(options, Some((view, before)), |view, _| view.clone()).await
+    write_single_member_store(options, Some((view, before)), |view, _| view.clone()).await
 }
 
-async fn go_alone<M: Machine>(
-    options: Options<M>,
+async fn write_single_member_store<M: Machine>(
+    options: StoreOptions<M>,
     given: Option<(M::View, LogId)>,
     begin: impl FnOnce(&M::View, u64) -> M::View,
 ) -> Result<(), OpenError> {
-    let Options { dir, key, raft_id, node, address, tls, machine, .. } = options;
+    let StoreOptions { dir, key, raft_id, node, address, tls, machine, .. } = options;
     let disk =
         RealDisk::open(&dir).map_err(|source| OpenError::Dir { path: dir.clone(), source })?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let on_poison = Box::new(|reason| tracing::error!(%reason, "log stopped"));
     let wal = Wal::open(Arc::clone(&disk), key.clone(), WalOptions::default(), on_poison)?;
-    let snapshots = Snapshots::new(disk, key);
+    let snapshots = SnapshotStore::new(disk, key);
     let mut log = LogStore::new(wal.clone(), None);
     let failed = |error: io::Error| OpenError::Raft { reason: error.to_string() };
     let (view, last) = match given {
@@ -85,7 +85,11 @@ async fn go_alone<M: Machine>(
     Ok(())
 }
 
-fn write<M: Machine>(snapshots: &Snapshots, meta: &SnapshotMeta, view: &M::View) -> io::Result<()> {
+fn write<M: Machine>(
+    snapshots: &SnapshotStore,
+    meta: &SnapshotMeta,
+    view: &M::View,
+) -> io::Result<()> {
     let mut writer = snapshots.create("reform", meta)?;
     M::encode_snapshot(view, &mut |bytes| writer.write(bytes))?;
     snapshots.install(&writer.finish()?).map(drop)
@@ -94,7 +98,7 @@ fn write<M: Machine>(snapshots: &Snapshots, meta: &SnapshotMeta, view: &M::View)
 /// The state after the last entry of the log, committed or not.
 async fn replay<M: Machine>(
     machine: M,
-    snapshots: &Snapshots,
+    snapshots: &SnapshotStore,
     log: &mut LogStore,
 ) -> io::Result<(M::View, LogId)> {
     let (mut machine, mut last) = (machine, None);

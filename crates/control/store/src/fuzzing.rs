@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::codec;
-use crate::seal::SALT_BYTES;
+use crate::encryption::SALT_BYTES;
 use crate::wal::format::{HEADER_BYTES, Header, Previous, Record};
 
 /// Bytes as the record of a log's frame.

@@ -8,11 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use base::Id;
-use pki::FilesError;
+use pki::IdentityFilesError;
 
 /// The directory cannot be used by this manager.
 #[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum RaftIdError {
     /// Look at the path's permissions and at the disk.
     #[error("{path} could not be read")]
     Read {
@@ -22,7 +22,7 @@ pub enum IdentityError {
     },
     /// It could not be written.
     #[error(transparent)]
-    Write(#[from] FilesError),
+    Write(#[from] IdentityFilesError),
     /// The file is damaged, or a newer version wrote it.
     #[error("{0} is not of a format this version knows")]
     Format(PathBuf),
@@ -35,13 +35,13 @@ pub enum IdentityError {
 ///
 /// # Errors
 /// When the file cannot be read, or is of an unknown format.
-pub fn stored_raft_id(dir: &Path) -> Result<Option<u64>, IdentityError> {
+pub fn stored_raft_id(dir: &Path) -> Result<Option<u64>, RaftIdError> {
     Ok(load(&dir.join(FILE))?.map(|stored| stored.raft_id))
 }
 
 /// Makes a new Raft ID from random bits.
 #[must_use]
-pub fn fresh_raft_id(random: u64) -> u64 {
+pub fn new_raft_id(random: u64) -> u64 {
     // Zero is reserved. The top bit stays clear for languages without unsigned integers.
     (random & i64::MAX as u64).max(1)
 }
@@ -51,25 +51,20 @@ pub(crate) fn check_or_create(
     raft_id: u64,
     node: Id,
     cluster: Id,
-) -> Result<(), IdentityError> {
+) -> Result<(), RaftIdError> {
     let path = dir.join(FILE);
     let own = StoredIdentity { raft_id, node: node.to_string(), cluster: cluster.to_string() };
     match load(&path)? {
         Some(found) if found == own => Ok(()),
         Some(found) => {
-            Err(IdentityError::Other { path, found: found.shown(), expected: own.shown() })
+            Err(RaftIdError::Other { path, found: found.describe(), expected: own.describe() })
         }
         None => replace(dir, raft_id, node, cluster),
     }
 }
 
 /// Assigns the directory to a Raft ID, whoever owned it before.
-pub(crate) fn replace(
-    dir: &Path,
-    raft_id: u64,
-    node: Id,
-    cluster: Id,
-) -> Result<(), IdentityError> {
+pub(crate) fn replace(dir: &Path, raft_id: u64, node: Id, cluster: Id) -> Result<(), RaftIdError> {
     let text = format!("{MAGIC}\nraft {raft_id}\nnode {node}\ncluster {cluster}\n");
     Ok(pki::write_atomic(&dir.join(FILE), text.as_bytes(), 0o600)?)
 }
@@ -82,17 +77,17 @@ struct StoredIdentity {
 }
 
 impl StoredIdentity {
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         format!("raft number {:x} of node {} in cluster {}", self.raft_id, self.node, self.cluster)
     }
 }
 
-fn load(path: &Path) -> Result<Option<StoredIdentity>, IdentityError> {
+fn load(path: &Path) -> Result<Option<StoredIdentity>, RaftIdError> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|source| IdentityError::Read { path: path.to_owned(), source })?,
+        read => read.map_err(|source| RaftIdError::Read { path: path.to_owned(), source })?,
     };
-    parse(&text).map(Some).ok_or_else(|| IdentityError::Format(path.to_owned()))
+    parse(&text).map(Some).ok_or_else(|| RaftIdError::Format(path.to_owned()))
 }
 
 fn parse(text: &str) -> Option<StoredIdentity> {
@@ -122,16 +117,16 @@ mod tests {
         check_or_create(dir.path(), 7, id(1), id(2)).unwrap();
         assert_eq!(stored_raft_id(dir.path()).unwrap(), Some(7));
         for (raft_id, node, cluster) in [(8, 1, 2), (7, 3, 2), (7, 1, 3)] {
-            let refused = check_or_create(dir.path(), raft_id, id(node), id(cluster));
-            assert!(matches!(refused, Err(IdentityError::Other { .. })));
+            let rejected = check_or_create(dir.path(), raft_id, id(node), id(cluster));
+            assert!(matches!(rejected, Err(RaftIdError::Other { .. })));
         }
         fs::write(dir.path().join(FILE), "shoal-raft 2\n").unwrap();
-        assert!(matches!(stored_raft_id(dir.path()), Err(IdentityError::Format(_))));
+        assert!(matches!(stored_raft_id(dir.path()), Err(RaftIdError::Format(_))));
     }
 
     #[test]
-    fn raft_numbers_are_never_zero() {
-        assert_eq!(fresh_raft_id(0), 1);
-        assert_eq!(fresh_raft_id(u64::MAX), i64::MAX as u64);
+    fn raft_ids_are_never_zero() {
+        assert_eq!(new_raft_id(0), 1);
+        assert_eq!(new_raft_id(u64::MAX), i64::MAX as u64);
     }
 }

@@ -9,13 +9,13 @@ use tokio::sync::watch;
 
 use crate::halt::Halt;
 use crate::machine::Machine;
-use crate::options::Timing;
+use crate::options::RaftTiming;
 use crate::raft_types::{Peer, Types};
 use crate::state_machine::StateMachine;
 
 /// Current leader, as far as this manager knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Leadership {
+pub struct RaftLeadership {
     /// Counts elections; never goes back.
     pub term: u64,
     /// `None` while there is none, or none is known.
@@ -44,20 +44,20 @@ impl LeaderRef {
 }
 
 /// Follows the metrics until openraft is gone.
-pub(crate) async fn follow<M: Machine>(
+pub(crate) async fn watch_metrics<M: Machine>(
     raft: Raft<Types, StateMachine<M>>,
-    timing: Timing,
+    timing: RaftTiming,
     halt: Halt,
-    told: watch::Sender<Leadership>,
+    reported: watch::Sender<RaftLeadership>,
 ) {
     let mut metrics = raft.metrics();
     let mut halted = halt.watch();
     loop {
         let now = match halt.reason() {
-            Some(_) => Leadership { term: told.borrow().term, ..Leadership::default() },
+            Some(_) => RaftLeadership { term: reported.borrow().term, ..RaftLeadership::default() },
             None => read(&metrics.borrow_and_update(), timing),
         };
-        told.send_if_modified(|before| {
+        reported.send_if_modified(|before| {
             let changed = *before != now;
             if changed {
                 tracing::info!(
@@ -84,13 +84,13 @@ pub(crate) async fn follow<M: Machine>(
     }
 }
 
-fn read(metrics: &openraft::RaftMetrics<Types>, timing: Timing) -> Leadership {
+fn read(metrics: &openraft::RaftMetrics<Types>, timing: RaftTiming) -> RaftLeadership {
     let term = metrics.current_term;
     let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id);
     let voters = metrics.membership_config.voter_ids().count();
-    let heard =
+    let received =
         metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < timing.election_max() * 2);
-    let is_me = leads && (voters == 1 || heard);
+    let is_me = leads && (voters == 1 || received);
     let leader = match metrics.current_leader {
         Some(id) if id == metrics.id && !is_me => None,
         Some(id) => metrics
@@ -101,5 +101,5 @@ fn read(metrics: &openraft::RaftMetrics<Types>, timing: Timing) -> Leadership {
         None => None,
     };
     let ready = is_me && metrics.last_applied.is_some_and(|id| id.leader_id.term == term);
-    Leadership { term, leader, is_me, ready }
+    RaftLeadership { term, leader, is_me, ready }
 }

@@ -4,45 +4,45 @@
 //! An acknowledged proposal is on the disks of a majority, and is applied in the same order
 //! everywhere. What the entries mean is up to the [`Machine`].
 
+mod applied_index;
 mod apply;
+mod client;
 mod codec;
 mod convert;
 mod disk;
+mod disk_monitor;
+mod encryption;
 mod errors;
 pub mod export;
+mod force_new_cluster;
 #[doc(hidden)]
 pub mod fuzzing;
 mod halt;
 mod identity;
-mod interval;
 mod leadership;
 pub mod limits;
 mod log_store;
 mod machine;
 mod membership;
-mod network;
 mod options;
-mod progress;
 mod raft_types;
-mod reform;
 mod replicated;
-mod seal;
 mod server;
 mod snapshot;
-mod space;
+mod snapshot_trigger;
 mod state_machine;
 mod store;
 mod thread;
 mod wal;
 
+pub use disk_monitor::{DiskSpace, SpaceNeeded};
 pub use errors::{MembershipError, OpenError, ProposeError, ReadError};
-pub use identity::{IdentityError, fresh_raft_id, stored_raft_id};
-pub use leadership::{LeaderRef, Leadership};
-pub use machine::{Applied, ApplyHalt, Machine, OnApply};
-pub use membership::Member;
-pub use options::{Options, Timing, Tuning};
-pub use reform::{reform, seed};
-pub use replicated::{Replicated, Reply, StateMachine};
-pub use space::{Room, Space};
+pub use force_new_cluster::{force_new_cluster, seed_store};
+pub use identity::{RaftIdError, new_raft_id, stored_raft_id};
+pub use leadership::{LeaderRef, RaftLeadership};
+pub use machine::{ApplyEvent, ApplyHalt, Machine, OnApply};
+pub use membership::MemberStatus;
+pub use options::{RaftTiming, StoreOptions, StoreTuning};
+pub use replicated::{ReplicatedStore, Reply, StateMachine};
 pub use store::{RaftStore, StoreMetrics};
 pub use wal::WalError;

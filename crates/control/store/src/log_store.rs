@@ -21,12 +21,12 @@ use crate::wal::{Wal, WalError};
 pub(crate) struct LogStore {
     wal: Wal,
     /// The last entry that was visible to readers before the restart.
-    shown: Option<LogId>,
+    last_served: Option<LogId>,
 }
 
 impl LogStore {
-    pub(crate) fn new(wal: Wal, shown: Option<LogId>) -> Self {
-        Self { wal, shown }
+    pub(crate) fn new(wal: Wal, last_served: Option<LogId>) -> Self {
+        Self { wal, last_served }
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -120,7 +120,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// before any request is answered. The file that records it is written by the machine's thread,
     /// so `save_committed` has nothing to do.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let Some(shown) = self.shown else { return Ok(None) };
+        let Some(shown) = self.last_served else { return Ok(None) };
         let (first, end) = self.wal.range();
         if shown.index < first {
             return Ok(Some(shown));

@@ -49,7 +49,7 @@ pub struct ApplyHalt {
 /// A change of the state. It is reported in order, on the state machine's thread, once the view
 /// includes it.
 #[derive(Debug)]
-pub enum Applied<'a, R> {
+pub enum ApplyEvent<'a, R> {
     /// The entry at `index` was applied. Entries since the last snapshot are reported again after a
     /// restart.
     Entry { index: u64, reply: &'a R },
@@ -58,4 +58,4 @@ pub enum Applied<'a, R> {
 }
 
 /// Called for every change. Must not block.
-pub type OnApply<R> = Box<dyn FnMut(Applied<'_, R>) + Send>;
+pub type OnApply<R> = Box<dyn FnMut(ApplyEvent<'_, R>) + Send>;

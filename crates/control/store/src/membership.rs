@@ -12,16 +12,16 @@ use openraft::errors::{
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
+use crate::disk_monitor::best_successor;
 use crate::errors::{MembershipError, ProposeError};
 use crate::limits::{MEMBERS_MAX, PROMOTE_LAG_MAX, PROMOTE_POLL, TRANSFER_LIMIT};
 use crate::machine::Machine;
 use crate::raft_types::{Peer, Types};
-use crate::space::best_successor;
 use crate::store::{RaftStore, leader_of};
 
 /// One member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct MemberStatus {
     pub raft_id: u64,
     pub node: Option<Id>,
     /// `host:port`.
@@ -40,13 +40,13 @@ type WriteError = RaftError<Types, ClientWriteError<Types>>;
 impl<M: Machine> RaftStore<M> {
     /// The members as this manager knows them.
     #[must_use]
-    pub fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<MemberStatus> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let leads = metrics.state == ServerState::Leader;
-        let member = |(id, peer): (&u64, &Peer)| Member {
+        let member = |(id, peer): (&u64, &Peer)| MemberStatus {
             raft_id: *id,
             node: Id::from_u128(peer.node),
             address: peer.address.clone(),
@@ -63,7 +63,7 @@ impl<M: Machine> RaftStore<M> {
     /// `true` if this manager is a voter in a final membership. During a change, both the old and
     /// the new majority are needed.
     #[must_use]
-    pub fn votes(&self) -> bool {
+    pub fn is_voter(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let config = &metrics.membership_config;
@@ -119,7 +119,7 @@ impl<M: Machine> RaftStore<M> {
             }
             None => Change::AddNodes(BTreeMap::from([(raft_id, peer)])),
         };
-        self.change(change, Retain::Yes).await
+        self.change_membership(change, Retain::Yes).await
     }
 
     /// Makes a learner a voter once it has caught up; waits for that within the limit of a
@@ -158,7 +158,7 @@ impl<M: Machine> RaftStore<M> {
             }
             tokio::time::sleep(PROMOTE_POLL).await;
         }
-        self.change(Change::AddVoterIds(BTreeSet::from([raft_id])), Retain::Yes).await
+        self.change_membership(Change::AddVoterIds(BTreeSet::from([raft_id])), Retain::Yes).await
     }
 
     /// Removes a member. The leader cannot remove itself: it hands leadership over and answers
@@ -190,7 +190,7 @@ impl<M: Machine> RaftStore<M> {
         }
         let ids = BTreeSet::from([raft_id]);
         let change = if is_voter { Change::RemoveVoters(ids) } else { Change::RemoveNodes(ids) };
-        self.change(change, Retain::No).await
+        self.change_membership(change, Retain::No).await
     }
 
     /// Hands leadership to the voter that has most of the log. Returns when this manager no
@@ -295,7 +295,11 @@ impl<M: Machine> RaftStore<M> {
     }
 
     /// Makes one change; waits while another one, or the leader's first entry, is under way.
-    async fn change(&self, change: Change, retain: Retain) -> Result<(), MembershipError> {
+    async fn change_membership(
+        &self,
+        change: Change,
+        retain: Retain,
+    ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + self.inner.tuning.proposal_timeout.as_duration();
         loop {
             let retain = matches!(retain, Retain::Yes);
@@ -303,7 +307,7 @@ impl<M: Machine> RaftStore<M> {
             let outcome = tokio::time::timeout_at(deadline, changing).await;
             let error = match outcome {
                 Ok(Ok(_)) => return Ok(()),
-                Ok(Err(error)) => self.changed(error),
+                Ok(Err(error)) => self.map_change_error(error),
                 Err(_) => Some(ProposeError::Unknown.into()),
             };
             if let Some(error) = error {
@@ -317,7 +321,7 @@ impl<M: Machine> RaftStore<M> {
     }
 
     /// `None` when the change should be tried again.
-    fn changed(&self, error: WriteError) -> Option<MembershipError> {
+    fn map_change_error(&self, error: WriteError) -> Option<MembershipError> {
         let error = match error {
             RaftError::Fatal(_) => return Some(self.stopped().into()),
             RaftError::APIError(error) => error,

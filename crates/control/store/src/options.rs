@@ -13,12 +13,12 @@ use crate::limits::{APPEND_ENTRIES_MAX, PROMOTE_LAG_MAX, SEGMENT_BYTES};
 use crate::machine::{Machine, OnApply};
 
 /// Everything a store needs to run.
-pub struct Options<M: Machine> {
+pub struct StoreOptions<M: Machine> {
     /// Directory of log and snapshots; made where it is missing.
     pub dir: PathBuf,
     /// Encrypts everything in it.
     pub key: DataKey,
-    /// This manager's raft number; never used twice in a cluster. See [`crate::fresh_raft_id`].
+    /// This manager's raft number; never used twice in a cluster. See [`crate::new_raft_id`].
     pub raft_id: u64,
     /// This node.
     pub node: Id,
@@ -30,13 +30,13 @@ pub struct Options<M: Machine> {
     pub machine: M,
     /// Told of every change.
     pub on_apply: OnApply<M::Reply>,
-    pub tuning: Tuning,
+    pub tuning: StoreTuning,
 }
 
 /// Limits and timings of the store that may be tuned.
 #[derive(Debug, Clone, Copy)]
-pub struct Tuning {
-    pub timing: Timing,
+pub struct StoreTuning {
+    pub timing: RaftTiming,
     /// A snapshot is written after this many entries.
     pub snapshot_entries: u64,
     /// And when the log holds this many bytes.
@@ -49,26 +49,26 @@ pub struct Tuning {
     pub proposal_timeout: Millis,
     /// A manager that may not lead campaigns anyway once there has been no leader or candidate for
     /// this long.
-    pub leaderless_patience: Millis,
+    pub leaderless_timeout: Millis,
 }
 
-impl Default for Tuning {
+impl Default for StoreTuning {
     fn default() -> Self {
         Self {
-            timing: Timing::LAN,
+            timing: RaftTiming::LAN,
             snapshot_entries: 10_000,
             snapshot_bytes: 64 * 1024 * 1024,
             keep_entries: 500,
             free_bytes_floor: 4 * SEGMENT_BYTES,
             proposal_timeout: Millis::from_secs(30),
-            leaderless_patience: Millis::from_secs(60),
+            leaderless_timeout: Millis::from_secs(60),
         }
     }
 }
 
 /// Heartbeat and election timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// Between two heartbeats.
     pub heartbeat: Millis,
     /// Shortest random wait before an election, on top of the lease.
@@ -77,7 +77,7 @@ pub struct Timing {
     pub election_max: Millis,
 }
 
-impl Timing {
+impl RaftTiming {
     /// One site: a lost leader is replaced in about 0.7 s.
     pub const LAN: Self =
         Self { heartbeat: Millis(60), election_min: Millis(180), election_max: Millis(360) };
@@ -109,9 +109,9 @@ impl Timing {
     }
 }
 
-impl Tuning {
+impl StoreTuning {
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
-        let Timing { heartbeat, election_min, election_max } = self.timing;
+        let RaftTiming { heartbeat, election_min, election_max } = self.timing;
         let config = Config {
             cluster_name: "shoal".to_owned(),
             heartbeat_interval: heartbeat.0,

@@ -6,13 +6,14 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use interfaces::store::{Applied, Leadership, ProposeError, Store};
-use interfaces::{ChangeLog, Cursor, Latencies};
-use state::{Event, Member, Proposal, Snapshot};
+use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
+use interfaces::{ChangeCursor, ChangeLog, Latencies};
+use state::{Proposal, RaftMember, Snapshot, StateEvent};
 use tokio::sync::watch;
 
 use crate::{
-    ApplyHalt, Machine, MembershipError, OnApply, OpenError, Options, RaftStore, ReadError, Room,
+    ApplyHalt, Machine, MembershipError, OnApply, OpenError, RaftStore, ReadError, SpaceNeeded,
+    StoreOptions,
 };
 
 /// The state as a machine of the log.
@@ -24,9 +25,9 @@ pub struct StateMachine {
 /// Result of applying one log entry.
 #[derive(Clone)]
 pub struct Reply {
-    applied: Applied,
+    applied: AppliedProposal,
     caller: String,
-    events: Arc<[Event]>,
+    events: Arc<[StateEvent]>,
 }
 
 impl Machine for StateMachine {
@@ -34,11 +35,12 @@ impl Machine for StateMachine {
     type View = Snapshot;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Reply, ApplyHalt> {
-        let halt = |error: wire::StoredError| ApplyHalt { reason: base::chain(&error).to_string() };
+        let halt =
+            |error: wire::StorageFormatError| ApplyHalt { reason: base::chain(&error).to_string() };
         let proposal = wire::decode_proposal(payload).map_err(halt)?;
         let mut events = Vec::new();
         let results = self.state.apply_proposal(index, &proposal, &mut events);
-        let applied = Applied { index, results };
+        let applied = AppliedProposal { index, results };
         Ok(Reply { applied, caller: proposal.caller, events: events.into() })
     }
 
@@ -54,36 +56,37 @@ impl Machine for StateMachine {
     }
 
     fn restore(source: &mut dyn Read) -> io::Result<Self> {
-        let damaged = |error: wire::StoredError| io::Error::new(io::ErrorKind::InvalidData, error);
+        let damaged =
+            |error: wire::StorageFormatError| io::Error::new(io::ErrorKind::InvalidData, error);
         Ok(Self { state: wire::decode_snapshot(source).map_err(damaged)? })
     }
 }
 
 /// The replicated state of one manager; clones share it.
 #[derive(Clone)]
-pub struct Replicated {
+pub struct ReplicatedStore {
     store: RaftStore<StateMachine>,
     changes: ChangeLog,
     leadership: watch::Receiver<Leadership>,
 }
 
-impl Replicated {
+impl ReplicatedStore {
     /// Opens the store; `options` gets the machine and the hook from here.
     ///
     /// # Errors
     /// As [`RaftStore::open`].
     pub async fn open(
-        options: impl FnOnce(StateMachine, OnApply<Reply>) -> Options<StateMachine>,
+        options: impl FnOnce(StateMachine, OnApply<Reply>) -> StoreOptions<StateMachine>,
     ) -> Result<Self, OpenError> {
         let changes = ChangeLog::default();
         let log = changes.clone();
         let on_apply: OnApply<Reply> = Box::new(move |applied| match applied {
-            crate::Applied::Entry { reply, .. } => log.publish(&reply.caller, &reply.events),
-            crate::Applied::Restored { .. } => log.reset(),
+            crate::ApplyEvent::Entry { reply, .. } => log.publish(&reply.caller, &reply.events),
+            crate::ApplyEvent::Restored { .. } => log.reset(),
         });
         let store = RaftStore::open(options(StateMachine::default(), on_apply)).await?;
         let (tx, leadership) = watch::channel(Leadership::default());
-        tokio::spawn(follow(store.leadership(), tx));
+        tokio::spawn(forward_leadership(store.leadership(), tx));
         Ok(Self { store, changes, leadership })
     }
 
@@ -95,7 +98,10 @@ impl Replicated {
 }
 
 /// Converts leadership updates for the `Store` interface, until the store or all readers are gone.
-async fn follow(mut from: watch::Receiver<crate::Leadership>, to: watch::Sender<Leadership>) {
+async fn forward_leadership(
+    mut from: watch::Receiver<crate::RaftLeadership>,
+    to: watch::Sender<Leadership>,
+) {
     loop {
         let now = from.borrow_and_update().clone();
         to.send_replace(Leadership {
@@ -111,35 +117,35 @@ async fn follow(mut from: watch::Receiver<crate::Leadership>, to: watch::Sender<
     }
 }
 
-impl Store for Replicated {
+impl Store for ReplicatedStore {
     fn snapshot(&self) -> Snapshot {
         self.store.view()
     }
 
-    fn is_whole(&self) -> bool {
-        self.store.is_whole()
+    fn is_caught_up(&self) -> bool {
+        self.store.is_caught_up()
     }
 
-    async fn propose_in(
+    async fn propose_in_term(
         &self,
         term: Option<u64>,
         proposal: Proposal,
-    ) -> Result<Applied, ProposeError> {
+    ) -> Result<AppliedProposal, ProposeError> {
         let bytes = wire::encode_proposal(&proposal);
-        let room = match proposal.needs_little_room(&self.store.view()) {
-            true => Room::Little,
-            false => Room::Plenty,
+        let room = match proposal.is_allowed_on_low_disk(&self.store.view()) {
+            true => SpaceNeeded::Little,
+            false => SpaceNeeded::Plenty,
         };
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         tokio::select! {
             biased;
             reply = self.store.propose_with(bytes, room, term) => {
                 if reply.is_ok() {
-                    self.store.latencies().commit.record(begun.elapsed());
+                    self.store.latencies().commit.record(started.elapsed());
                 }
                 reply.map(|reply| reply.applied).map_err(propose_error)
             }
-            () = lost_for(self.leadership.clone(), LOST_WAIT) => Err(ProposeError::TimedOut),
+            () = wait_until_deposed(self.leadership.clone(), LOST_WAIT) => Err(ProposeError::TimedOut),
         }
     }
 
@@ -157,7 +163,7 @@ impl Store for Replicated {
         self.leadership.clone()
     }
 
-    fn watch(&self) -> Cursor {
+    fn watch(&self) -> ChangeCursor {
         self.changes.watch()
     }
 
@@ -169,16 +175,16 @@ impl Store for Replicated {
         Arc::clone(self.store.latencies())
     }
 
-    fn members(&self) -> Vec<Member> {
+    fn members(&self) -> Vec<RaftMember> {
         let last = self.store.metrics().last_index;
-        let one = |member: crate::Member| Member {
+        let item = |member: crate::MemberStatus| RaftMember {
             raft_id: member.raft_id,
             voter: member.voter,
             caught_up: member.raft_id == self.store.raft_id()
                 || member.matched.is_some_and(|matched| matched + LAG_MAX >= last),
             reachable: member.reachable.unwrap_or(false),
         };
-        self.store.members().into_iter().map(one).collect()
+        self.store.members().into_iter().map(item).collect()
     }
 
     async fn add_learner(
@@ -204,7 +210,10 @@ impl Store for Replicated {
 }
 
 /// Returns once this manager has not been the leader for `wait`.
-async fn lost_for(mut leadership: watch::Receiver<Leadership>, wait: std::time::Duration) {
+async fn wait_until_deposed(
+    mut leadership: watch::Receiver<Leadership>,
+    wait: std::time::Duration,
+) {
     loop {
         if leadership.wait_for(|now| !now.is_leader).await.is_err() {
             return;

@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
-use pki::{Identity, Roles};
+use pki::{AllowedRoles, NodeIdentity};
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_v1::{self as pb, raft_server};
 
@@ -22,29 +22,29 @@ use crate::disk::is_full;
 use crate::limits::SNAPSHOT_IDLE;
 use crate::machine::Machine;
 use crate::raft_types::{Ballot, SnapshotMeta, Types};
-use crate::snapshot::{SnapshotFile, SnapshotWriter, Snapshots};
+use crate::snapshot::{SnapshotFile, SnapshotStore, SnapshotWriter};
 use crate::state_machine::StateMachine;
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
 /// The service that other managers call.
-pub(crate) struct Server<M: Machine> {
+pub(crate) struct RaftService<M: Machine> {
     pub(crate) own: u64,
     pub(crate) raft: Raft<Types, StateMachine<M>>,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) snapshots: SnapshotStore,
     /// Tells concurrent receptions apart.
     pub(crate) receptions: AtomicU64,
     /// When a leader or candidate last called.
-    pub(crate) heard: Arc<Mutex<Option<Instant>>>,
+    pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
     pub(crate) lease: Duration,
 }
 
-impl<M: Machine> Server<M> {
+impl<M: Machine> RaftService<M> {
     /// The caller must be a manager, must address this member, and must be the node listed under
     /// its Raft ID. An unknown caller is only accepted while there is no leader, since it may be a
     /// leader that was added while this member was down. A removed manager therefore can't disturb
     /// a healthy cluster.
-    fn check(&self, caller: &Identity, route: Option<pb::Route>) -> Result<(), Status> {
+    fn authorize(&self, caller: &NodeIdentity, route: Option<pb::Route>) -> Result<(), Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("raft message lacks route"))?;
         if route.to != self.own {
             return Err(Status::failed_precondition(format!(
@@ -56,10 +56,11 @@ impl<M: Machine> Server<M> {
         let metrics = metrics.borrow_watched();
         match metrics.membership_config.membership().get_node(&route.from) {
             Some(peer) if peer.node == caller.node.as_u128() => {
-                *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+                *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some(Instant::now());
                 Ok(())
             }
-            None if !self.is_led(&metrics) => Ok(()),
+            None if !self.has_leader(&metrics) => Ok(()),
             _ => Err(Status::permission_denied(format!(
                 "node {} is not the member with raft number {:x}",
                 caller.node, route.from
@@ -67,10 +68,10 @@ impl<M: Machine> Server<M> {
         }
     }
 
-    fn is_led(&self, metrics: &RaftMetrics<Types>) -> bool {
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+    fn has_leader(&self, metrics: &RaftMetrics<Types>) -> bool {
+        let received = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
         let alone = metrics.membership_config.voter_ids().count() == 1;
-        heard.is_some_and(|at| at.elapsed() < self.lease)
+        received.is_some_and(|at| at.elapsed() < self.lease)
             || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < self.lease)
             || alone && metrics.state == ServerState::Leader
     }
@@ -106,7 +107,7 @@ impl<M: Machine> Server<M> {
 }
 
 #[tonic::async_trait]
-impl<M: Machine> raft_server::Raft for Server<M> {
+impl<M: Machine> raft_server::Raft for RaftService<M> {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<pb::AppendResponse, Status>> + Send>>;
 
     async fn append(
@@ -118,7 +119,7 @@ impl<M: Machine> raft_server::Raft for Server<M> {
         // Check the first message here, so that an unauthorized caller gets a plain error.
         let first = messages.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no raft message"))?;
-        self.check(&caller, first.route)?;
+        self.authorize(&caller, first.route)?;
         let route = first.route;
         let all = futures::stream::once(futures::future::ready(Ok(first))).chain(messages);
         // The input ends at the first invalid message, and the leader opens a new stream.
@@ -142,13 +143,13 @@ impl<M: Machine> raft_server::Raft for Server<M> {
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let caller = manager(&request)?;
-        self.check(caller, request.get_ref().route)?;
+        self.authorize(caller, request.get_ref().route)?;
         let request = convert::to_append_request(request.into_inner()).map_err(malformed)?;
         let (previous, last) =
             (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-        let answer = self.raft.append_entries(request).await;
-        let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
-        let result = answer.into_stream_result(previous, last.or(previous));
+        let response = self.raft.append_entries(request).await;
+        let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+        let result = response.into_stream_result(previous, last.or(previous));
         Ok(Response::new(convert::append_response(result)))
     }
 
@@ -158,12 +159,12 @@ impl<M: Machine> raft_server::Raft for Server<M> {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = manager(&request)?;
         let message = request.get_ref();
-        self.check(caller, message.route)?;
+        self.authorize(caller, message.route)?;
         let vote = convert::to_vote_request(message).map_err(malformed)?;
-        let answer =
+        let response =
             if message.pre { self.raft.pre_vote(vote).await } else { self.raft.vote(vote).await };
-        let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(convert::to_vote_message(&answer)))
+        let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(convert::to_vote_message(&response)))
     }
 
     async fn snapshot(
@@ -176,13 +177,13 @@ impl<M: Machine> raft_server::Raft for Server<M> {
         let Part::Head(head) = next_part(&mut parts).await? else {
             return Err(Status::invalid_argument("snapshot lacks its head"));
         };
-        self.check(&caller, head.route)?;
+        self.authorize(&caller, head.route)?;
         let ballot: Ballot = convert::required_ballot(head.ballot).map_err(malformed)?;
         let meta = codec::decode_meta(head.meta).map_err(|error| malformed(error.into()))?;
         let snapshot = self.receive(&meta, &mut parts).await?;
-        let answer = self.raft.install_full_snapshot(ballot, Snapshot { meta, snapshot }).await;
-        let answer = answer.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        Ok(Response::new(pb::SnapshotResponse { ballot: Some(convert::ballot(&answer.vote)) }))
+        let response = self.raft.install_full_snapshot(ballot, Snapshot { meta, snapshot }).await;
+        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        Ok(Response::new(pb::SnapshotResponse { ballot: Some(convert::ballot(&response.vote)) }))
     }
 
     async fn transfer(
@@ -191,19 +192,19 @@ impl<M: Machine> raft_server::Raft for Server<M> {
     ) -> Result<Response<pb::TransferResponse>, Status> {
         let caller = manager(&request)?;
         let message = *request.get_ref();
-        self.check(caller, message.route)?;
+        self.authorize(caller, message.route)?;
         let from = convert::required_ballot(message.from).map_err(malformed)?;
         let last = message.last.map(convert::to_log_id);
         let transfer = TransferLeaderRequest::new(from, message.target, last);
-        let answer = self.raft.handle_transfer_leader(transfer).await;
-        let answer = answer.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        let refused = answer.err().map_or_else(String::new, |error| error.to_string());
-        Ok(Response::new(pb::TransferResponse { refused }))
+        let response = self.raft.handle_transfer_leader(transfer).await;
+        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let rejected = response.err().map_or_else(String::new, |error| error.to_string());
+        Ok(Response::new(pb::TransferResponse { refused: rejected }))
     }
 }
 
-fn manager<T>(request: &Request<T>) -> Result<&Identity, Status> {
-    pki::require(request, Roles::Manager, pki::wall_now())
+fn manager<T>(request: &Request<T>) -> Result<&NodeIdentity, Status> {
+    pki::require_role(request, AllowedRoles::Manager, pki::wall_now())
 }
 
 async fn next_part(

@@ -12,13 +12,13 @@ use pki::DataKey;
 
 use crate::codec;
 use crate::disk::{Disk, DiskFile};
+use crate::encryption::{self, FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::SnapshotMeta;
-use crate::seal::{self, FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 
 /// Where snapshots are kept, and with which key.
 #[derive(Clone)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     key: Arc<DataKey>,
     /// How many stay beside the newest.
@@ -34,13 +34,13 @@ pub(crate) struct SnapshotFile {
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     pub(crate) fn new(disk: Arc<dyn Disk>, key: DataKey) -> Self {
         Self { disk, key: Arc::new(key), kept: Arc::default() }
     }
 
     /// Sets how many older snapshots are kept. Excess ones are removed with the next snapshot.
-    pub(crate) fn keep(&self, older: u64) {
+    pub(crate) fn set_retained(&self, older: u64) {
         self.kept.store(older, Ordering::Relaxed);
     }
 
@@ -60,7 +60,7 @@ impl Snapshots {
     /// Begins a file; `purpose` tells concurrent writers apart.
     pub(crate) fn create(&self, purpose: &str, meta: &SnapshotMeta) -> io::Result<SnapshotWriter> {
         let name = format!("{PREFIX}{purpose}.tmp");
-        let salt = seal::salt().ok_or_else(|| io::Error::other("no entropy for a salt"))?;
+        let salt = encryption::salt().ok_or_else(|| io::Error::other("no entropy for a salt"))?;
         let file = self.disk.create(&name)?;
         let mut head = vec![0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
@@ -81,7 +81,7 @@ impl Snapshots {
             bytes: 0,
             finished: false,
         };
-        writer.put_piece(&codec::encode_meta(meta), false)?;
+        writer.write_chunk(&codec::encode_meta(meta), false)?;
         Ok(writer)
     }
 
@@ -113,7 +113,7 @@ impl Snapshots {
     /// Reads the state's bytes.
     pub(crate) fn read(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotReader> {
         let mut reader = self.reader(Arc::clone(&snapshot.file), &snapshot.name)?;
-        reader.next_piece()?;
+        reader.next_chunk()?;
         reader.piece_bytes.clear();
         Ok(reader)
     }
@@ -121,7 +121,7 @@ impl Snapshots {
     fn open(&self, name: &str) -> io::Result<SnapshotFile> {
         let file = self.disk.open(name)?;
         let mut reader = self.reader(Arc::clone(&file), name)?;
-        reader.next_piece()?;
+        reader.next_chunk()?;
         let meta = codec::decode_meta(Bytes::from(std::mem::take(&mut reader.piece_bytes)))?;
         let bytes = file.len()?;
         Ok(SnapshotFile { meta, bytes, name: name.to_owned(), file })
@@ -162,7 +162,7 @@ impl Snapshots {
 
 /// A snapshot being written; dropped unfinished, its file is removed.
 pub(crate) struct SnapshotWriter {
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     name: String,
     key: FileKey,
     file: Arc<dyn DiskFile>,
@@ -184,7 +184,7 @@ impl SnapshotWriter {
             rest = &rest[part..];
             if self.buffer.len() == SNAPSHOT_CHUNK_BYTES {
                 let piece = std::mem::take(&mut self.buffer);
-                self.put_piece(&piece, false)?;
+                self.write_chunk(&piece, false)?;
             }
         }
         Ok(())
@@ -198,7 +198,7 @@ impl SnapshotWriter {
     /// Completes and syncs the file, which still has its temporary name.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
         let piece = std::mem::take(&mut self.buffer);
-        self.put_piece(&piece, true)?;
+        self.write_chunk(&piece, true)?;
         self.file.sync()?;
         self.finished = true;
         Ok(SnapshotFile {
@@ -209,7 +209,7 @@ impl SnapshotWriter {
         })
     }
 
-    fn put_piece(&mut self, plain: &[u8], last: bool) -> io::Result<()> {
+    fn write_chunk(&mut self, plain: &[u8], last: bool) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(4 + plain.len() + TAG_BYTES);
         let flags = (plain.len() + TAG_BYTES) as u32 | if last { LAST } else { 0 };
         let bound = flags.to_le_bytes();
@@ -245,7 +245,7 @@ pub(crate) struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    fn next_piece(&mut self) -> io::Result<()> {
+    fn next_chunk(&mut self) -> io::Result<()> {
         let damaged = |path: &str, at: u64| {
             let text = format!("{path} is damaged at byte {at}, or was written with another key");
             io::Error::new(io::ErrorKind::InvalidData, text)
@@ -254,7 +254,7 @@ impl SnapshotReader {
         self.file.read_exact_at(&mut bound, self.offset)?;
         let flags = u32::from_le_bytes(bound);
         let len = (flags & !LAST) as usize;
-        if !(TAG_BYTES..=PIECE_BYTES_MAX).contains(&len) {
+        if !(TAG_BYTES..=CHUNK_BYTES_MAX).contains(&len) {
             return Err(damaged(&self.path, self.offset));
         }
         let mut sealed = vec![0; len];
@@ -276,7 +276,7 @@ impl Read for SnapshotReader {
             if self.last {
                 return Ok(0);
             }
-            self.next_piece()?;
+            self.next_chunk()?;
         }
         let count = buffer.len().min(self.piece_bytes.len() - self.at);
         buffer[..count].copy_from_slice(&self.piece_bytes[self.at..self.at + count]);
@@ -290,7 +290,7 @@ const FORMAT: u16 = 1;
 const HEAD_BYTES: usize = 48;
 const LAST: u32 = 1 << 31;
 /// A head with the largest membership is far below a full piece of state.
-const PIECE_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + TAG_BYTES;
+const CHUNK_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + TAG_BYTES;
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".snap";
 
@@ -306,11 +306,11 @@ mod tests {
         SnapshotMeta { last_log_id, ..SnapshotMeta::default() }
     }
 
-    fn snapshots(disk: &FaultyDisk, key: u8) -> Snapshots {
-        Snapshots::new(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]))
+    fn snapshots(disk: &FaultyDisk, key: u8) -> SnapshotStore {
+        SnapshotStore::new(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]))
     }
 
-    fn write(snapshots: &Snapshots, index: u64, bytes: &[u8]) -> SnapshotFile {
+    fn write(snapshots: &SnapshotStore, index: u64, bytes: &[u8]) -> SnapshotFile {
         let mut writer = snapshots.create("build", &meta(index)).unwrap();
         bytes.chunks(70_000).for_each(|part| writer.write(part).unwrap());
         snapshots.install(&writer.finish().unwrap()).unwrap()
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_comes_back_and_the_newest_counts() {
+    fn every_size_round_trips_and_the_newest_wins() {
         let disk = FaultyDisk::new();
         let snapshots = snapshots(&disk, 1);
         assert!(snapshots.open_current().unwrap().is_none());
@@ -335,7 +335,7 @@ mod tests {
             assert_eq!(back, state(len));
             assert_eq!(disk.list().unwrap().len(), 1);
         }
-        assert!(!disk.holds(&state(40)));
+        assert!(!disk.contains(&state(40)));
     }
 
     #[test]
@@ -343,7 +343,7 @@ mod tests {
         let disk = FaultyDisk::new();
         let snapshots = snapshots(&disk, 1);
         for (index, kept, files) in [(1, 0, 1), (2, 2, 2), (3, 2, 3), (4, 2, 3), (5, 1, 2)] {
-            snapshots.keep(kept);
+            snapshots.set_retained(kept);
             write(&snapshots, index, &state(10));
             assert_eq!(disk.list().unwrap().len(), files, "{index}");
             assert_eq!(snapshots.open_current().unwrap().unwrap().meta, meta(index));
@@ -351,11 +351,11 @@ mod tests {
     }
 
     #[test]
-    fn cut_damaged_and_foreign_files_are_refused() {
+    fn truncated_damaged_and_foreign_files_are_rejected() {
         let disk = FaultyDisk::new();
         let snapshots_1 = snapshots(&disk, 1);
         let file = write(&snapshots_1, 5, &state(2 * SNAPSHOT_CHUNK_BYTES));
-        let read = |snapshots: &Snapshots| -> io::Result<Vec<u8>> {
+        let read = |snapshots: &SnapshotStore| -> io::Result<Vec<u8>> {
             let found = snapshots.open_current()?.ok_or(io::ErrorKind::NotFound)?;
             let mut back = Vec::new();
             snapshots.read(&found)?.read_to_end(&mut back)?;

@@ -16,14 +16,14 @@ use crate::halt::Halt;
 use crate::limits::{APPLY_BATCH_MAX, SNAPSHOT_RETRY};
 use crate::machine::Machine;
 use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types};
-use crate::snapshot::{SnapshotFile, Snapshots};
+use crate::snapshot::{SnapshotFile, SnapshotStore};
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
 /// The adapter between openraft and the machine's thread.
 pub(crate) struct StateMachine<M: Machine> {
     applier: Applier<M>,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     current: Arc<Mutex<Option<SnapshotFile>>>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
@@ -35,7 +35,7 @@ impl<M: Machine> StateMachine<M> {
     /// Restores the newest snapshot, when there is one.
     pub(crate) async fn open(
         applier: Applier<M>,
-        snapshots: Snapshots,
+        snapshots: SnapshotStore,
         halt: Halt,
     ) -> io::Result<Self> {
         let found = snapshots.open_current()?;
@@ -86,7 +86,7 @@ impl<M: Machine> StateMachine<M> {
 
 impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder<M>;
+    type SnapshotBuilder = SnapshotJob<M>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.last_applied, self.membership.clone()))
@@ -129,12 +129,12 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<M> {
+    async fn get_snapshot_builder(&mut self) -> SnapshotJob<M> {
         let meta = SnapshotMeta {
             last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
         };
-        Builder {
+        SnapshotJob {
             view: self.applier.view(),
             meta,
             snapshots: self.snapshots.clone(),
@@ -162,14 +162,14 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 }
 
 /// Writes one view as a snapshot, in the background.
-pub(crate) struct Builder<M: Machine> {
+pub(crate) struct SnapshotJob<M: Machine> {
     view: M::View,
     meta: SnapshotMeta,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     current: Arc<Mutex<Option<SnapshotFile>>>,
 }
 
-impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
+impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
     type SnapshotData = SnapshotFile;
 
     /// A full disk delays the snapshot and fails nothing: the log is kept meanwhile.

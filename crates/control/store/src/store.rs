@@ -22,28 +22,28 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, ReadPolicy};
-use pki::{Divert, DivertedConnection};
+use pki::{DivertedConnection, ProtocolDivert};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use wire::raft_v1::raft_server::RaftServer;
 
+use crate::applied_index::AppliedIndex;
 use crate::apply::Applier;
+use crate::client::{ClientFactory, PROTOCOL};
 use crate::disk::{Disk, RealDisk};
+use crate::disk_monitor::{DiskMonitor, DiskSpace, SpaceNeeded};
 use crate::errors::{OpenError, ProposeError, ReadError};
 use crate::halt::Halt;
 use crate::identity;
-use crate::interval;
-use crate::leadership::{self, LeaderRef, Leadership};
+use crate::leadership::{self, LeaderRef, RaftLeadership};
 use crate::limits::{CONNECTIONS_QUEUED, MESSAGE_BYTES_MAX, PROPOSAL_BYTES_MAX, PROPOSE_RETRY};
 use crate::log_store::LogStore;
 use crate::machine::Machine;
-use crate::network::{Network, PROTOCOL};
-use crate::options::{Options, Tuning};
-use crate::progress::Progress;
+use crate::options::{StoreOptions, StoreTuning};
 use crate::raft_types::{Leader, LogId, Payload, Peer, Types};
-use crate::server::Server;
-use crate::snapshot::{SnapshotFile, Snapshots};
-use crate::space::{Room, Space, SpaceWatch};
+use crate::server::RaftService;
+use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::snapshot_trigger;
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
 use crate::wal::{Wal, WalOptions};
@@ -65,18 +65,18 @@ pub(crate) struct Inner<M: Machine> {
     pub(crate) raft: RaftOf<M>,
     pub(crate) raft_id: u64,
     pub(crate) peer: Peer,
-    pub(crate) tuning: Tuning,
+    pub(crate) tuning: StoreTuning,
     pub(crate) halt: Halt,
     applier: Applier<M>,
-    progress: Progress,
+    progress: AppliedIndex,
     wal: Wal,
     snapshot: Arc<Mutex<Option<SnapshotFile>>>,
-    leadership: watch::Receiver<Leadership>,
-    space: watch::Receiver<Space>,
-    stands: watch::Sender<bool>,
+    leadership: watch::Receiver<RaftLeadership>,
+    space: watch::Receiver<DiskSpace>,
+    may_lead: watch::Sender<bool>,
     snapshot_entries: watch::Sender<u64>,
-    snapshots: Snapshots,
-    taker: mpsc::Sender<DivertedConnection>,
+    snapshots: SnapshotStore,
+    divert_tx: mpsc::Sender<DivertedConnection>,
     thread: RaftThread,
 }
 
@@ -110,18 +110,18 @@ struct Parts<M: Machine> {
     raft_id: u64,
     disk: Arc<dyn Disk>,
     wal: Wal,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     machine: StateMachine<M>,
-    progress: Progress,
+    progress: AppliedIndex,
     /// The last entry that was visible to readers before the restart.
-    shown: Option<LogId>,
-    network: Network,
-    tuning: Tuning,
+    last_served: Option<LogId>,
+    network: ClientFactory,
+    tuning: StoreTuning,
     halt: Halt,
     diverted: mpsc::Receiver<DivertedConnection>,
-    leadership: watch::Sender<Leadership>,
-    space: watch::Sender<Space>,
-    stands: watch::Receiver<bool>,
+    leadership: watch::Sender<RaftLeadership>,
+    space: watch::Sender<DiskSpace>,
+    may_lead: watch::Receiver<bool>,
     snapshot_entries: watch::Receiver<u64>,
 }
 
@@ -131,7 +131,7 @@ impl<M: Machine> RaftStore<M> {
     ///
     /// # Errors
     /// When the directory belongs to another manager, cannot be read, or is damaged.
-    pub async fn open(options: Options<M>) -> Result<Self, OpenError> {
+    pub async fn open(options: StoreOptions<M>) -> Result<Self, OpenError> {
         let disk = RealDisk::open(&options.dir)
             .map_err(|source| OpenError::Dir { path: options.dir.clone(), source })?;
         let (dir, id, node) = (&options.dir, options.raft_id, options.node);
@@ -142,9 +142,10 @@ impl<M: Machine> RaftStore<M> {
     pub(crate) async fn open_on(
         disk: Arc<dyn Disk>,
         wal_options: WalOptions,
-        options: Options<M>,
+        options: StoreOptions<M>,
     ) -> Result<Self, OpenError> {
-        let Options { key, raft_id, node, address, tls, machine, on_apply, tuning, .. } = options;
+        let StoreOptions { key, raft_id, node, address, tls, machine, on_apply, tuning, .. } =
+            options;
         if address.len() > crate::limits::ADDRESS_BYTES_MAX {
             return Err(OpenError::Address);
         }
@@ -152,8 +153,8 @@ impl<M: Machine> RaftStore<M> {
         let poisoned = halt.clone();
         let on_poison = Box::new(move |reason| drop(poisoned.stop(reason)));
         let wal = Wal::open(Arc::clone(&disk), key.clone(), wal_options, on_poison)?;
-        let snapshots = Snapshots::new(Arc::clone(&disk), key);
-        let (progress, shown) = Progress::open(&*disk, wal.range().1);
+        let snapshots = SnapshotStore::new(Arc::clone(&disk), key);
+        let (progress, last_served) = AppliedIndex::open(&*disk, wal.range().1);
         let applier =
             Applier::start(machine, on_apply, progress.clone()).map_err(OpenError::Thread)?;
         let machine = StateMachine::open(applier.clone(), snapshots.clone(), halt.clone())
@@ -161,13 +162,17 @@ impl<M: Machine> RaftStore<M> {
             .map_err(OpenError::Snapshot)?;
         let snapshot = machine.current();
         check_no_gap(&wal, &snapshot)?;
-        let (taker, diverted) = mpsc::channel(CONNECTIONS_QUEUED);
-        let (leadership, leadership_seen) = watch::channel(Leadership::default());
-        let (space, space_seen) = watch::channel(Space::Enough);
-        let (stands, stands_seen) = watch::channel(true);
+        let (divert_tx, diverted) = mpsc::channel(CONNECTIONS_QUEUED);
+        let (leadership, leadership_seen) = watch::channel(RaftLeadership::default());
+        let (space, space_seen) = watch::channel(DiskSpace::Enough);
+        let (may_lead, stands_seen) = watch::channel(true);
         let (snapshot_entries, entries_seen) = watch::channel(tuning.snapshot_entries);
-        let network =
-            Network { own: raft_id, tls, timing: tuning.timing, snapshots: snapshots.clone() };
+        let network = ClientFactory {
+            own: raft_id,
+            tls,
+            timing: tuning.timing,
+            snapshots: snapshots.clone(),
+        };
         let parts = Parts {
             raft_id,
             disk,
@@ -175,14 +180,14 @@ impl<M: Machine> RaftStore<M> {
             snapshots: snapshots.clone(),
             machine,
             progress: progress.clone(),
-            shown,
+            last_served,
             network,
             tuning,
             halt: halt.clone(),
             diverted,
             leadership,
             space,
-            stands: stands_seen,
+            may_lead: stands_seen,
             snapshot_entries: entries_seen,
         };
         let thread = RaftThread::start().map_err(OpenError::Thread)?;
@@ -201,10 +206,10 @@ impl<M: Machine> RaftStore<M> {
                 snapshot,
                 leadership: leadership_seen,
                 space: space_seen,
-                stands,
+                may_lead,
                 snapshot_entries,
                 snapshots,
-                taker,
+                divert_tx,
                 thread,
             }),
         })
@@ -212,8 +217,8 @@ impl<M: Machine> RaftStore<M> {
 
     /// Where a listener hands over connections of other managers: see `pki::Incoming::divert`.
     #[must_use]
-    pub fn divert(&self) -> Divert {
-        Divert::new(PROTOCOL, self.inner.taker.clone())
+    pub fn divert(&self) -> ProtocolDivert {
+        ProtocolDivert::new(PROTOCOL, self.inner.divert_tx.clone())
     }
 
     /// This manager's raft number.
@@ -231,13 +236,13 @@ impl<M: Machine> RaftStore<M> {
     /// `true` if the view has everything that this manager ever served. Until then, only a leader
     /// can answer reads.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.inner.halt.reason().is_none() && self.inner.progress.is_whole()
+    pub fn is_caught_up(&self) -> bool {
+        self.inner.halt.reason().is_none() && self.inner.progress.is_caught_up()
     }
 
     /// Returns a watch on the current leader, which also tells if it is this manager.
     #[must_use]
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn leadership(&self) -> watch::Receiver<RaftLeadership> {
         self.inner.leadership.clone()
     }
 
@@ -255,14 +260,14 @@ impl<M: Machine> RaftStore<M> {
 
     /// A watch on whether there is enough disk space.
     #[must_use]
-    pub fn space(&self) -> watch::Receiver<Space> {
+    pub fn space(&self) -> watch::Receiver<DiskSpace> {
         self.inner.space.clone()
     }
 
     /// Allows or forbids this manager to lead. If forbidden, it hands over leadership and doesn't
     /// campaign, unless nobody else has led for a long time. It still votes and replicates.
-    pub fn set_stands(&self, stands: bool) {
-        self.inner.stands.send_if_modified(|known| std::mem::replace(known, stands) != stands);
+    pub fn set_may_lead(&self, stands: bool) {
+        self.inner.may_lead.send_if_modified(|known| std::mem::replace(known, stands) != stands);
     }
 
     /// After how many entries of the log this manager writes another snapshot.
@@ -276,7 +281,7 @@ impl<M: Machine> RaftStore<M> {
 
     /// How many older snapshots stay beside the newest one.
     pub fn keep_snapshots(&self, older: u64) {
-        self.inner.snapshots.keep(older);
+        self.inner.snapshots.set_retained(older);
     }
 
     /// The latency histograms of writes.
@@ -313,7 +318,7 @@ impl<M: Machine> RaftStore<M> {
     /// # Errors
     /// See [`ProposeError`]; only [`ProposeError::Unknown`] leaves the outcome open.
     pub async fn propose(&self, payload: Vec<u8>) -> Result<M::Reply, ProposeError> {
-        self.propose_with(payload, Room::Plenty, None).await
+        self.propose_with(payload, SpaceNeeded::Plenty, None).await
     }
 
     /// Like [`Self::propose`], with the disk space that the entry requires. With a `term`, the
@@ -324,7 +329,7 @@ impl<M: Machine> RaftStore<M> {
     pub async fn propose_with(
         &self,
         payload: Vec<u8>,
-        room: Room,
+        room: SpaceNeeded,
         term: Option<u64>,
     ) -> Result<M::Reply, ProposeError> {
         let (bytes, max) = (payload.len(), PROPOSAL_BYTES_MAX);
@@ -332,8 +337,8 @@ impl<M: Machine> RaftStore<M> {
             return Err(ProposeError::TooLarge { bytes, max });
         }
         let payload = Bytes::from(payload);
-        let begun = Instant::now();
-        let deadline = begun + self.inner.tuning.proposal_timeout.as_duration();
+        let started = Instant::now();
+        let deadline = started + self.inner.tuning.proposal_timeout.as_duration();
         let mut pause = PROPOSE_RETRY;
         loop {
             self.check_writable(room, payload.len())?;
@@ -352,7 +357,7 @@ impl<M: Machine> RaftStore<M> {
             if forward.reason != ForwardReason::LeaseExpired {
                 return Err(ProposeError::NotLeader { leader: leader_of(&forward) });
             }
-            if begun.elapsed() > self.patience() {
+            if started.elapsed() > self.quorum_timeout() {
                 return Err(ProposeError::NoQuorum);
             }
             tokio::time::sleep(pause).await;
@@ -375,10 +380,10 @@ impl<M: Machine> RaftStore<M> {
     /// Waits until the local view includes everything that was acknowledged before the call. Fails
     /// if this manager doesn't lead, or can't reach a majority.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let read = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-            let forward = match tokio::time::timeout(self.patience(), read).await {
+            let forward = match tokio::time::timeout(self.quorum_timeout(), read).await {
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) => return Err(ReadError::NoQuorum),
                 Ok(Err(RaftError::Fatal(_))) => return Err(self.stopped().into_read()),
@@ -392,7 +397,7 @@ impl<M: Machine> RaftStore<M> {
             {
                 return Err(ReadError::NotLeader { leader: leader_of(&forward) });
             }
-            if begun.elapsed() > self.patience() {
+            if started.elapsed() > self.quorum_timeout() {
                 return Err(ReadError::NoQuorum);
             }
             tokio::time::sleep(self.inner.tuning.timing.heartbeat()).await;
@@ -410,7 +415,7 @@ impl<M: Machine> RaftStore<M> {
     }
 
     /// How long a majority may take to confirm a leader.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn quorum_timeout(&self) -> Duration {
         self.inner.tuning.timing.election_max() * 4
     }
 
@@ -423,18 +428,19 @@ impl<M: Machine> RaftStore<M> {
         ProposeError::Halted(reason)
     }
 
-    fn check_writable(&self, room: Room, bytes: usize) -> Result<(), ProposeError> {
+    fn check_writable(&self, room: SpaceNeeded, bytes: usize) -> Result<(), ProposeError> {
         if self.inner.halt.reason().is_some() {
             return Err(self.stopped());
         }
         match &*self.inner.space.borrow() {
-            Space::Enough => Ok(()),
-            Space::Low { .. }
-                if room == Room::Little && self.inner.wal.room() > (bytes * 2) as u64 =>
+            DiskSpace::Enough => Ok(()),
+            DiskSpace::Low { .. }
+                if room == SpaceNeeded::Little
+                    && self.inner.wal.free_bytes() > (bytes * 2) as u64 =>
             {
                 Ok(())
             }
-            Space::Low { path, missing_bytes } => {
+            DiskSpace::Low { path, missing_bytes } => {
                 Err(ProposeError::NoSpace { path: path.clone(), missing_bytes: *missing_bytes })
             }
         }
@@ -450,7 +456,7 @@ impl<M: Machine> Parts<M> {
                 .map_err(|error| OpenError::Timing { reason: error.to_string() })?,
         );
         let tls = Arc::clone(&self.network.tls);
-        let mut log = LogStore::new(self.wal.clone(), self.shown);
+        let mut log = LogStore::new(self.wal.clone(), self.last_served);
         let read = |error: std::io::Error| OpenError::Raft { reason: error.to_string() };
         let end = log.get_log_state().await.map_err(read)?.last_log_id;
         let opening = self.machine.opening();
@@ -461,15 +467,15 @@ impl<M: Machine> Parts<M> {
         if self.halt.reason().is_some() {
             drop(raft.shutdown().await);
         }
-        tokio::spawn(until_whole(raft.clone(), end, self.progress.clone()));
-        until_members_are_known(&raft, self.tuning).await;
-        let heard = Arc::default();
-        let server = Server {
+        tokio::spawn(wait_until_caught_up(raft.clone(), end, self.progress.clone()));
+        wait_for_membership(&raft, self.tuning).await;
+        let last_leader_contact = Arc::default();
+        let server = RaftService {
             own: self.raft_id,
             raft: raft.clone(),
             snapshots: self.snapshots,
             receptions: AtomicU64::new(0),
-            heard: Arc::clone(&heard),
+            last_leader_contact: Arc::clone(&last_leader_contact),
             lease: self.tuning.timing.election_max() * 2,
         };
         let server = RaftServer::new(server)
@@ -491,30 +497,30 @@ impl<M: Machine> Parts<M> {
                 tracing::error!(error = %base::chain(&error), "raft server stopped");
             }
         });
-        tokio::spawn(leadership::follow(
+        tokio::spawn(leadership::watch_metrics(
             raft.clone(),
             self.tuning.timing,
             self.halt,
             self.leadership,
         ));
-        let space = SpaceWatch {
+        let space = DiskMonitor {
             raft: raft.clone(),
             disk: self.disk,
             wal: self.wal,
             progress: self.progress,
             tuning: self.tuning,
-            told: self.space,
-            stands: self.stands,
-            heard,
+            space_tx: self.space,
+            may_lead: self.may_lead,
+            last_leader_contact,
         };
         tokio::spawn(space.run());
-        tokio::spawn(interval::follow(raft.clone(), self.snapshot_entries));
+        tokio::spawn(snapshot_trigger::run(raft.clone(), self.snapshot_entries));
         Ok(raft)
     }
 }
 
 /// Waits for openraft's first metrics, so that the members are known as soon as the store is open.
-async fn until_members_are_known<M: Machine>(raft: &RaftOf<M>, tuning: Tuning) {
+async fn wait_for_membership<M: Machine>(raft: &RaftOf<M>, tuning: StoreTuning) {
     if raft.is_initialized().await.unwrap_or(false) {
         let known = |metrics: &openraft::RaftMetrics<Types>| {
             metrics.membership_config.membership().nodes().next().is_some()
@@ -526,9 +532,13 @@ async fn until_members_are_known<M: Machine>(raft: &RaftOf<M>, tuning: Tuning) {
 
 /// Without a recorded index, a copy is caught up once it has everything that a leader reports as
 /// committed, and that covers the log found at startup. Any of those entries may have been served.
-async fn until_whole<M: Machine>(raft: RaftOf<M>, end: Option<LogId>, progress: Progress) {
+async fn wait_until_caught_up<M: Machine>(
+    raft: RaftOf<M>,
+    end: Option<LogId>,
+    progress: AppliedIndex,
+) {
     let mut metrics = raft.metrics();
-    while !progress.is_whole() {
+    while !progress.is_caught_up() {
         let applied = {
             let now = metrics.borrow_and_update();
             let committed = now.cluster_committed.filter(|id| Some(*id) >= end);
@@ -537,7 +547,7 @@ async fn until_whole<M: Machine>(raft: RaftOf<M>, end: Option<LogId>, progress: 
             })
         };
         if let Some(applied) = applied {
-            progress.set_whole(&applied);
+            progress.set_caught_up(&applied);
         } else if metrics.changed().await.is_err() {
             return;
         }

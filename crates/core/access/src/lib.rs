@@ -4,11 +4,11 @@
 //! Access is denied by default. An object outside any stack is only accessible to callers whose
 //! role covers all stacks.
 
-use types::{Caller, ErrorCode, Fault, Right};
+use types::{Caller, ErrorCode, Fault, Permission};
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Object<'a> {
+pub enum AccessTarget<'a> {
     /// No single object: a list, or the caller's own connection.
     None,
     /// With the stack that it belongs to, if there is one.
@@ -16,35 +16,39 @@ pub enum Object<'a> {
 }
 
 /// Fails if the caller's role doesn't grant the permission for this object.
-pub fn decide(caller: &Caller, right: Right, object: Object<'_>) -> Result<(), Fault> {
-    let refused = |why: String| {
-        let message = format!("Permission denied: {} {why}", caller.name);
+pub fn authorize(
+    caller: &Caller,
+    right: Permission,
+    object: AccessTarget<'_>,
+) -> Result<(), Fault> {
+    let rejected = |reason: String| {
+        let message = format!("Permission denied: {} {reason}", caller.name);
         Err(Fault::new(ErrorCode::PermissionDenied, message))
     };
     let role = &caller.role;
-    if role.right < right {
-        let (has, needs) = (role.right.name(), right.name());
-        return refused(format!("has the right {has}, and this needs {needs}"));
+    if role.permission < right {
+        let (has, needs) = (role.permission.name(), right.name());
+        return rejected(format!("has the right {has}, and this needs {needs}"));
     }
-    let Some(stacks) = role.stacks.as_ref().filter(|_| right > Right::Open) else {
+    let Some(stacks) = role.stacks.as_ref().filter(|_| right > Permission::Open) else {
         return Ok(());
     };
     match object {
-        Object::None if right == Right::View => Ok(()),
-        Object::One { stack: Some(stack), .. } if stacks.contains(stack) => Ok(()),
-        Object::None => refused("may change objects of its stacks only".to_owned()),
-        Object::One { name, stack: Some(stack) } => {
-            refused(format!("has no right to {name} of stack {stack}"))
+        AccessTarget::None if right == Permission::View => Ok(()),
+        AccessTarget::One { stack: Some(stack), .. } if stacks.contains(stack) => Ok(()),
+        AccessTarget::None => rejected("may change objects of its stacks only".to_owned()),
+        AccessTarget::One { name, stack: Some(stack) } => {
+            rejected(format!("has no right to {name} of stack {stack}"))
         }
-        Object::One { name, stack: None } => {
-            refused(format!("has no right to {name}, which is in none of its stacks"))
+        AccessTarget::One { name, stack: None } => {
+            rejected(format!("has no right to {name}, which is in none of its stacks"))
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{Role, Via};
+    use types::{AccessRole, CallerTransport};
 
     use super::*;
 
@@ -69,30 +73,30 @@ mod tests {
         deploy in shop asks for open: yes
     ";
 
-    fn right(name: &str) -> Right {
-        Right::ALL.into_iter().find(|right| right.name() == name).expect(name)
+    fn right(name: &str) -> Permission {
+        Permission::ALL.into_iter().find(|right| right.name() == name).expect(name)
     }
 
     fn caller(role: &str) -> Caller {
         let (has, stacks) = role.split_once(" in ").map_or((role, None), |(a, b)| (a, Some(b)));
         let stacks = stacks.map(|names| names.split(',').map(str::to_owned).collect());
-        let role = Role { right: right(has), stacks };
-        Caller { name: "ann".into(), groups: Vec::new(), via: Via::Socket, role }
+        let role = AccessRole { permission: right(has), stacks };
+        Caller { name: "ann".into(), groups: Vec::new(), via: CallerTransport::Socket, role }
     }
 
     #[test]
-    fn roles_allow_what_they_say() {
+    fn roles_grant_exactly_their_permissions() {
         for case in CASES.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (question, answer) = case.split_once(": ").unwrap();
             let (role, wanted) = question.split_once(" asks for ").unwrap();
             let (needs, object) =
                 wanted.split_once(" on ").map_or((wanted, None), |(a, b)| (a, Some(b)));
-            let object = object.map_or(Object::None, |text| {
+            let object = object.map_or(AccessTarget::None, |text| {
                 let (name, stack) =
                     text.split_once(" of ").map_or((text, None), |(a, b)| (a, Some(b)));
-                Object::One { name, stack }
+                AccessTarget::One { name, stack }
             });
-            let found = match decide(&caller(role), right(needs), object) {
+            let found = match authorize(&caller(role), right(needs), object) {
                 Ok(()) => "yes".to_owned(),
                 Err(fault) => fault.message.replace("Permission denied: ", ""),
             };

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::Timestamp;
-use state::{Resting, Snapshot};
-use types::{Family, Network, NetworkId, Subnet};
+use state::{Quarantined, Snapshot};
+use types::{IpFamily, Network, NetworkId, Subnet};
 
 use crate::network::extend;
 
 /// Which quarantine period applies.
 #[derive(Clone, Copy)]
-enum Rest {
-    Whole,
+enum Quarantine {
+    Full,
     /// Used when no other address is free.
     Short,
 }
@@ -27,7 +27,7 @@ pub(crate) struct Allocations<'a> {
     taken: BTreeSet<(NetworkId, IpAddr)>,
     cursors: BTreeMap<(NetworkId, usize), u64>,
     /// Networks that were found to have nothing left.
-    full: BTreeSet<(NetworkId, Family)>,
+    full: BTreeSet<(NetworkId, IpFamily)>,
 }
 
 impl<'a> Allocations<'a> {
@@ -36,13 +36,13 @@ impl<'a> Allocations<'a> {
     }
 
     /// The next free address; `None` when there is none.
-    pub(crate) fn next(&mut self, network: &Network, family: Family) -> Option<IpAddr> {
+    pub(crate) fn next(&mut self, network: &Network, family: IpFamily) -> Option<IpAddr> {
         if self.full.contains(&(network.id, family)) {
             return None;
         }
-        let mut found = self.find(network, family, Rest::Whole);
+        let mut found = self.find(network, family, Quarantine::Full);
         if found.is_none() && extend(self.view, network, family).is_none() {
-            found = self.find(network, family, Rest::Short);
+            found = self.find(network, family, Quarantine::Short);
         }
         match found {
             Some(address) => {
@@ -55,7 +55,7 @@ impl<'a> Allocations<'a> {
         found
     }
 
-    fn find(&mut self, network: &Network, family: Family, rest: Rest) -> Option<IpAddr> {
+    fn find(&mut self, network: &Network, family: IpFamily, rest: Quarantine) -> Option<IpAddr> {
         let subnets = network.subnets.iter().enumerate();
         let mut of_family = subnets.filter(|(_, subnet)| subnet.family() == family);
         of_family.find_map(|(place, subnet)| self.next_of(network.id, place, subnet, rest))
@@ -66,13 +66,13 @@ impl<'a> Allocations<'a> {
         network: NetworkId,
         place: usize,
         subnet: &Subnet,
-        rest: Rest,
+        rest: Quarantine,
     ) -> Option<IpAddr> {
         let (start, size) = (self.cursor(network, place, subnet), subnet.size());
         for step in 0..size {
             let offset = (start + step) % size;
             let address = subnet.address_at(offset);
-            if subnet.may_hold(address) && self.is_free(network, address, rest) {
+            if subnet.is_assignable(address) && self.is_free(network, address, rest) {
                 self.cursors.insert((network, place), (offset + 1) % size);
                 return Some(address);
             }
@@ -85,20 +85,20 @@ impl<'a> Allocations<'a> {
         known.unwrap_or(subnet.cursor) % subnet.size()
     }
 
-    fn is_free(&self, network: NetworkId, address: IpAddr, rest: Rest) -> bool {
-        let what = Resting::Address(network, address);
+    fn is_free(&self, network: NetworkId, address: IpAddr, rest: Quarantine) -> bool {
+        let what = Quarantined::Address(network, address);
         let rests = match rest {
-            Rest::Whole => self.view.rests(what, self.now),
-            Rest::Short => self.view.must_rest(what, self.now),
+            Quarantine::Full => self.view.is_quarantined(what, self.now),
+            Quarantine::Short => self.view.is_in_min_quarantine(what, self.now),
         };
-        self.view.holder(network, address).is_none()
+        self.view.address_owner(network, address).is_none()
             && !self.taken.contains(&(network, address))
             && !rests
-            && self.view.fixed_for(network, address).is_none()
+            && self.view.fixed_address_owner(network, address).is_none()
     }
 
     /// Claims a specific address. Returns `false` while it has another owner.
     pub(crate) fn take(&mut self, network: NetworkId, address: IpAddr) -> bool {
-        self.view.holder(network, address).is_none() && self.taken.insert((network, address))
+        self.view.address_owner(network, address).is_none() && self.taken.insert((network, address))
     }
 }

@@ -6,17 +6,17 @@ use std::net::IpAddr;
 
 use base::Timestamp;
 use state::{ChangeSet, Snapshot};
-use types::{Attachment, Connection, ErrorCode, Family, Fault, Guest, Network};
+use types::{Attachment, ErrorCode, ExternalEndpoint, Fault, IpFamily, Network, NetworkConnection};
 
-use crate::give::Allocations;
+use crate::addresses::Allocations;
 use crate::network;
 
 /// Result of connecting a running task to a further network.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Connecting {
-    With(Attachment),
+pub enum ConnectOutcome {
+    Allocated(Attachment),
     /// The network is full. Apply this change to grow it, then try again.
-    After(ChangeSet),
+    GrowFirst(ChangeSet),
 }
 
 /// Allocates the requested addresses, or else the next free ones. Fails if an address is
@@ -25,29 +25,29 @@ pub fn connect(
     view: &Snapshot,
     now: Timestamp,
     network: &Network,
-    asked: &[IpAddr],
-) -> Result<Connecting, Fault> {
+    requested: &[IpAddr],
+) -> Result<ConnectOutcome, Fault> {
     let name = &network.spec.name;
     if !network.is_allocated() {
         let message = format!("network {name} has no subnet: the pools are used up");
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
-    for address in asked {
-        if !network.subnets.iter().any(|subnet| subnet.may_hold(*address)) {
+    for address in requested {
+        if !network.subnets.iter().any(|subnet| subnet.is_assignable(*address)) {
             let message = format!("{address} is no address that a container of {name} may have");
             return Err(Fault::invalid(flag(*address), message));
         }
     }
     let mut given = Allocations::new(view, now);
-    let mut attachment = Attachment::bare(network.id);
-    for family in Family::ALL {
+    let mut attachment = Attachment::without_addresses(network.id);
+    for family in IpFamily::ALL {
         if !network.subnets.iter().any(|subnet| subnet.family() == family) {
             continue;
         }
-        let asked = asked.iter().find(|address| Family::of(**address) == family).copied();
-        let address = match asked {
+        let requested = requested.iter().find(|address| IpFamily::of(**address) == family).copied();
+        let address = match requested {
             Some(address) => {
-                let promised = view.fixed_for(network.id, address).is_some();
+                let promised = view.fixed_address_owner(network.id, address).is_some();
                 if promised || !given.take(network.id, address) {
                     let message = format!("Address already in use: {address}");
                     let fault = Fault::invalid(flag(address), message);
@@ -57,44 +57,44 @@ pub fn connect(
             }
             None => match given.next(network, family) {
                 Some(address) => address,
-                None => return larger(view, network, family),
+                None => return grow(view, network, family),
             },
         };
         attachment.set(address);
     }
-    Ok(Connecting::With(attachment))
+    Ok(ConnectOutcome::Allocated(attachment))
 }
 
 /// Fills in an external endpoint's addresses: those it requests or already has, or the next free
 /// ones. If a network must grow first, returns that change; call again after applying it. Fails
 /// like [`connect`], and if a network doesn't exist.
-pub fn place_guest(
+pub fn allocate_external_endpoint(
     view: &Snapshot,
     now: Timestamp,
-    guest: &mut Guest,
+    guest: &mut ExternalEndpoint,
 ) -> Result<Option<ChangeSet>, Fault> {
-    let known = view.guest(guest.id);
-    for Connection { attachment, .. } in &mut guest.connections {
+    let known = view.external_endpoint(guest.id);
+    for NetworkConnection { attachment, .. } in &mut guest.connections {
         let id = attachment.network;
         let missing = || Fault::new(ErrorCode::NotFound, format!("network {id} not found"));
         let network = view.network(id).ok_or_else(missing)?;
-        let held = known.and_then(|known| known.connection(id)).map(|one| one.attachment);
+        let held = known.and_then(|known| known.connection(id)).map(|item| item.attachment);
         *attachment = match held {
             // Each node allocates the addresses of such a network itself.
-            _ if network.spec.driver.is_of_nodes() => Attachment::bare(id),
-            Some(held) if held.grants(attachment) => held,
+            _ if network.spec.driver.is_per_node() => Attachment::without_addresses(id),
+            Some(held) if held.satisfies(attachment) => held,
             _ => match connect(view, now, network, &attachment.addresses().collect::<Vec<_>>())? {
-                Connecting::With(given) => given,
-                Connecting::After(atom) => return Ok(Some(atom)),
+                ConnectOutcome::Allocated(given) => given,
+                ConnectOutcome::GrowFirst(atom) => return Ok(Some(atom)),
             },
         };
     }
     Ok(None)
 }
 
-fn larger(view: &Snapshot, network: &Network, family: Family) -> Result<Connecting, Fault> {
+fn grow(view: &Snapshot, network: &Network, family: IpFamily) -> Result<ConnectOutcome, Fault> {
     match network::extend(view, network, family) {
-        Some(atom) => Ok(Connecting::After(atom)),
+        Some(atom) => Ok(ConnectOutcome::GrowFirst(atom)),
         None => {
             let (name, family) = (&network.spec.name, family.name());
             let message = format!("network {name} has no free {family} address left");

@@ -4,18 +4,20 @@
 //! Each resource has one owner at a time. Allocation is round-robin and freed resources are
 //! quarantined, so they are not reused soon.
 
+mod addresses;
 mod connect;
-mod give;
 mod network;
 mod reason;
 mod service;
 
 use std::collections::BTreeSet;
 
-use state::{Author, Change, ChangeSet, Ctx, Decider, Event, Plan, Snapshot};
+use state::{
+    Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Plan, Snapshot, StateEvent,
+};
 use types::{NetworkDriver, NetworkId, NodeId, Service, ServiceId};
 
-pub use connect::{Connecting, connect, place_guest};
+pub use connect::{ConnectOutcome, allocate_external_endpoint, connect};
 
 /// Node numbers fit 24 bits: they become part of addresses.
 const NODE_NUMBER_MAX: u32 = (1 << 24) - 2;
@@ -26,69 +28,74 @@ pub struct Allocator;
 
 /// Object that may lack an allocation, in order of dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub enum AllocatorKey {
     Node(NodeId),
     Network(NetworkId),
     Service(ServiceId),
 }
 
 impl Decider for Allocator {
-    type Key = Key;
+    type Key = AllocatorKey;
     const NAME: &'static str = "allocator";
 
-    fn mark_all(view: &Snapshot, dirty: &mut BTreeSet<Key>) {
-        dirty.extend(view.nodes().filter(|node| node.number == 0).map(|node| Key::Node(node.id)));
-        dirty.extend(view.networks().map(|network| Key::Network(network.id)));
-        dirty.extend(view.fresh_services().map(Key::Service));
+    fn mark_all(view: &Snapshot, dirty: &mut BTreeSet<AllocatorKey>) {
+        dirty.extend(
+            view.nodes().filter(|node| node.number == 0).map(|node| AllocatorKey::Node(node.id)),
+        );
+        dirty.extend(view.networks().map(|network| AllocatorKey::Network(network.id)));
+        dirty.extend(view.services_with_new_tasks().map(AllocatorKey::Service));
         let networked = view.services().filter(|service| is_networked(service));
-        dirty.extend(networked.map(|service| Key::Service(service.id)));
+        dirty.extend(networked.map(|service| AllocatorKey::Service(service.id)));
     }
 
-    fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<Key>) {
+    fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<AllocatorKey>) {
         match event {
-            Event::Node(id) if view.node(*id).is_some_and(|node| node.number == 0) => {
-                dirty.insert(Key::Node(*id));
+            StateEvent::Node(id) if view.node(*id).is_some_and(|node| node.number == 0) => {
+                dirty.insert(AllocatorKey::Node(*id));
             }
-            Event::Network(id) => {
-                dirty.insert(Key::Network(*id));
+            StateEvent::Network(id) => {
+                dirty.insert(AllocatorKey::Network(*id));
                 if view.network(*id).is_none() {
                     dirty.extend(waiting_networks(view));
                 }
                 let users = view.services_on_network(*id);
-                dirty.extend(users.map(|service| Key::Service(service.id)));
+                dirty.extend(users.map(|service| AllocatorKey::Service(service.id)));
             }
-            Event::Service(id) => match view.service(*id) {
+            StateEvent::Service(id) => match view.service(*id) {
                 Some(service) if is_networked(service) => {
-                    dirty.insert(Key::Service(*id));
+                    dirty.insert(AllocatorKey::Service(*id));
                 }
                 Some(_) => {}
                 // Its resources are free now, and other services may be waiting for them.
                 None => dirty.extend(waiting_services(view)),
             },
-            Event::Task { task, service, .. } => {
-                if view.fresh_tasks(*service).next().is_some() {
-                    dirty.insert(Key::Service(*service));
+            StateEvent::Task { task, service, .. } => {
+                if view.new_tasks(*service).next().is_some() {
+                    dirty.insert(AllocatorKey::Service(*service));
                 }
                 if view.task(*task).is_none_or(|task| task.status.state.is_terminal()) {
                     dirty.extend(waiting_services(view));
                 }
             }
             // There may be further pools.
-            Event::Cluster => {
+            StateEvent::Cluster => {
                 dirty.extend(waiting_networks(view));
                 dirty.extend(waiting_services(view));
             }
             // An address may have become free.
-            Event::Guest(_) => dirty.extend(waiting_services(view)),
-            Event::Node(_) | Event::Data(_) | Event::Images | Event::Volume(_) => {}
+            StateEvent::ExternalEndpoint(_) => dirty.extend(waiting_services(view)),
+            StateEvent::Node(_)
+            | StateEvent::SecretOrConfig(_)
+            | StateEvent::Images
+            | StateEvent::Volume(_) => {}
         }
     }
 
-    fn decide(ctx: &mut Ctx<'_>, key: Key) -> Plan {
+    fn decide(ctx: &mut DecisionContext<'_>, key: AllocatorKey) -> Plan {
         match key {
-            Key::Node(id) => decide_number(ctx.view, id),
-            Key::Network(id) => network::decide(ctx.view, ctx.now, id),
-            Key::Service(id) => service::decide(ctx.view, ctx.now, id),
+            AllocatorKey::Node(id) => allocate_node_number(ctx.view, id),
+            AllocatorKey::Network(id) => network::decide(ctx.view, ctx.now, id),
+            AllocatorKey::Service(id) => service::decide(ctx.view, ctx.now, id),
         }
     }
 }
@@ -102,19 +109,19 @@ fn is_networked(service: &Service) -> bool {
 
 /// Services whose tasks wait for an allocation. Usually none, since tasks only stay New when
 /// something is exhausted.
-fn waiting_services(view: &Snapshot) -> impl Iterator<Item = Key> {
-    view.fresh_services().map(Key::Service)
+fn waiting_services(view: &Snapshot) -> impl Iterator<Item = AllocatorKey> {
+    view.services_with_new_tasks().map(AllocatorKey::Service)
 }
 
 /// Networks without a subnet or VNI. Only removing another network frees one.
-fn waiting_networks(view: &Snapshot) -> impl Iterator<Item = Key> {
+fn waiting_networks(view: &Snapshot) -> impl Iterator<Item = AllocatorKey> {
     let waits = |network: &&std::sync::Arc<types::Network>| {
         network.spec.driver == NetworkDriver::Overlay && !network.is_allocated()
     };
-    view.networks().filter(waits).map(|network| Key::Network(network.id))
+    view.networks().filter(waits).map(|network| AllocatorKey::Network(network.id))
 }
 
-fn decide_number(view: &Snapshot, id: NodeId) -> Plan {
+fn allocate_node_number(view: &Snapshot, id: NodeId) -> Plan {
     let mut plan = Plan::default();
     let wanting = view.node(id).is_some_and(|node| node.number == 0);
     let (true, Some(cluster)) = (wanting, view.cluster()) else { return plan };
@@ -125,23 +132,24 @@ fn decide_number(view: &Snapshot, id: NodeId) -> Plan {
         plan.note("no-node-number", None, format!("node {id}: all numbers are taken"));
         return plan;
     };
-    plan.atoms.push(ChangeSet::one(Author::Allocator, Change::SetNodeNumber { id, number }));
+    plan.change_sets
+        .push(ChangeSet::one(ChangeAuthor::Allocator, Change::SetNodeNumber { id, number }));
     plan
 }
 
 #[cfg(test)]
 mod tests {
-    use base::IdSource;
+    use base::IdGenerator;
     use testkit::{assert_text, fixture, print_plan};
 
     use super::*;
 
     fn check(text: &str, want: &str) {
         let fixture = fixture(text);
-        let (mut ids, mut dirty, mut out) = (IdSource::new(1), BTreeSet::new(), String::new());
+        let (mut ids, mut dirty, mut out) = (IdGenerator::new(1), BTreeSet::new(), String::new());
         Allocator::mark_all(&fixture.view, &mut dirty);
         for key in dirty {
-            let mut ctx = Ctx {
+            let mut ctx = DecisionContext {
                 view: &fixture.view,
                 now: fixture.now,
                 silent: &Default::default(),

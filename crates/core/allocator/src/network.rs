@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::Timestamp;
 use ipnet::{IpNet, Ipv4Net};
-use state::{Author, Change, ChangeSet, Plan, Resting, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Plan, Quarantined, Snapshot};
 use types::{
-    Cluster, Family, Network, NetworkDriver, NetworkId, POOL_DEFAULT, POOL_MASK, Subnet, limits,
+    Cluster, IpFamily, Network, NetworkDriver, NetworkId, POOL_DEFAULT, POOL_MASK, Subnet, limits,
 };
 
 /// The standard prefix length of a link (RFC 4291, section 2.5.4).
@@ -27,19 +27,19 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
     let name = &network.spec.name;
     let Some(vni) = network.spec.vni().or_else(|| free_vni(view, now, cluster)) else {
         plan.note("no-vni", None, format!("{name}: every network identifier is taken"));
-        plan.wake_at = view.next_rested(now);
+        plan.wake_at = view.next_quarantine_expiry(now);
         return plan;
     };
     let mut subnets = Vec::new();
-    for family in Family::ALL.into_iter().filter(|family| network.spec.wants(*family)) {
-        let asked = network.spec.pools_of(family);
-        let asked = asked.filter_map(|p| Some(Subnet::new(p.subnet?, p.range, p.gateway)));
+    for family in IpFamily::ALL.into_iter().filter(|family| network.spec.has_family(*family)) {
+        let requested = network.spec.pools_of(family);
+        let requested = requested.filter_map(|p| Some(Subnet::new(p.subnet?, p.range, p.gateway)));
         let before = subnets.len();
-        subnets.extend(asked);
+        subnets.extend(requested);
         if subnets.len() > before {
             continue;
         }
-        match further(view, network, family, &subnets) {
+        match next_free_subnet(view, network, family, &subnets) {
             Some(subnet) => subnets.push(subnet),
             None => {
                 let text = format!("{name}: no {} subnet is left in the pools", family.name());
@@ -49,59 +49,59 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
         }
     }
     let change = Change::AllocateNetwork { id, vni, mtu: mtu(view, network), subnets };
-    plan.atoms.push(ChangeSet::one(Author::Allocator, change));
+    plan.change_sets.push(ChangeSet::one(ChangeAuthor::Allocator, change));
     plan
 }
 
 /// Returns the change that adds a subnet to a full network. `None` if the pools are exhausted, or
 /// if the user chose the subnets.
-pub(crate) fn extend(view: &Snapshot, network: &Network, family: Family) -> Option<ChangeSet> {
+pub(crate) fn extend(view: &Snapshot, network: &Network, family: IpFamily) -> Option<ChangeSet> {
     let chosen = network.spec.pools_of(family).next().is_some();
     if chosen || network.subnets.len() >= limits::SUBNETS_PER_NETWORK_MAX {
         return None;
     }
     let mut subnets = network.subnets.clone();
-    subnets.push(further(view, network, family, &[])?);
+    subnets.push(next_free_subnet(view, network, family, &[])?);
     let Network { id, vni, mtu, .. } = *network;
     let change = Change::AllocateNetwork { id, vni, mtu, subnets };
-    Some(ChangeSet::one(Author::Allocator, change))
+    Some(ChangeSet::one(ChangeAuthor::Allocator, change))
 }
 
 fn free_vni(view: &Snapshot, now: Timestamp, cluster: &Cluster) -> Option<u32> {
     let (min, max) = (limits::VNI_MIN, limits::VNI_MAX);
     let next = cluster.next_vni.clamp(min, max);
     let free = |vni: &u32| {
-        let rests = view.rests(Resting::Vni(*vni), now);
-        let asked = || view.networks().any(|network| network.spec.vni() == Some(*vni));
-        view.network_of_vni(*vni).is_none() && !rests && !asked()
+        let rests = view.is_quarantined(Quarantined::Vni(*vni), now);
+        let requested = || view.networks().any(|network| network.spec.vni() == Some(*vni));
+        view.network_of_vni(*vni).is_none() && !rests && !requested()
     };
     (next..=max).chain(min..next).find(free)
 }
 
 fn mtu(view: &Snapshot, network: &Network) -> u32 {
-    if let Some(asked) = network.spec.mtu() {
-        return asked;
+    if let Some(requested) = network.spec.mtu() {
+        return requested;
     }
     let known = view.nodes().map(|node| node.description.data_path.mtu).filter(|mtu| *mtu != 0);
     let is_v6 = view
         .nodes()
         .any(|node| node.description.data_path.address.is_some_and(|address| address.is_ipv6()));
-    let overhead = network.spec.overhead(if is_v6 { Family::V6 } else { Family::V4 });
+    let overhead = network.spec.overhead(if is_v6 { IpFamily::V6 } else { IpFamily::V4 });
     known.min().unwrap_or(MTU_DEFAULT).saturating_sub(overhead)
 }
 
 /// The first subnet in the cluster's pools that no network uses and no node has a route to.
-fn further(
+fn next_free_subnet(
     view: &Snapshot,
     network: &Network,
-    family: Family,
+    family: IpFamily,
     chosen: &[Subnet],
 ) -> Option<Subnet> {
     let cluster = view.cluster()?;
     let taken = UsedRanges::of(view, network, chosen);
     let net = match family {
-        Family::V4 => pools(cluster).find_map(|(pool, length)| taken.free(pool.into(), length)),
-        Family::V6 => taken.free(cluster.ula_prefix?.into(), PREFIX_V6),
+        IpFamily::V4 => pools(cluster).find_map(|(pool, length)| taken.free(pool.into(), length)),
+        IpFamily::V6 => taken.free(cluster.ula_prefix?.into(), PREFIX_V6),
     };
     net.map(|net| Subnet::new(net, None, None))
 }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_gap_is_taken() {
+    fn the_first_gap_is_used() {
         for (nets, pool, length, want) in [
             (&[][..], "10.0.0.0/8", 24, Some("10.0.0.0/24")),
             (&["10.0.0.0/24"], "10.0.0.0/8", 24, Some("10.0.1.0/24")),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_of_one_family_does_not_meet_the_other() {
+    fn address_families_do_not_overlap() {
         let pool: Ipv6Net = "fd00::/48".parse().unwrap();
         assert!(taken(&["0.0.0.0/1"]).free(pool.into(), 64).is_some());
     }

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{Author, Change, ChangeSet, Plan, Resting, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Plan, Quarantined, Snapshot};
 use types::{
-    Attachment, Endpoint, EndpointMode, Family, Network, NetworkAttachment, NetworkDriver,
-    NetworkId, PortProtocol, PortSpec, PublishMode, Revision, Service, ServiceId, Slot, Task,
+    Attachment, EndpointMode, IpFamily, Network, NetworkAttachment, NetworkDriver, NetworkId,
+    PortProtocol, PortSpec, PublishMode, Revision, Service, ServiceEndpoint, ServiceId, Slot, Task,
     TaskId, TaskNetwork, VirtualAddress, limits,
 };
 
-use crate::give::Allocations;
+use crate::addresses::Allocations;
 use crate::{network, reason};
 
 /// Tasks attached by one plan: each is a change of its own.
@@ -24,14 +24,14 @@ const ADMITTED_PER_PLAN_MAX: usize = 20_000;
 
 /// Why something can't be allocated now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lack {
+pub(crate) struct Shortage {
     pub(crate) code: &'static str,
     pub(crate) text: String,
     /// A network that could be made larger.
-    full: Option<(NetworkId, Family)>,
+    full: Option<(NetworkId, IpFamily)>,
 }
 
-impl Lack {
+impl Shortage {
     fn new(code: &'static str, text: String) -> Self {
         Self { code, text, full: None }
     }
@@ -46,14 +46,14 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: ServiceId) -> Plan {
             Ok(wanted) if wanted.as_ref() != service.endpoint.as_deref() => {
                 let endpoint = wanted.map(Arc::new);
                 let change = Change::SetEndpoint { service: id, endpoint };
-                plan.atoms.push(ChangeSet::one(Author::Allocator, change));
+                plan.change_sets.push(ChangeSet::one(ChangeAuthor::Allocator, change));
                 plan.more = true;
                 return plan;
             }
             Ok(_) => {}
             Err(lack) => {
-                let count = view.fresh_tasks(id).count();
-                lacking(&mut plan, view, now, service, &lack, count);
+                let count = view.new_tasks(id).count();
+                handle_shortage(&mut plan, view, now, service, &lack, count);
                 return plan;
             }
         }
@@ -63,12 +63,12 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: ServiceId) -> Plan {
 }
 
 /// Grows a full network if possible. Otherwise records why the service waits.
-fn lacking(
+fn handle_shortage(
     plan: &mut Plan,
     view: &Snapshot,
     now: Timestamp,
     service: &Service,
-    lack: &Lack,
+    lack: &Shortage,
     count: usize,
 ) {
     let larger = lack.full.and_then(|(id, family)| {
@@ -76,15 +76,16 @@ fn lacking(
         network::extend(view, network, family)
     });
     if let Some(atom) = larger {
-        plan.atoms.push(atom);
+        plan.change_sets.push(atom);
         plan.more = true;
         return;
     }
     reason::set(plan, now, service, count, lack.code, &lack.text);
     // A quarantine expires without an event, so set a timer. Everything else is freed with an
     // event.
-    if let Some(at) = view.next_rested(now) {
-        let early = Timestamp(at.0.saturating_sub(limits::REST_PERIOD.0 - limits::REST_MIN.0));
+    if let Some(at) = view.next_quarantine_expiry(now) {
+        let early =
+            Timestamp(at.0.saturating_sub(limits::QUARANTINE_PERIOD.0 - limits::QUARANTINE_MIN.0));
         plan.wake(if early > now { early } else { at });
     }
 }
@@ -95,7 +96,7 @@ fn endpoint(
     now: Timestamp,
     service: &Service,
     given: &mut Allocations<'_>,
-) -> Result<Option<Endpoint>, Lack> {
+) -> Result<Option<ServiceEndpoint>, Shortage> {
     let spec = &service.spec;
     let old = service.endpoint.as_deref();
     let mut vips = Vec::new();
@@ -110,25 +111,25 @@ fn endpoint(
     }
     let mut ports = Vec::new();
     let mut taken: BTreeSet<(PortProtocol, u16)> = BTreeSet::new();
-    for asked in spec.ports() {
-        let port = match (asked.mode, asked.published) {
-            (PublishMode::Ingress, 0) => dynamic_port(view, now, service, asked, &taken)?,
-            _ => asked.clone(),
+    for requested in spec.ports() {
+        let port = match (requested.mode, requested.published) {
+            (PublishMode::Ingress, 0) => dynamic_port(view, now, service, requested, &taken)?,
+            _ => requested.clone(),
         };
-        if let Some(other) = foreign(view, service.id, &port) {
+        if let Some(other) = other_port_owner(view, service.id, &port) {
             let (number, protocol) = (port.published, port.protocol.name());
             let text = format!("port {number}/{protocol} is not free yet: service {other} has it");
-            return Err(Lack::new("port-taken", text));
+            return Err(Shortage::new("port-taken", text));
         }
         taken.insert((port.protocol, port.published));
         ports.push(port);
     }
     let is_empty = vips.is_empty() && ports.is_empty();
-    Ok((!is_empty).then_some(Endpoint { vips, ports }))
+    Ok((!is_empty).then_some(ServiceEndpoint { vips, ports }))
 }
 
 /// Another service that still has this mesh port.
-fn foreign(view: &Snapshot, own: ServiceId, port: &PortSpec) -> Option<ServiceId> {
+fn other_port_owner(view: &Snapshot, own: ServiceId, port: &PortSpec) -> Option<ServiceId> {
     let holder = match port.mode {
         PublishMode::Ingress => view.mesh_port(port.protocol, port.published),
         PublishMode::Host => None,
@@ -136,16 +137,16 @@ fn foreign(view: &Snapshot, own: ServiceId, port: &PortSpec) -> Option<ServiceId
     holder.filter(|other| *other != own)
 }
 
-fn usable(view: &Snapshot, id: NetworkId) -> Result<&Network, Lack> {
+fn usable(view: &Snapshot, id: NetworkId) -> Result<&Network, Shortage> {
     let network = view.network(id).map(Arc::as_ref);
     let Some(network) = network else {
-        return Err(Lack::new("no-network", format!("network {id} does not exist")));
+        return Err(Shortage::new("no-network", format!("network {id} does not exist")));
     };
     let waits = network.spec.driver == NetworkDriver::Overlay && !network.is_allocated();
     match waits {
         true => {
             let name = &network.spec.name;
-            Err(Lack::new(
+            Err(Shortage::new(
                 "no-subnet",
                 format!("network {name} has no subnet: the pools are used up"),
             ))
@@ -159,11 +160,11 @@ fn vip(
     attached: &NetworkAttachment,
     known: Option<&VirtualAddress>,
     given: &mut Allocations<'_>,
-) -> Result<VirtualAddress, Lack> {
-    let mut vip = Attachment::bare(network.id);
+) -> Result<VirtualAddress, Shortage> {
+    let mut vip = Attachment::without_addresses(network.id);
     for family in families(network) {
-        let fixed = attached.vips.iter().find(|address| Family::of(**address) == family).copied();
-        let kept = known.and_then(|known| known.addresses().find(|a| Family::of(*a) == family));
+        let fixed = attached.vips.iter().find(|address| IpFamily::of(**address) == family).copied();
+        let kept = known.and_then(|known| known.addresses().find(|a| IpFamily::of(*a) == family));
         let address = match (fixed, kept) {
             (Some(fixed), kept) if kept == Some(fixed) || given.take(network.id, fixed) => fixed,
             (Some(fixed), _) => return Err(not_free(network, fixed)),
@@ -176,20 +177,20 @@ fn vip(
 }
 
 /// Families that a network has addresses of.
-fn families(network: &Network) -> impl Iterator<Item = Family> {
-    let has = |family: &Family| network.subnets.iter().any(|subnet| subnet.family() == *family);
-    Family::ALL.into_iter().filter(has).collect::<Vec<_>>().into_iter()
+fn families(network: &Network) -> impl Iterator<Item = IpFamily> {
+    let has = |family: &IpFamily| network.subnets.iter().any(|subnet| subnet.family() == *family);
+    IpFamily::ALL.into_iter().filter(has).collect::<Vec<_>>().into_iter()
 }
 
-fn full(network: &Network, family: Family) -> Lack {
+fn full(network: &Network, family: IpFamily) -> Shortage {
     let name = &network.spec.name;
     let text = format!("network {name} has no free {} address left", family.name());
-    Lack { full: Some((network.id, family)), ..Lack::new("network-full", text) }
+    Shortage { full: Some((network.id, family)), ..Shortage::new("network-full", text) }
 }
 
-fn not_free(network: &Network, address: IpAddr) -> Lack {
+fn not_free(network: &Network, address: IpAddr) -> Shortage {
     let name = &network.spec.name;
-    Lack::new("address-taken", format!("address {address} of network {name} is not free yet"))
+    Shortage::new("address-taken", format!("address {address} of network {name} is not free yet"))
 }
 
 /// The port that was allocated before, or else the next free one.
@@ -197,14 +198,14 @@ fn dynamic_port(
     view: &Snapshot,
     now: Timestamp,
     service: &Service,
-    asked: &PortSpec,
+    requested: &PortSpec,
     taken: &BTreeSet<(PortProtocol, u16)>,
-) -> Result<PortSpec, Lack> {
-    let protocol = asked.protocol;
+) -> Result<PortSpec, Shortage> {
+    let protocol = requested.protocol;
     let free_here = |number: u16| !taken.contains(&(protocol, number));
     let given = service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports());
     let same = |port: &&PortSpec| {
-        PortSpec { published: 0, ..(*port).clone() } == *asked && free_here(port.published)
+        PortSpec { published: 0, ..(*port).clone() } == *requested && free_here(port.published)
     };
     if let Some(known) = given.into_iter().find(same) {
         return Ok(known.clone());
@@ -214,20 +215,20 @@ fn dynamic_port(
     let next = cluster.and_then(|cluster| cluster.next_ports.get(&protocol)).copied();
     let next = next.unwrap_or(min).clamp(min, max);
     let free = |number: &u16| {
-        let rests = view.rests(Resting::Port(protocol, *number), now);
+        let rests = view.is_quarantined(Quarantined::Port(protocol, *number), now);
         let own = protocol == PortProtocol::Udp
             && cluster.is_some_and(|cluster| cluster.owner_of_udp_port(*number).is_some());
         free_here(*number)
             && !own
             && view.mesh_port(protocol, *number).is_none()
-            && view.asking_for_port(protocol, *number).next().is_none()
+            && view.services_requesting_port(protocol, *number).next().is_none()
             && !rests
     };
     let number = (next..=max).chain(min..next).find(free).ok_or_else(|| {
         let text = format!("no {} port is left between {min} and {max}", protocol.name());
-        Lack::new("no-port", text)
+        Shortage::new("no-port", text)
     })?;
-    Ok(PortSpec { published: number, ..asked.clone() })
+    Ok(PortSpec { published: number, ..requested.clone() })
 }
 
 /// Moves new tasks to Pending: in bulk if they need no addresses, otherwise with their addresses.
@@ -241,7 +242,7 @@ fn admit(
     let (mut plain, mut attached) = (Vec::new(), Vec::new());
     let (mut lack, mut waiting) = (None, 0);
     let mut known: Option<&Arc<Revision>> = None;
-    for task in view.fresh_tasks(id) {
+    for task in view.new_tasks(id) {
         if plain.len() >= ADMITTED_PER_PLAN_MAX || attached.len() >= ATTACHED_PER_PLAN_MAX {
             plan.more = true;
             break;
@@ -256,15 +257,15 @@ fn admit(
         };
         match attach(view, task, revision, given) {
             Ok(network) => attached.push((task.id, network)),
-            Err(why) => {
+            Err(reason) => {
                 waiting += 1;
-                lack.get_or_insert(why);
+                lack.get_or_insert(reason);
             }
         }
     }
     put(plan, plain, attached);
     match (lack, view.service(id)) {
-        (Some(lack), Some(service)) => lacking(plan, view, now, service, &lack, waiting),
+        (Some(lack), Some(service)) => handle_shortage(plan, view, now, service, &lack, waiting),
         (None, Some(service)) if !plan.more => reason::clear(plan, service),
         _ => {}
     }
@@ -272,10 +273,11 @@ fn admit(
 
 fn put(plan: &mut Plan, plain: Vec<TaskId>, attached: Vec<(TaskId, TaskNetwork)>) {
     if !plain.is_empty() {
-        plan.atoms.push(ChangeSet::one(Author::Allocator, Change::AdmitTasks(plain)));
+        plan.change_sets.push(ChangeSet::one(ChangeAuthor::Allocator, Change::AdmitTasks(plain)));
     }
     if !attached.is_empty() {
-        plan.atoms.push(ChangeSet::one(Author::Allocator, Change::AttachTasks(attached)));
+        plan.change_sets
+            .push(ChangeSet::one(ChangeAuthor::Allocator, Change::AttachTasks(attached)));
     }
 }
 
@@ -284,20 +286,21 @@ fn attach(
     task: &Task,
     revision: &Revision,
     given: &mut Allocations<'_>,
-) -> Result<TaskNetwork, Lack> {
+) -> Result<TaskNetwork, Shortage> {
     let mut all = TaskNetwork::default();
     for wanted in &revision.spec.networks {
         let Some(id) = wanted.network() else { continue };
         let attachment = match id.is_predefined() {
-            true => Attachment::bare(id),
+            true => Attachment::without_addresses(id),
             false => addresses(usable(view, id)?, Some((wanted, task.slot)), given)?,
         };
         all.attachments.push(attachment);
     }
     if revision.mesh {
         let ingress = view.ingress().map(|network| network.id);
-        let id = ingress
-            .ok_or_else(|| Lack::new("no-ingress", "no ingress network is present".to_owned()))?;
+        let id = ingress.ok_or_else(|| {
+            Shortage::new("no-ingress", "no ingress network is present".to_owned())
+        })?;
         all.mesh = Some(addresses(usable(view, id)?, None, given)?);
     }
     Ok(all)
@@ -307,8 +310,8 @@ fn addresses(
     network: &Network,
     fixed: Option<(&NetworkAttachment, Slot)>,
     given: &mut Allocations<'_>,
-) -> Result<Attachment, Lack> {
-    let mut attachment = Attachment::bare(network.id);
+) -> Result<Attachment, Shortage> {
+    let mut attachment = Attachment::without_addresses(network.id);
     for family in families(network) {
         let fixed = fixed.and_then(|(wanted, slot)| wanted.address_of(slot, family));
         let address = match fixed {

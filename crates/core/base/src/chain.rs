@@ -7,18 +7,18 @@ use std::fmt::{self, Display, Formatter};
 
 /// Displays `error` followed by its sources, separated by `: `.
 #[must_use]
-pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> Chain<'a> {
-    Chain(error)
+pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> ErrorChain<'a> {
+    ErrorChain(error)
 }
 
 /// The adapter that [`chain`] returns.
-pub struct Chain<'a>(&'a (dyn Error + 'static));
+pub struct ErrorChain<'a>(&'a (dyn Error + 'static));
 
-impl Display for Chain<'_> {
+impl Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)?;
         let mut next = self.0.source();
-        for _ in 0..LINKS_MAX {
+        for _ in 0..DEPTH_MAX {
             let Some(source) = next else { break };
             write!(f, ": {source}")?;
             next = source.source();
@@ -28,7 +28,7 @@ impl Display for Chain<'_> {
 }
 
 /// Longer chains are cut off, since they can only be a cycle or a bug.
-const LINKS_MAX: usize = 32;
+const DEPTH_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
@@ -39,7 +39,7 @@ mod tests {
     struct Outer(#[source] std::num::ParseIntError);
 
     #[test]
-    fn all_causes_stand_on_one_line() {
+    fn all_causes_are_printed_on_one_line() {
         let outer = Outer("x".parse::<i32>().unwrap_err());
         assert_eq!(chain(&outer).to_string(), "outer: invalid digit found in string");
     }

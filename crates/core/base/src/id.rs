@@ -98,19 +98,19 @@ impl FromStr for Id {
 /// system, and the simulation from its own seed. IDs are not secrets, so the generator need not be
 /// cryptographic.
 #[derive(Clone)]
-pub struct IdSource {
+pub struct IdGenerator {
     high: u64,
     low: u64,
 }
 
-impl IdSource {
+impl IdGenerator {
     #[must_use]
     pub const fn new(seed: u128) -> Self {
         Self { high: (seed >> 64) as u64, low: seed as u64 }
     }
 
     /// Returns a new ID.
-    pub fn mint(&mut self) -> Id {
+    pub fn generate(&mut self) -> Id {
         loop {
             let number =
                 u128::from(splitmix(&mut self.high)) << 64 | u128::from(splitmix(&mut self.low));
@@ -122,12 +122,12 @@ impl IdSource {
 
     /// Returns a number in `0..bound`, for jitter. `bound` must be at least 1. Huge bounds are
     /// slightly biased.
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub fn random_below(&mut self, bound: u64) -> u64 {
         splitmix(&mut self.low) % bound.max(1)
     }
 }
 
-impl Debug for IdSource {
+impl Debug for IdGenerator {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str("IdSource")
     }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_25_characters_and_comes_back() {
+    fn text_is_25_characters_and_round_trips() {
         for number in [1, 35, 36, u128::from(u64::MAX), u128::MAX] {
             let id = Id::from_u128(number).unwrap();
             assert_eq!(id.to_string().len(), 25);
@@ -172,9 +172,9 @@ mod tests {
 
     #[test]
     fn same_seed_same_ids() {
-        let (mut a, mut b) = (IdSource::new(7), IdSource::new(7));
-        let ids: Vec<Id> = (0..4).map(|_| a.mint()).collect();
-        assert!(ids.iter().all(|id| *id == b.mint()));
+        let (mut a, mut b) = (IdGenerator::new(7), IdGenerator::new(7));
+        let ids: Vec<Id> = (0..4).map(|_| a.generate()).collect();
+        assert!(ids.iter().all(|id| *id == b.generate()));
         assert_ne!(ids[0], ids[1]);
     }
 }

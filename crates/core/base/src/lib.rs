@@ -11,6 +11,6 @@ pub mod text;
 pub mod time;
 
 pub use chain::chain;
-pub use id::{Id, IdSource, ParseIdError};
+pub use id::{Id, IdGenerator, ParseIdError};
 pub use text::decode_text;
 pub use time::{Millis, Nanos, Timestamp};

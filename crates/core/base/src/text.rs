@@ -3,23 +3,23 @@
 /// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("is not text: save it as UTF-8")]
-pub struct NotText;
+pub struct EncodingError;
 
 /// Decodes a text file and strips its byte order mark.
 ///
 /// # Errors
 /// When it is something else.
-pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
+pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
     let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks::<2>();
         let text = String::from_utf16(&units.iter().map(|unit| read(*unit)).collect::<Vec<_>>());
-        text.ok().filter(|_| rest.is_empty()).ok_or(NotText)
+        text.ok().filter(|_| rest.is_empty()).ok_or(EncodingError)
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            std::str::from_utf8(rest).map(str::to_owned).map_err(|_| NotText)
+            std::str::from_utf8(rest).map(str::to_owned).map_err(|_| EncodingError)
         }
     }
 }
@@ -43,7 +43,7 @@ mod tests {
             assert_eq!(decode_text(&saved), Ok(text.to_owned()));
         }
         for wrong in [&b"a\xffb"[..], b"\xff\xfea", b"\xfe\xff\xd8\x00"] {
-            assert_eq!(decode_text(wrong), Err(NotText));
+            assert_eq!(decode_text(wrong), Err(EncodingError));
         }
     }
 }

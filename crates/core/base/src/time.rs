@@ -68,14 +68,14 @@ impl Nanos {
 
     /// The inverse of [`Self::split`].
     #[must_use]
-    pub const fn joined(millis: u64, rest: u32) -> Self {
+    pub const fn from_parts(millis: u64, rest: u32) -> Self {
         Self(millis.saturating_mul(Self::PER_MILLI).saturating_add(rest as u64))
     }
 }
 
 impl From<Millis> for Nanos {
     fn from(length: Millis) -> Self {
-        Self::joined(length.0, 0)
+        Self::from_parts(length.0, 0)
     }
 }
 
@@ -148,7 +148,7 @@ impl Sub<Millis> for Timestamp {
 
 /// Formats as RFC 3339 in UTC with all nine fractional digits, so that the strings sort by time.
 #[must_use]
-pub fn rfc3339_ns(ns: u64) -> String {
+pub fn format_rfc3339_ns(ns: u64) -> String {
     let (y, mo, d, h, mi, s, _) = Timestamp(ns / 1_000_000).civil();
     format!("{y:04}-{mo:02}-{d:02}T{h:02}:{mi:02}:{s:02}.{:09}Z", ns % 1_000_000_000)
 }
@@ -186,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_user_wrote_is_kept_to_the_nanosecond() {
+    fn nanos_survive_splitting() {
         for ns in [0, 5, 999_999, 1_000_000, 5_000_000_001] {
             let (millis, rest) = Nanos(ns).split();
-            assert_eq!(Nanos::joined(millis, rest), Nanos(ns));
+            assert_eq!(Nanos::from_parts(millis, rest), Nanos(ns));
         }
         assert_eq!((Nanos(5).as_millis(), Nanos(2_000_000).as_millis()), (Millis(1), Millis(2)));
         assert_eq!(Nanos::from(Millis::MAX), Nanos(u64::MAX));
@@ -230,6 +230,6 @@ mod tests {
     #[test]
     fn nanoseconds_are_written_in_full() {
         let text = "2026-11-22T18:59:59.000000789Z";
-        assert_eq!(rfc3339_ns(parse_rfc3339_ns(text).unwrap()), text);
+        assert_eq!(format_rfc3339_ns(parse_rfc3339_ns(text).unwrap()), text);
     }
 }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
-use state::{Author, Change, ChangeSet, Member, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, RaftMember, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, limits};
 
 /// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum MembershipStep {
     AddLearner {
         raft_id: u64,
         node: NodeId,
@@ -32,7 +32,11 @@ pub enum Step {
 
 /// Returns the next step, or `None` if membership is as desired or no step is safe now.
 #[must_use]
-pub fn decide_membership(view: &Snapshot, members: &[Member], leader: u64) -> Option<Step> {
+pub fn decide_membership(
+    view: &Snapshot,
+    members: &[RaftMember],
+    leader: u64,
+) -> Option<MembershipStep> {
     let find = |raft_id: u64| members.iter().find(|member| member.raft_id == raft_id);
     for node in view.nodes() {
         let step = match (node.spec.role, &node.manager) {
@@ -40,13 +44,13 @@ pub fn decide_membership(view: &Snapshot, members: &[Member], leader: u64) -> Op
                 Some(write(Change::SetNodeRole { id: node.id, role: NodeRole::Manager }))
             }
             (NodeRole::Manager, Some(manager)) => match find(manager.raft_id) {
-                None => Some(Step::AddLearner {
+                None => Some(MembershipStep::AddLearner {
                     raft_id: manager.raft_id,
                     node: node.id,
                     address: manager.address.clone(),
                 }),
                 Some(member) if !member.voter && member.caught_up => {
-                    Some(Step::Promote { raft_id: member.raft_id })
+                    Some(MembershipStep::Promote { raft_id: member.raft_id })
                 }
                 Some(_) => None,
             },
@@ -60,16 +64,16 @@ pub fn decide_membership(view: &Snapshot, members: &[Member], leader: u64) -> Op
             return step;
         }
     }
-    decide_strangers(view, members, leader)
+    decide_orphaned_members(view, members, leader)
 }
 
 fn decide_demotion(
     view: &Snapshot,
     node: &Node,
-    member: Option<&Member>,
-    members: &[Member],
+    member: Option<&RaftMember>,
+    members: &[RaftMember],
     leader: u64,
-) -> Option<Step> {
+) -> Option<MembershipStep> {
     match member {
         Some(member) => remove(view, member, members, leader),
         None if node.manager.is_some() || node.role == NodeRole::Manager => {
@@ -77,35 +81,44 @@ fn decide_demotion(
                 Change::SetNodeManager { id: node.id, manager: None },
                 Change::SetNodeRole { id: node.id, role: NodeRole::Worker },
             ];
-            Some(Step::Write(ChangeSet { author: Author::Cluster, changes }))
+            Some(MembershipStep::Write(ChangeSet { author: ChangeAuthor::Cluster, changes }))
         }
         None => None,
     }
 }
 
 /// Removes members whose node has been removed.
-fn decide_strangers(view: &Snapshot, members: &[Member], leader: u64) -> Option<Step> {
+fn decide_orphaned_members(
+    view: &Snapshot,
+    members: &[RaftMember],
+    leader: u64,
+) -> Option<MembershipStep> {
     let claimed: BTreeSet<u64> =
         view.nodes().filter_map(|node| node.manager.as_ref().map(|m| m.raft_id)).collect();
     let stranger = members.iter().find(|member| !claimed.contains(&member.raft_id))?;
     remove(view, stranger, members, leader)
 }
 
-fn remove(view: &Snapshot, member: &Member, members: &[Member], leader: u64) -> Option<Step> {
+fn remove(
+    view: &Snapshot,
+    member: &RaftMember,
+    members: &[RaftMember],
+    leader: u64,
+) -> Option<MembershipStep> {
     if member.raft_id == leader {
-        let fit = |m: &&Member| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
+        let fit = |m: &&RaftMember| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
         // A member that may not campaign would hand over leadership again at once.
-        let heir = members.iter().filter(fit).min_by_key(|m| !may_stand(view, m.raft_id))?;
-        return Some(Step::TransferLeadership { to: heir.raft_id });
+        let heir = members.iter().filter(fit).min_by_key(|m| !may_campaign(view, m.raft_id))?;
+        return Some(MembershipStep::TransferLeadership { to: heir.raft_id });
     }
     keeps_quorum_without(members, member.raft_id)
-        .then_some(Step::Remove { raft_id: member.raft_id })
+        .then_some(MembershipStep::Remove { raft_id: member.raft_id })
 }
 
 /// `true` if the member may start an election, which requires that its clock agrees with the
 /// managers'.
 #[must_use]
-pub fn may_stand(view: &Snapshot, raft_id: u64) -> bool {
+pub fn may_campaign(view: &Snapshot, raft_id: u64) -> bool {
     let is_member = |node: &&std::sync::Arc<Node>| {
         node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
     };
@@ -114,14 +127,15 @@ pub fn may_stand(view: &Snapshot, raft_id: u64) -> bool {
 
 /// `true` if the voters that remain without `raft_id` have a quorum: a majority of them answers.
 #[must_use]
-pub fn keeps_quorum_without(members: &[Member], raft_id: u64) -> bool {
-    let stay: Vec<&Member> = members.iter().filter(|m| m.voter && m.raft_id != raft_id).collect();
+pub fn keeps_quorum_without(members: &[RaftMember], raft_id: u64) -> bool {
+    let stay: Vec<&RaftMember> =
+        members.iter().filter(|m| m.voter && m.raft_id != raft_id).collect();
     let answer = stay.iter().filter(|member| member.reachable).count();
     !stay.is_empty() && answer > stay.len() / 2
 }
 
-fn write(change: Change) -> Step {
-    Step::Write(ChangeSet::one(Author::Cluster, change))
+fn write(change: Change) -> MembershipStep {
+    MembershipStep::Write(ChangeSet::one(ChangeAuthor::Cluster, change))
 }
 
 /// Returns the format level to raise the cluster to, which every member must support. `levels`
@@ -129,10 +143,10 @@ fn write(change: Change) -> Step {
 #[must_use]
 pub fn decide_format_level(
     view: &Snapshot,
-    members: &[Member],
+    members: &[RaftMember],
     levels: &BTreeMap<NodeId, u32>,
-) -> Option<Step> {
-    let of_member = |member: &Member| {
+) -> Option<MembershipStep> {
+    let of_member = |member: &RaftMember| {
         let is_own = |node: &&std::sync::Arc<Node>| {
             node.manager.as_ref().is_some_and(|manager| manager.raft_id == member.raft_id)
         };
@@ -146,15 +160,15 @@ pub fn decide_format_level(
 /// Finishes a CA rotation once no node needs the old CA. Nodes with expired certificates are not
 /// waited for, since they must rejoin anyway.
 #[must_use]
-pub fn decide_succession(view: &Snapshot, now: Timestamp) -> Option<Step> {
-    let cluster = view.cluster().filter(|cluster| cluster.succession.is_some())?;
-    let is_late = |node: &Node| node.certificate_expires > now && cluster.is_mistrusted_by(node);
+pub fn decide_ca_rotation(view: &Snapshot, now: Timestamp) -> Option<MembershipStep> {
+    let cluster = view.cluster().filter(|cluster| cluster.ca_rotation.is_some())?;
+    let is_late = |node: &Node| node.certificate_expires > now && cluster.has_stale_trust(node);
     let is_done = !view.nodes().any(|node| is_late(node));
-    is_done.then(|| write(Change::EndSuccession { trust: cluster.trust.clone() }))
+    is_done.then(|| write(Change::FinishCaRotation { trust: cluster.trust.clone() }))
 }
 
 /// Refuses a demotion that would leave the cluster without managers or without a quorum.
-pub fn check_demotion(view: &Snapshot, node: &Node, members: &[Member]) -> Result<(), Fault> {
+pub fn check_demotion(view: &Snapshot, node: &Node, members: &[RaftMember]) -> Result<(), Fault> {
     let managers = view.nodes().filter(|n| n.spec.role == NodeRole::Manager).count();
     if managers <= 1 {
         return Err(refusal("attempting to demote the last manager of the swarm")
@@ -193,7 +207,7 @@ fn refusal(message: impl Into<String>) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use state::Restore;
+    use state::SnapshotBuilder;
     use testkit::{fixture, node_id};
     use types::ManagerStatus;
 
@@ -201,7 +215,7 @@ mod tests {
 
     /// Nodes are `name[*]wanted[:raft id]`, a star for those whose certificate is a manager's.
     fn view(nodes: &[(&str, NodeRole, NodeRole, Option<u64>)]) -> Snapshot {
-        let mut restore = Restore::new(1, base::Timestamp(1));
+        let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
         let text: String = nodes.iter().map(|(name, ..)| format!("node {name} ready\n")).collect();
         for node in fixture(&text).view.nodes() {
             let mut node = (**node).clone();
@@ -215,26 +229,30 @@ mod tests {
         restore.finish().unwrap()
     }
 
-    fn member(raft_id: u64, voter: bool, reachable: bool) -> Member {
-        Member { raft_id, voter, caught_up: true, reachable }
+    fn member(raft_id: u64, voter: bool, reachable: bool) -> RaftMember {
+        RaftMember { raft_id, voter, caught_up: true, reachable }
     }
 
     use NodeRole::{Manager, Worker};
 
     #[test]
-    fn a_new_manager_learns_then_votes() {
+    fn a_new_manager_is_a_learner_before_it_votes() {
         let view = view(&[("a", Manager, Manager, Some(1)), ("b", Manager, Manager, Some(2))]);
-        let one = [member(1, true, true)];
-        let step = decide_membership(&view, &one, 1);
+        let item = [member(1, true, true)];
+        let step = decide_membership(&view, &item, 1);
         assert_eq!(
             step,
-            Some(Step::AddLearner { raft_id: 2, node: node_id("b"), address: "x:1".into() })
+            Some(MembershipStep::AddLearner {
+                raft_id: 2,
+                node: node_id("b"),
+                address: "x:1".into()
+            })
         );
-        let behind = Member { caught_up: false, ..member(2, false, true) };
-        assert_eq!(decide_membership(&view, &[one[0], behind], 1), None);
-        let step = decide_membership(&view, &[one[0], member(2, false, true)], 1);
-        assert_eq!(step, Some(Step::Promote { raft_id: 2 }));
-        assert_eq!(decide_membership(&view, &[one[0], member(2, true, true)], 1), None);
+        let behind = RaftMember { caught_up: false, ..member(2, false, true) };
+        assert_eq!(decide_membership(&view, &[item[0], behind], 1), None);
+        let step = decide_membership(&view, &[item[0], member(2, false, true)], 1);
+        assert_eq!(step, Some(MembershipStep::Promote { raft_id: 2 }));
+        assert_eq!(decide_membership(&view, &[item[0], member(2, true, true)], 1), None);
     }
 
     #[test]
@@ -248,21 +266,27 @@ mod tests {
         };
         let all = [member(1, true, true), member(2, true, true), member(3, true, true)];
         let step = decide_membership(&view(&nodes(Some(2))), &all, 1);
-        assert_eq!(step, Some(Step::Remove { raft_id: 2 }));
+        assert_eq!(step, Some(MembershipStep::Remove { raft_id: 2 }));
         let step = decide_membership(&view(&nodes(Some(2))), &[all[0], all[2]], 1);
-        assert!(matches!(step, Some(Step::Write(_))), "{step:?}");
+        assert!(matches!(step, Some(MembershipStep::Write(_))), "{step:?}");
     }
 
     #[test]
     fn a_leader_that_is_demoted_hands_over_first() {
         let view = view(&[("a", Worker, Manager, Some(1)), ("b", Manager, Manager, Some(2))]);
         let members = [member(1, true, true), member(2, true, true)];
-        assert_eq!(decide_membership(&view, &members, 1), Some(Step::TransferLeadership { to: 2 }));
-        assert_eq!(decide_membership(&view, &members, 2), Some(Step::Remove { raft_id: 1 }));
+        assert_eq!(
+            decide_membership(&view, &members, 1),
+            Some(MembershipStep::TransferLeadership { to: 2 })
+        );
+        assert_eq!(
+            decide_membership(&view, &members, 2),
+            Some(MembershipStep::Remove { raft_id: 1 })
+        );
     }
 
     #[test]
-    fn no_removal_without_a_quorum_of_those_that_stay() {
+    fn a_removal_must_leave_a_quorum() {
         let view = view(&[
             ("a", Manager, Manager, Some(1)),
             ("b", Manager, Manager, Some(2)),
@@ -277,7 +301,7 @@ mod tests {
     #[test]
     fn the_format_is_raised_once_every_manager_reads_it() {
         let nodes = [("a", Manager, Manager, Some(1)), ("b", Manager, Manager, Some(2))];
-        let mut restore = Restore::new(1, base::Timestamp(1));
+        let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
         let fixture = fixture("node a ready");
         let old = types::Cluster { format_level: 1, ..(**fixture.view.cluster().unwrap()).clone() };
         restore.cluster(old);
@@ -296,34 +320,34 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_takes_over_once_every_node_trusts_it() {
+    fn a_new_ca_takes_over_once_every_node_trusts_it() {
         let (now, trust) = (base::Timestamp(1_000), || "both".to_owned());
-        let view = |said: &[(&str, &str, u64)], has_next: bool| {
-            let mut restore = Restore::new(1, now);
+        let view = |output: &[(&str, &str, u64)], has_next: bool| {
+            let mut restore = SnapshotBuilder::new(1, now);
             let fixture = fixture("node a ready");
-            let next = types::Succession {
+            let next = types::CaRotation {
                 certificate: String::new(),
                 key: String::new(),
-                link: String::new(),
+                cross_signed: String::new(),
                 worker_token: String::new(),
                 manager_token: String::new(),
                 trust_both: trust(),
                 trust: "new".into(),
             };
-            let succession = has_next.then(|| Box::new(next));
+            let ca_rotation = has_next.then(|| Box::new(next));
             let known = (**fixture.view.cluster().unwrap()).clone();
-            restore.cluster(types::Cluster { trust: trust(), succession, ..known });
-            for (name, said, expires) in said {
+            restore.cluster(types::Cluster { trust: trust(), ca_rotation, ..known });
+            for (name, output, expires) in output {
                 let mut node = (**fixture.view.nodes().next().unwrap()).clone();
                 node.id = node_id(name);
-                node.description.trust = (*said).to_owned();
+                node.description.trust = (*output).to_owned();
                 node.certificate_expires = base::Timestamp(*expires);
                 restore.node(node);
             }
             restore.finish().unwrap()
         };
-        let done = Some(write(Change::EndSuccession { trust: trust() }));
-        for (said, has_next, step) in [
+        let done = Some(write(Change::FinishCaRotation { trust: trust() }));
+        for (output, has_next, step) in [
             (&[("a", "both", 2_000), ("b", "both", 2_000)][..], true, done.clone()),
             (&[("a", "both", 2_000), ("b", "old", 2_000)], true, None),
             (&[("a", "both", 2_000), ("b", "", 2_000)], true, None),
@@ -331,7 +355,7 @@ mod tests {
             (&[("a", "both", 2_000), ("b", "old", 999)], true, done),
             (&[("a", "both", 2_000)], false, None),
         ] {
-            assert_eq!(decide_succession(&view(said, has_next), now), step, "{said:?}");
+            assert_eq!(decide_ca_rotation(&view(output, has_next), now), step, "{output:?}");
         }
     }
 
@@ -350,13 +374,13 @@ mod tests {
     fn a_promoted_worker_first_gets_the_role_for_its_certificate() {
         let view = view(&[("a", Manager, Manager, Some(1)), ("b", Manager, Worker, None)]);
         let step = decide_membership(&view, &[member(1, true, true)], 1);
-        assert!(matches!(step, Some(Step::Write(_))));
+        assert!(matches!(step, Some(MembershipStep::Write(_))));
     }
 
     #[test]
-    fn a_manager_whose_clock_is_off_does_not_stand() {
+    fn a_manager_with_clock_skew_does_not_campaign() {
         let view = view(&[("a", Manager, Manager, Some(1)), ("b", Manager, Manager, Some(2))]);
-        let mut restore = Restore::new(1, base::Timestamp(1));
+        let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
         for node in view.nodes() {
             let mut node = (**node).clone();
             let message = "clock 60 s ahead".to_owned();
@@ -364,27 +388,34 @@ mod tests {
                 true => ConditionCode::ClockOff,
                 false => ConditionCode::DiskFull,
             };
-            node.status.conditions = vec![types::Condition::new(code, message)];
+            node.status.conditions = vec![types::NodeCondition::new(code, message)];
             restore.node(node);
         }
         let view = restore.finish().unwrap();
         let all = [member(1, true, true), member(2, true, true), member(3, true, true)];
-        let step = |members: &[Member]| remove(&view, &members[0], members, 1);
-        assert_eq!(step(&all), Some(Step::TransferLeadership { to: 3 }), "not to b");
-        assert_eq!(step(&all[..2]), Some(Step::TransferLeadership { to: 2 }), "there is only b");
-        let stand = [1, 2, 3].map(|raft_id| may_stand(&view, raft_id));
+        let step = |members: &[RaftMember]| remove(&view, &members[0], members, 1);
+        assert_eq!(step(&all), Some(MembershipStep::TransferLeadership { to: 3 }), "not to b");
+        assert_eq!(
+            step(&all[..2]),
+            Some(MembershipStep::TransferLeadership { to: 2 }),
+            "there is only b"
+        );
+        let stand = [1, 2, 3].map(|raft_id| may_campaign(&view, raft_id));
         assert_eq!(stand, [true, false, true], "one that is not known yet is not hindered");
     }
 
     #[test]
-    fn members_whose_node_was_removed_go() {
+    fn members_of_removed_nodes_are_removed() {
         let view = view(&[("a", Manager, Manager, Some(1))]);
         let members = [member(1, true, true), member(9, true, false)];
-        assert_eq!(decide_membership(&view, &members, 1), Some(Step::Remove { raft_id: 9 }));
+        assert_eq!(
+            decide_membership(&view, &members, 1),
+            Some(MembershipStep::Remove { raft_id: 9 })
+        );
     }
 
     #[test]
-    fn managers_and_living_nodes_are_not_removed() {
+    fn managers_and_live_nodes_are_not_removed() {
         let view = view(&[("a", Manager, Manager, Some(1)), ("b", Worker, Worker, None)]);
         assert!(check_removal(view.node(node_id("a")).unwrap(), true).is_err());
         assert!(check_removal(view.node(node_id("b")).unwrap(), false).is_err());

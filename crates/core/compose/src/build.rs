@@ -4,19 +4,22 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Error, Node, Project, ReadFile, translate};
+use crate::{ComposeError, Project, ReadFile, YamlNode, translate};
 
 impl Project {
     /// Also finds services that a profile disables, as base images often are.
     #[must_use]
-    pub fn any_service(&self, name: &str) -> &Node {
+    pub fn any_service(&self, name: &str) -> &YamlNode {
         self.root["services"].get(name).unwrap_or(&self.disabled[name])
     }
 
     /// Groups these services and those they use as contexts into batches. Each batch depends only
     /// on earlier ones. Fails on an unsupported field, a context that names no service with
     /// `build`, or a cycle.
-    pub fn build_rounds<'a>(&'a self, mut names: Vec<&'a str>) -> Result<Vec<Vec<&'a str>>, Error> {
+    pub fn build_order<'a>(
+        &'a self,
+        mut names: Vec<&'a str>,
+    ) -> Result<Vec<Vec<&'a str>>, ComposeError> {
         let mut waiting = BTreeMap::<&str, Vec<&str>>::new();
         while let Some(name) = names.pop() {
             if !waiting.contains_key(name) {
@@ -42,10 +45,10 @@ impl Project {
         Ok(rounds)
     }
 
-    fn bases<'a>(&self, build: &'a Node) -> Result<Vec<&'a str>, Error> {
-        let base = |(_, source): (_, &'a Node)| {
+    fn bases<'a>(&self, build: &'a YamlNode) -> Result<Vec<&'a str>, ComposeError> {
+        let base = |(_, source): (_, &'a YamlNode)| {
             let name = source.text().strip_prefix("service:")?;
-            let found = self.any_service(name)["build"].is_given().then_some(name);
+            let found = self.any_service(name)["build"].is_present().then_some(name);
             Some(found.ok_or_else(|| source.error(format!("{name} is no service with `build`"))))
         };
         build["additional_contexts"].entries().filter_map(base).collect()
@@ -57,25 +60,26 @@ impl Project {
     /// One is external, or cannot be read.
     pub fn build_secrets(
         &self,
-        build: &Node,
+        build: &YamlNode,
         read: ReadFile<'_>,
-    ) -> Result<Vec<(String, Vec<u8>)>, Error> {
-        let secret = |one: &Node| {
-            let source = &self.root["secrets"][one["source"].text()];
+    ) -> Result<Vec<(String, Vec<u8>)>, ComposeError> {
+        let secret = |item: &YamlNode| {
+            let source = &self.root["secrets"][item["source"].text()];
             if !source["file"].is_set() && !source["environment"].is_set() {
-                return Err(one.error("the secret of a build needs `file` or `environment`"));
+                return Err(item.error("the secret of a build needs `file` or `environment`"));
             }
-            if let Some(key) = ["uid", "gid", "mode"].into_iter().find(|key| one[key].is_given()) {
-                return Err(one[key].error(format!("{key}: write it in the RUN --mount")));
+            if let Some(key) = ["uid", "gid", "mode"].into_iter().find(|key| item[key].is_present())
+            {
+                return Err(item[key].error(format!("{key}: write it in the RUN --mount")));
             }
-            let id = one.get("target").filter(|id| id.is_set()).unwrap_or(&one["source"]);
+            let id = item.get("target").filter(|id| id.is_set()).unwrap_or(&item["source"]);
             Ok((id.text().to_owned(), translate::content(self, source, read)?))
         };
         build["secrets"].items().iter().map(secret).collect()
     }
 }
 
-fn check_fields(build: &Node) -> Result<(), Error> {
+fn check_fields(build: &YamlNode) -> Result<(), ComposeError> {
     for (key, only) in [("provenance", "false"), ("sbom", "false"), ("isolation", "default")] {
         if build[key].is_set() && build[key].text() != only {
             return Err(build[key].error(format!("build.{key}: only `{only}` is supported")));

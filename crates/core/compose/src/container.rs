@@ -6,8 +6,8 @@
 use serde_json::{Value as Json, json};
 
 use crate::fields::SERVICE;
-use crate::translate::{self, copied_of, either};
-use crate::{Error, Node, Project, ReadFile, Target, hash};
+use crate::translate::{self, copied_of, resource_limit};
+use crate::{ComposeError, DeployTarget, Project, ReadFile, YamlNode, hash};
 
 /// Compose's labels.
 pub mod label {
@@ -28,7 +28,7 @@ pub const COMPOSE_VERSION: &str = "5.5.1";
 
 /// One container of a service.
 #[derive(Clone, Copy, Debug)]
-pub struct Replica<'a> {
+pub struct ServiceContainer<'a> {
     pub service: &'a str,
     pub name: &'a str,
     /// From 1; `None` for the container of `compose run`.
@@ -48,17 +48,17 @@ pub struct InlineFile {
 }
 
 /// Builds the body of `POST /containers/create`. Fails on a value that containers don't support.
-pub fn request(
+pub fn create_request(
     project: &Project,
-    service: &Node,
-    replica: Replica<'_>,
+    service: &YamlNode,
+    replica: ServiceContainer<'_>,
     read: ReadFile<'_>,
-) -> Result<Json, Error> {
-    let mut body = translate::common(service, Target::Containers);
+) -> Result<Json, ComposeError> {
+    let mut body = translate::common(service, DeployTarget::Containers);
     body["Image"] = json!(project.image(replica.service));
     body["Env"] = json!(translate::variables(&service["environment"]));
     (body["AttachStdout"], body["AttachStderr"]) = (json!(true), json!(true));
-    if service["stop_grace_period"].is_given() {
+    if service["stop_grace_period"].is_present() {
         body["StopTimeout"] = json!(service["stop_grace_period"].int() / 1_000_000_000);
     }
     add_labels(&mut body["Labels"], project, service, replica);
@@ -66,10 +66,10 @@ pub fn request(
     add_networks(&mut body, project, service, replica);
     let host = &mut body["HostConfig"];
     host["RestartPolicy"] = restart_policy(service)?;
-    host["NanoCpus"] = json!(translate::nano_cpus(either(service, "cpus", "limits.cpus")));
+    host["NanoCpus"] = json!(translate::nano_cpus(resource_limit(service, "cpus", "limits.cpus")));
     host["Ulimits"] = translate::ulimits(service);
     host["ExtraHosts"] =
-        service["extra_hosts"].texts().map(|one| one.replacen('=', ":", 1)).collect();
+        service["extra_hosts"].texts().map(|item| item.replacen('=', ":", 1)).collect();
     host["VolumesFrom"] = service["volumes_from"].to_json();
     host["Mounts"] = mounts(project, service)?;
     for text in service["tmpfs"].texts() {
@@ -88,7 +88,8 @@ pub fn request(
         ("device_write_bps", "BlkioDeviceWriteBps"),
         ("device_write_iops", "BlkioDeviceWriteIOps"),
     ] {
-        let copy = |one| copied_of(one, &SERVICE, &["blkio_config", field], Target::Containers);
+        let copy =
+            |item| copied_of(item, &SERVICE, &["blkio_config", field], DeployTarget::Containers);
         host[key] = service["blkio_config"][field].items().iter().map(copy).collect();
     }
     Ok(body)
@@ -96,7 +97,7 @@ pub fn request(
 
 /// The label that detects a changed service. Like Compose, it ignores the modes of `volumes_from`.
 #[must_use]
-pub fn config_hash(service: &Node) -> String {
+pub fn config_hash(service: &YamlNode) -> String {
     let mut service = service.clone();
     for source in service.entry("volumes_from").children_mut() {
         source.value = source.text().split(':').next().unwrap_or_default().into();
@@ -104,9 +105,14 @@ pub fn config_hash(service: &Node) -> String {
     hash("services", &service)
 }
 
-fn add_labels(labels: &mut Json, project: &Project, service: &Node, replica: Replica<'_>) {
-    let dependency = |(name, one): (&str, &Node)| {
-        format!("{name}:{}:{}", one["condition"].text(), one["restart"].is_set())
+fn add_labels(
+    labels: &mut Json,
+    project: &Project,
+    service: &YamlNode,
+    replica: ServiceContainer<'_>,
+) {
+    let dependency = |(name, item): (&str, &YamlNode)| {
+        format!("{name}:{}:{}", item["condition"].text(), item["restart"].is_set())
     };
     let dependencies: Vec<String> = service["depends_on"].entries().map(dependency).collect();
     for (key, value) in [
@@ -127,7 +133,7 @@ fn add_labels(labels: &mut Json, project: &Project, service: &Node, replica: Rep
     }
 }
 
-fn add_ports(body: &mut Json, service: &Node) {
+fn add_ports(body: &mut Json, service: &YamlNode) {
     for port in service["expose"].texts() {
         let key = if port.contains('/') { port.to_owned() } else { format!("{port}/tcp") };
         body["ExposedPorts"][key] = json!({});
@@ -141,7 +147,12 @@ fn add_ports(body: &mut Json, service: &Node) {
     }
 }
 
-fn add_networks(body: &mut Json, project: &Project, service: &Node, replica: Replica<'_>) {
+fn add_networks(
+    body: &mut Json,
+    project: &Project,
+    service: &YamlNode,
+    replica: ServiceContainer<'_>,
+) {
     let links: Vec<&str> =
         replica.links.iter().map(String::as_str).chain(service["external_links"].texts()).collect();
     body["MacAddress"] = service["mac_address"].to_json();
@@ -152,7 +163,7 @@ fn add_networks(body: &mut Json, project: &Project, service: &Node, replica: Rep
     // The one of the highest priority comes last, and stays as the mode.
     for (key, settings) in translate::by_priority(service).into_iter().rev() {
         let network = project.root["networks"][key]["name"].text();
-        let mut endpoint = copied_of(settings, &SERVICE, &["networks"], Target::Containers);
+        let mut endpoint = copied_of(settings, &SERVICE, &["networks"], DeployTarget::Containers);
         // A container of `run` must not get the traffic of its service.
         let aliases = [replica.service].into_iter().chain(settings["aliases"].texts());
         let aliases = aliases.filter(|_| replica.number.is_some());
@@ -166,14 +177,14 @@ fn add_networks(body: &mut Json, project: &Project, service: &Node, replica: Rep
     }
 }
 
-fn restart_policy(service: &Node) -> Result<Json, Error> {
+fn restart_policy(service: &YamlNode) -> Result<Json, ComposeError> {
     let (name, count) = translate::restart(service)?;
     Ok(json!({ "Name": name, "MaximumRetryCount": if name == "on-failure" { count } else { 0 } }))
 }
 
-fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
-    let mut all = translate::mounts(project, service, Target::Containers)?;
-    for (target, _, source) in files(project, service).filter(|(.., one)| one["file"].is_set()) {
+fn mounts(project: &Project, service: &YamlNode) -> Result<Json, ComposeError> {
+    let mut all = translate::mounts(project, service, DeployTarget::Containers)?;
+    for (target, _, source) in files(project, service).filter(|(.., item)| item["file"].is_set()) {
         let source = source["file"].text();
         all.push(json!({ "Type": "bind", "Source": source, "Target": target, "ReadOnly": true }));
     }
@@ -183,12 +194,12 @@ fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
 /// Path in the container, reference and definition of each secret and config.
 fn files<'a>(
     project: &'a Project,
-    service: &'a Node,
-) -> impl Iterator<Item = (String, &'a Node, &'a Node)> {
-    [("secrets", "/run/secrets"), ("configs", "/")].into_iter().flat_map(move |(kind, folder)| {
-        service[kind].items().iter().map(move |one| {
-            let target = crate::path::join(folder, translate::file_target(one));
-            (target, one, &project.root[kind][one["source"].text()])
+    service: &'a YamlNode,
+) -> impl Iterator<Item = (String, &'a YamlNode, &'a YamlNode)> {
+    [("secrets", "/run/secrets"), ("configs", "/")].into_iter().flat_map(move |(kind, dir)| {
+        service[kind].items().iter().map(move |item| {
+            let target = crate::path::join(dir, translate::file_target(item));
+            (target, item, &project.root[kind][item["source"].text()])
         })
     })
 }
@@ -197,30 +208,33 @@ fn files<'a>(
 ///
 /// # Errors
 /// A variable is not set, or an owner is no number.
-pub fn inline_files(project: &Project, service: &Node) -> Result<Vec<InlineFile>, Error> {
-    let number = |id: &Node| match id.text() {
+pub fn inline_files(
+    project: &Project,
+    service: &YamlNode,
+) -> Result<Vec<InlineFile>, ComposeError> {
+    let number = |id: &YamlNode| match id.text() {
         "" => Ok(0),
         text => text.parse().map_err(|_| id.error("uid and gid are numbers")),
     };
     let inline = files(project, service).filter(|(.., source)| !source["file"].is_set());
-    let all = inline.map(|(path, one, source)| {
+    let all = inline.map(|(path, item, source)| {
         if service["read_only"].is_set() {
             return Err(
-                one.error("a read-only container takes secrets and configs from `file` only")
+                item.error("a read-only container takes secrets and configs from `file` only")
             );
         }
         let content = translate::content(project, source, &|_| Ok(None))?;
-        let owner = (number(&one["uid"])?, number(&one["gid"])?);
-        Ok(InlineFile { path, content, owner, mode: translate::file_mode(one) })
+        let owner = (number(&item["uid"])?, number(&item["gid"])?);
+        Ok(InlineFile { path, content, owner, mode: translate::file_mode(item) })
     });
     all.collect()
 }
 
 /// The body that creates one of the project's `networks` or `volumes`.
 #[must_use]
-pub fn resource(project: &Project, kind: &str, key: &str) -> Json {
+pub fn resource_request(project: &Project, kind: &str, key: &str) -> Json {
     let node = &project.root[kind][key];
-    let mut body = translate::resource(node, kind, Target::Containers);
+    let mut body = translate::resource(node, kind, DeployTarget::Containers);
     let labels = &mut body["Labels"];
     labels[format!("com.docker.compose.{}", kind.trim_end_matches('s'))] = json!(key);
     labels[label::PROJECT] = json!(project.name);

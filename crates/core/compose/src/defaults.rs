@@ -3,85 +3,95 @@
 //! This runs after all merges, so a default never overrides a file.
 
 use crate::fields::RESOURCES;
-use crate::node::Budget;
-use crate::{Environment, Error, Node, Value, short};
+use crate::node::MemoryBudget;
+use crate::{ComposeError, Environment, YamlNode, YamlValue, short_syntax};
 
 /// Fills in the defaults that depend on the directory and variables of the service's own project.
 pub(crate) fn fill_from_scope(
-    service: &mut Node,
+    service: &mut YamlNode,
     dir: &str,
     environment: &Environment,
-    budget: &mut Budget,
-) -> Result<(), Error> {
+    budget: &mut MemoryBudget,
+) -> Result<(), ComposeError> {
     inherit(service.entry("environment"), environment, budget)?;
-    if service["build"].is_given() {
+    if service["build"].is_present() {
         let build = service.entry("build");
-        budget.spend(dir.len(), &build.place)?;
-        build.fill("context", dir);
+        budget.spend(dir.len(), &build.location)?;
+        build.set_default("context", dir);
         inherit(build.entry("args"), environment, budget)?;
-        build.entry("args").map_mut().retain(|_, one| one.is_given());
+        build.entry("args").map_mut().retain(|_, item| item.is_present());
     }
     Ok(())
 }
 
-fn inherit(variables: &mut Node, outer: &Environment, budget: &mut Budget) -> Result<(), Error> {
-    for (name, one) in variables.map_mut().iter_mut().filter(|(_, one)| !one.is_given()) {
-        one.value = outer.get(name).cloned().map(Value::Text).unwrap_or_default();
-        budget.spend(one.text().len(), &one.place)?;
+fn inherit(
+    variables: &mut YamlNode,
+    outer: &Environment,
+    budget: &mut MemoryBudget,
+) -> Result<(), ComposeError> {
+    for (name, item) in variables.map_mut().iter_mut().filter(|(_, item)| !item.is_present()) {
+        item.value = outer.get(name).cloned().map(YamlValue::Text).unwrap_or_default();
+        budget.spend(item.text().len(), &item.location)?;
     }
     Ok(())
 }
 
 pub(crate) fn fill_project(
-    root: &mut Node,
+    root: &mut YamlNode,
     project: &str,
-    budget: &mut Budget,
-) -> Result<(), Error> {
+    budget: &mut MemoryBudget,
+) -> Result<(), ComposeError> {
     root.set("name", project);
     for (name, service) in root.entry("services").map_mut() {
         // Every hook gets a copy of the image's name.
         let image_bytes = service["image"].text().len().max(project.len() + name.len());
         let copies = 1 + service["pre_start"].items().len();
-        budget.spend(image_bytes.saturating_mul(copies), &service.place)?;
+        budget.spend(image_bytes.saturating_mul(copies), &service.location)?;
         fill_service(service, &format!("{project}-{name}"));
         add_dependencies(service);
     }
-    if root["services"].entries().any(|(_, one)| one["networks"].get("default").is_some()) {
+    if root["services"].entries().any(|(_, item)| item["networks"].get("default").is_some()) {
         root.entry("networks").entry("default");
     }
     for kind in RESOURCES {
-        for (key, one) in root.entry(kind).map_mut() {
-            budget.spend(project.len(), &one.place)?;
-            let is_external = one["external"].is_set();
-            one.fill("name", if is_external { key.clone() } else { format!("{project}_{key}") });
+        for (key, item) in root.entry(kind).map_mut() {
+            budget.spend(project.len(), &item.location)?;
+            let is_external = item["external"].is_set();
+            item.set_default(
+                "name",
+                if is_external { key.clone() } else { format!("{project}_{key}") },
+            );
         }
     }
     Ok(())
 }
 
-fn fill_service(service: &mut Node, built_image: &str) {
+fn fill_service(service: &mut YamlNode, built_image: &str) {
     if !["networks", "network_mode", "provider"].iter().any(|key| service[key].is_set()) {
         service.entry("networks").entry("default");
     }
-    if service["build"].is_given() && !service["build"]["dockerfile_inline"].is_given() {
-        service.entry("build").fill("dockerfile", "Dockerfile");
+    if service["build"].is_present() && !service["build"]["dockerfile_inline"].is_present() {
+        service.entry("build").set_default("dockerfile", "Dockerfile");
     }
     if service["pull_policy"].text() == "if_not_present" {
         service.set("pull_policy", "missing");
     }
     for secret in service.entry("secrets").children_mut() {
-        secret.fill("target", format!("/run/secrets/{}", secret["source"].text()));
+        secret.set_default("target", format!("/run/secrets/{}", secret["source"].text()));
     }
     let image = service["image"].scalar().unwrap_or_else(|| built_image.to_owned());
-    service.entry("pre_start").children_mut().for_each(|hook| hook.fill("image", image.as_str()));
-    service.entry("depends_on").children_mut().for_each(|one| one.fill("required", true));
+    service
+        .entry("pre_start")
+        .children_mut()
+        .for_each(|hook| hook.set_default("image", image.as_str()));
+    service.entry("depends_on").children_mut().for_each(|item| item.set_default("required", true));
 }
 
 /// A service depends on those whose names, namespaces or volumes it uses.
-fn add_dependencies(service: &mut Node) {
+fn add_dependencies(service: &mut YamlNode) {
     let mut implied = Vec::new();
-    let mut add = |at: &Node, text: &str, restart: bool| {
-        let mut dependency = short::dependency(at);
+    let mut add = |at: &YamlNode, text: &str, restart: bool| {
+        let mut dependency = short_syntax::dependency(at);
         dependency.set("restart", restart);
         implied.push((text.split(':').next().unwrap_or_default().to_owned(), dependency));
     };

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use crate::interpolate::{Lookup, expand};
-use crate::node::Budget;
-use crate::{Environment, Error, Location};
+use crate::node::MemoryBudget;
+use crate::{ComposeError, Environment, Location};
 
 /// Adds the variables of a file to `variables`.
 ///
@@ -17,13 +17,13 @@ pub fn parse(
     text: &str,
     outer: Lookup<'_>,
     variables: &mut Environment,
-) -> Result<(), Error> {
-    let (text, mut budget) = (text.replace("\r\n", "\n"), Budget::new());
+) -> Result<(), ComposeError> {
+    let (text, mut budget) = (text.replace("\r\n", "\n"), MemoryBudget::new());
     let (mut rest, mut place) =
         (text.as_str(), Location { line: 1, column: 1, ..Location::of_file(path) });
     while !rest.is_empty() {
         let lookup = |name: &str| outer(name).or_else(|| variables.get(name).cloned());
-        let (pair, after) = statement(rest, &lookup).map_err(|why| place.error(why))?;
+        let (pair, after) = statement(rest, &lookup).map_err(|reason| place.error(reason))?;
         budget.spend(pair.as_ref().map_or(0, |(_, value)| value.len()), &place)?;
         variables.extend(pair);
         place.line += rest[..rest.len() - after.len()].matches('\n').count();

@@ -20,7 +20,7 @@ impl Project {
 fn write_value<'a>(text: &mut String, value: &'a Json, path: &mut Vec<&'a str>) {
     let children: Vec<(Option<&str>, &Json)> = match value {
         Json::Array(items) => items.iter().map(|item| (None, item)).collect(),
-        Json::Object(map) => map.iter().map(|(key, one)| (Some(key.as_str()), one)).collect(),
+        Json::Object(map) => map.iter().map(|(key, entry)| (Some(key.as_str()), entry)).collect(),
         _ => Vec::new(),
     };
     // Go's JSON has forms that no file may have: `{}` for a limit of zero, and capital keys.

@@ -13,8 +13,8 @@ pub struct Location {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Error {
-    pub place: Location,
+pub struct ComposeError {
+    pub location: Location,
     pub message: String,
 }
 
@@ -23,14 +23,14 @@ impl Location {
         Self { file: Some(path.into()), line: 0, column: 0 }
     }
 
-    pub fn error(&self, message: impl Into<String>) -> Error {
-        Error { place: self.clone(), message: message.into() }
+    pub fn error(&self, message: impl Into<String>) -> ComposeError {
+        ComposeError { location: self.clone(), message: message.into() }
     }
 }
 
-impl Display for Error {
+impl Display for ComposeError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { place: Location { file, line, column }, message } = self;
+        let Self { location: Location { file, line, column }, message } = self;
         match (file, line) {
             (None, _) => f.write_str(message),
             (Some(file), 0) => write!(f, "{file}: {message}"),
@@ -39,7 +39,7 @@ impl Display for Error {
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for ComposeError {}
 
 /// The end of a message that offers the nearest known word; empty if none is near.
 pub(crate) fn suggestion<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {

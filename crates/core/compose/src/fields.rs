@@ -8,25 +8,25 @@ mod table;
 
 pub use table::{PROJECT, SERVICE};
 
-use crate::node::Budget;
-use crate::{Error, Node, Target, Value};
+use crate::node::MemoryBudget;
+use crate::{ComposeError, DeployTarget, YamlNode, YamlValue};
 
 /// The top-level parts that services refer to, and that have a name outside the project.
 pub const RESOURCES: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
 
 #[derive(Clone, Copy)]
-pub struct Field {
+pub struct FieldSpec {
     pub name: &'static str,
-    pub form: Form,
-    pub(crate) merge: Merge,
-    pub(crate) output: Output,
+    pub form: FieldForm,
+    pub(crate) merge: MergeRule,
+    pub(crate) output: OutputRule,
     pub(crate) is_required: bool,
-    container: Effect,
-    service: Effect,
+    container: FieldEffect,
+    service: FieldEffect,
 }
 
 #[derive(Clone, Copy)]
-pub enum Form {
+pub enum FieldForm {
     Text,
     Word(&'static [&'static str]),
     /// A path on the host, relative to the project's directory.
@@ -41,36 +41,36 @@ pub enum Form {
     Bytes,
     Duration,
     Mode,
-    List(&'static Form),
+    List(&'static FieldForm),
     /// A map with user-defined keys.
-    Map(&'static Form),
-    Object(&'static [Field]),
+    Map(&'static FieldForm),
+    Object(&'static [FieldSpec]),
     /// An object, or the value of this one of its fields alone.
-    Main(&'static str, &'static Form),
-    IntOr(&'static Form),
+    Main(&'static str, &'static FieldForm),
+    IntOr(&'static FieldForm),
     /// A function that writes a short form out, and the long form.
-    Short(fn(&mut Node) -> Result<(), Error>, &'static Form),
+    Short(fn(&mut YamlNode) -> Result<(), ComposeError>, &'static FieldForm),
     /// A short form that can stand for very many items, and pays for them before it creates them.
-    Many(fn(&mut Node, &mut Budget) -> Result<(), Error>, &'static Form),
+    Many(fn(&mut YamlNode, &mut MemoryBudget) -> Result<(), ComposeError>, &'static FieldForm),
 }
 
 /// How a later file changes a value.
 #[derive(Clone, Copy)]
-pub(crate) enum Merge {
+pub(crate) enum MergeRule {
     /// Maps are merged, lists appended, scalars replaced.
     Deep,
     Replace,
     /// Merged if both agree on this field, else replaced.
     IfSame(&'static str),
     /// A list in which an item replaces the one with the same key.
-    Unique(fn(&Node) -> String),
+    Unique(fn(&YamlNode) -> String),
     /// A list in which an item is merged into the one with the same key.
-    Join(fn(&Node) -> String),
+    Join(fn(&YamlNode) -> String),
 }
 
 /// When a field appears in the resolved model.
 #[derive(Clone, Copy)]
-pub(crate) enum Output {
+pub(crate) enum OutputRule {
     IfSet,
     /// Also zero and `false`.
     IfGiven,
@@ -84,7 +84,7 @@ pub(crate) enum Output {
 
 /// What a field does for a container, or for a service of a stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum FieldEffect {
     /// The value goes as it is to this path of Docker's JSON.
     Copied(&'static str),
     /// Code translates it, or a command obeys it.
@@ -92,10 +92,10 @@ pub enum Effect {
     /// It has nothing to act on here, as `deploy.placement` on one host: one file serves both.
     Unused,
     /// Carries the reason and a workaround.
-    Refused(&'static str),
+    Unsupported(&'static str),
 }
 
-impl Form {
+impl FieldForm {
     #[must_use]
     pub fn long(&self) -> &Self {
         match self {
@@ -109,7 +109,7 @@ impl Form {
 
     /// The rows of an object, or of the objects in a list or map.
     #[must_use]
-    pub fn fields(&self) -> &'static [Field] {
+    pub fn fields(&self) -> &'static [FieldSpec] {
         match self.long() {
             Self::Object(fields) => fields,
             Self::List(inner) | Self::Map(inner) => inner.fields(),
@@ -118,31 +118,31 @@ impl Form {
     }
 
     #[must_use]
-    pub fn field(&self, name: &str) -> Option<&'static Field> {
+    pub fn field(&self, name: &str) -> Option<&'static FieldSpec> {
         self.fields().iter().find(|field| field.name == name)
     }
 }
 
-const fn row(name: &'static str, form: Form) -> Field {
-    let (container, service) = (Effect::Translated, Effect::Translated);
-    let (merge, output) = (Merge::Deep, Output::IfSet);
-    Field { name, form, merge, output, is_required: false, container, service }
+const fn row(name: &'static str, form: FieldForm) -> FieldSpec {
+    let (container, service) = (FieldEffect::Translated, FieldEffect::Translated);
+    let (merge, output) = (MergeRule::Deep, OutputRule::IfSet);
+    FieldSpec { name, form, merge, output, is_required: false, container, service }
 }
 
-impl Field {
+impl FieldSpec {
     #[must_use]
-    pub const fn effect(&self, target: Target) -> Effect {
+    pub const fn effect(&self, target: DeployTarget) -> FieldEffect {
         match target {
-            Target::Containers => self.container,
-            Target::Stack => self.service,
+            DeployTarget::Containers => self.container,
+            DeployTarget::Stack => self.service,
         }
     }
 
-    const fn merge(self, merge: Merge) -> Self {
+    const fn merge(self, merge: MergeRule) -> Self {
         Self { merge, ..self }
     }
 
-    const fn output(self, output: Output) -> Self {
+    const fn output(self, output: OutputRule) -> Self {
         Self { output, ..self }
     }
 
@@ -150,24 +150,29 @@ impl Field {
         Self { is_required: true, ..self }
     }
 
-    const fn both(self, effect: Effect) -> Self {
+    const fn both(self, effect: FieldEffect) -> Self {
         self.to(effect, effect)
     }
 
-    const fn to(self, container: Effect, service: Effect) -> Self {
+    const fn to(self, container: FieldEffect, service: FieldEffect) -> Self {
         Self { container, service, ..self }
     }
 }
 
 /// Calls `each` for all rows of all objects below `node`: with the field's path, and the object.
-pub fn visit(node: &Node, form: &Form, path: &str, each: &mut dyn FnMut(&str, &Field, &Node)) {
+pub fn visit(
+    node: &YamlNode,
+    form: &FieldForm,
+    path: &str,
+    each: &mut dyn FnMut(&str, &FieldSpec, &YamlNode),
+) {
     let below = |key: &str| if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
     match form.long() {
-        Form::List(form) => node.items().iter().for_each(|one| visit(one, form, path, each)),
-        Form::Map(form) => {
-            node.entries().for_each(|(key, one)| visit(one, form, &below(key), each))
+        FieldForm::List(form) => node.items().iter().for_each(|item| visit(item, form, path, each)),
+        FieldForm::Map(form) => {
+            node.entries().for_each(|(key, item)| visit(item, form, &below(key), each))
         }
-        Form::Object(fields) if matches!(node.value, Value::Map(_)) => {
+        FieldForm::Object(fields) if matches!(node.value, YamlValue::Map(_)) => {
             for field in *fields {
                 let path = below(field.name);
                 each(&path, field, node);
@@ -178,18 +183,23 @@ pub fn visit(node: &Node, form: &Form, path: &str, each: &mut dyn FnMut(&str, &F
     }
 }
 
-/// Docker's JSON of the fields of an object that are [`Effect::Copied`], also of objects within it.
+/// Docker's JSON of the fields of an object that are [`FieldEffect::Copied`], also of objects within it.
 /// Objects in lists and maps are left to the caller.
 #[must_use]
-pub fn copied(node: &Node, fields: &[Field], target: Target) -> serde_json::Value {
-    fn add(node: &Node, fields: &[Field], target: Target, json: &mut serde_json::Value) {
-        for field in fields.iter().filter(|field| node[field.name].is_given()) {
+pub fn copied(node: &YamlNode, fields: &[FieldSpec], target: DeployTarget) -> serde_json::Value {
+    fn add(
+        node: &YamlNode,
+        fields: &[FieldSpec],
+        target: DeployTarget,
+        json: &mut serde_json::Value,
+    ) {
+        for field in fields.iter().filter(|field| node[field.name].is_present()) {
             match (field.effect(target), field.form.long()) {
-                (Effect::Copied(path), _) => {
+                (FieldEffect::Copied(path), _) => {
                     let slot = path.split('.').fold(&mut *json, |json, key| &mut json[key]);
                     *slot = node[field.name].to_json();
                 }
-                (Effect::Translated, Form::Object(inner)) => {
+                (FieldEffect::Translated, FieldForm::Object(inner)) => {
                     add(&node[field.name], inner, target, json)
                 }
                 _ => {}

@@ -25,7 +25,7 @@ impl Expansion<'_> {
         let (mut result, mut rest) = (String::new(), text);
         while let Some((before, after)) = rest.split_once('$') {
             result += before;
-            let name = name_in(after);
+            let name = leading_name(after);
             rest = if let Some(inner) = after.strip_prefix('{') {
                 let end = closing_brace(inner).ok_or_else(|| malformed(inner))?;
                 result += &self.variable(&inner[..end], depth)?;
@@ -45,7 +45,7 @@ impl Expansion<'_> {
     }
 
     fn variable(&mut self, inner: &str, depth: usize) -> Result<String, String> {
-        let name = name_in(inner);
+        let name = leading_name(inner);
         if name.is_empty() || depth > DEPTH_MAX {
             return Err(malformed(inner));
         }
@@ -61,9 +61,9 @@ impl Expansion<'_> {
             (Some(("-", word)), None) | (Some(("+", word)), Some(_)) => self.text(word, depth + 1),
             (Some(("+", _)), None) => Ok(String::new()),
             (Some(("?", word)), None) => {
-                let (why, colon) =
+                let (reason, colon) =
                     (self.text(word, depth + 1)?, if word.is_empty() { "" } else { ": " });
-                Err(format!("required variable {name} is missing a value{colon}{why}"))
+                Err(format!("required variable {name} is missing a value{colon}{reason}"))
             }
             _ => Err(malformed(inner)),
         }
@@ -71,7 +71,7 @@ impl Expansion<'_> {
 }
 
 /// The name with which a text begins; empty if it has none.
-fn name_in(text: &str) -> &str {
+fn leading_name(text: &str) -> &str {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     if text.starts_with(|first: char| first.is_ascii_digit()) { "" } else { &text[..end] }
 }

@@ -6,7 +6,6 @@
 
 mod build;
 mod canonical;
-mod check;
 pub mod container;
 mod defaults;
 pub mod dotenv;
@@ -19,18 +18,19 @@ mod merge;
 mod node;
 mod project;
 mod render;
-mod short;
+mod short_syntax;
 pub mod stack;
 mod translate;
+mod validate;
 mod yaml;
 
 pub use base::path;
-pub use error::{Error, Location};
-pub use load::{Options, ReadFile, environment, load};
-pub use node::{Node, Value};
-pub use project::{Project, Target};
+pub use error::{ComposeError, Location};
+pub use load::{LoadOptions, ReadFile, environment, load};
+pub use node::{YamlNode, YamlValue};
+pub use project::{DeployTarget, Project};
 pub use render::hash;
-pub use short::split_words;
+pub use short_syntax::split_words;
 pub use translate::ulimits;
 pub use translate::variables;
 

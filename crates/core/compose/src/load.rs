@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canonical::Folders;
+use crate::canonical::BaseDirs;
 use crate::error::suggestion;
-use crate::fields::{Merge, PROJECT, SERVICE};
+use crate::fields::{MergeRule, PROJECT, SERVICE};
 use crate::interpolate::expand;
-use crate::merge::{merge, settle};
-use crate::node::Budget;
+use crate::merge::{merge, strip_tags};
+use crate::node::MemoryBudget;
 use crate::{
-    Environment, Error, Location, Node, Project, Value, check, defaults, dotenv, path, yaml,
+    ComposeError, Environment, Location, Project, YamlNode, YamlValue, defaults, dotenv, path,
+    validate, yaml,
 };
 
 /// Reads the file at an absolute path; `None` if there is none.
@@ -18,7 +19,7 @@ pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
 /// What to load. All paths are absolute.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct LoadOptions {
     /// Later ones override earlier ones.
     pub files: Vec<String>,
     /// The project's directory. If empty, that of the first file.
@@ -38,7 +39,7 @@ pub struct Options {
 ///
 /// # Errors
 /// The first fault in its files, with its place.
-pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
+pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, ComposeError> {
     let nowhere = Location::default();
     let first = options.files.first().ok_or_else(|| nowhere.error("name a Compose file"))?;
     let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
@@ -48,20 +49,20 @@ pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
     environment.insert(NAME_VARIABLE.to_owned(), name.clone());
     let scope = Scope { dir: &dir, environment: &environment };
     let mut root = loader.files(&options.files, scope, &nowhere)?;
-    if !root.entries().any(|(_, part)| part.is_given()) {
+    if !root.entries().any(|(_, part)| part.is_present()) {
         return Err(Location::of_file(first).error("the file is empty: begin with `services:`"));
     }
-    check::check_shape(&root)?;
+    validate::validate_shape(&root)?;
     defaults::fill_project(&mut root, &name, &mut loader.budget)?;
     let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
     let warnings = loader.unset.iter().map(unset).collect();
-    let (files, disabled) = (options.files.clone(), Node::default());
+    let (files, disabled) = (options.files.clone(), YamlNode::default());
     let mut project = Project { name, dir, files, environment, root, disabled, warnings };
     project.apply_profiles(options);
     for service in project.root.entry("services").children_mut() {
         loader.add_variables(service, &project.environment)?;
     }
-    check::check_project(&project)?;
+    validate::validate_project(&project)?;
     Ok(project)
 }
 
@@ -74,7 +75,7 @@ pub fn environment(
     files: &[String],
     dir: &str,
     read: ReadFile<'_>,
-) -> Result<Environment, Error> {
+) -> Result<Environment, ComposeError> {
     Loader::new(read).environment(outer, files, dir)
 }
 
@@ -88,18 +89,18 @@ impl Project {
         name: &str,
         fields: &serde_json::Value,
         dir: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<(), ComposeError> {
         let scope = Scope { dir, environment: &self.environment };
-        let mut budget = Budget::new();
+        let mut budget = MemoryBudget::new();
         let mut over = yaml::parse("", &fields.to_string(), &mut budget)?.remove(0);
-        let converted = scope.folders().convert(&mut over, &SERVICE, "", &mut budget);
+        let converted = scope.base_dirs().convert(&mut over, &SERVICE, "", &mut budget);
         converted.map_err(|error| Location::default().error(error.message))?;
         defaults::fill_from_scope(&mut over, dir, scope.environment, &mut budget)?;
         // A volume that the files do not have is taken by its own name.
         for (kind, volume, _) in crate::project::references(&over) {
-            self.root.entry(kind).entry(volume).fill("name", volume);
+            self.root.entry(kind).entry(volume).set_default("name", volume);
         }
-        merge(self.root.entry("services").entry(name), over, &SERVICE, Merge::Deep);
+        merge(self.root.entry("services").entry(name), over, &SERVICE, MergeRule::Deep);
         Ok(())
     }
 }
@@ -112,17 +113,17 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    fn folders(self) -> Folders<'a> {
-        Folders { dir: self.dir, home: self.environment.get("HOME").map_or("", String::as_str) }
+    fn base_dirs(self) -> BaseDirs<'a> {
+        BaseDirs { dir: self.dir, home: self.environment.get("HOME").map_or("", String::as_str) }
     }
 }
 
 struct Loader<'a> {
     read: ReadFile<'a>,
-    budget: Budget,
+    budget: MemoryBudget,
     unset: BTreeSet<String>,
     /// By their file, which is read once: it may be a pipe.
-    documents: BTreeMap<String, Vec<Node>>,
+    documents: BTreeMap<String, Vec<YamlNode>>,
     /// Files and services that are being resolved, to find cycles.
     chain: Vec<String>,
 }
@@ -130,22 +131,22 @@ struct Loader<'a> {
 impl<'a> Loader<'a> {
     fn new(read: ReadFile<'a>) -> Self {
         let (unset, documents, chain) = Default::default();
-        Self { read, budget: Budget::new(), unset, documents, chain }
+        Self { read, budget: MemoryBudget::new(), unset, documents, chain }
     }
 
-    fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, Error> {
-        let bytes =
-            (self.read)(path).map_err(|why| at.error(format!("cannot read {path}: {why}")))?;
+    fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, ComposeError> {
+        let bytes = (self.read)(path)
+            .map_err(|reason| at.error(format!("cannot read {path}: {reason}")))?;
         let (Some(bytes), file) = (bytes, Location::of_file(path)) else { return Ok(None) };
         self.budget.spend(bytes.len(), &file)?;
-        base::decode_text(&bytes).map(Some).map_err(|why| file.error(format!("it {why}")))
+        base::decode_text(&bytes).map(Some).map_err(|reason| file.error(format!("it {reason}")))
     }
 
-    fn required_text(&mut self, path: &str, at: &Location) -> Result<String, Error> {
+    fn required_text(&mut self, path: &str, at: &Location) -> Result<String, ComposeError> {
         self.text(path, at)?.ok_or_else(|| at.error(format!("no such file: {path}")))
     }
 
-    fn documents(&mut self, path: &str, at: &Location) -> Result<&[Node], Error> {
+    fn documents(&mut self, path: &str, at: &Location) -> Result<&[YamlNode], ComposeError> {
         if !self.documents.contains_key(path) {
             let text = self.required_text(path, at)?;
             self.documents.insert(path.to_owned(), yaml::parse(path, &text, &mut self.budget)?);
@@ -158,7 +159,7 @@ impl<'a> Loader<'a> {
         outer: &Environment,
         files: &[String],
         dir: &str,
-    ) -> Result<Environment, Error> {
+    ) -> Result<Environment, ComposeError> {
         let (mut all, nowhere, default) =
             (Environment::new(), Location::default(), path::join(dir, ".env"));
         let lookup = |name: &str| outer.get(name).cloned();
@@ -175,9 +176,14 @@ impl<'a> Loader<'a> {
         Ok(all)
     }
 
-    fn name(&mut self, options: &Options, all: &Environment, dir: &str) -> Result<String, Error> {
+    fn name(
+        &mut self,
+        options: &LoadOptions,
+        all: &Environment,
+        dir: &str,
+    ) -> Result<String, ComposeError> {
         let nowhere = Location::default();
-        let mut of_files = Node::default();
+        let mut of_files = YamlNode::default();
         for file in &options.files {
             let names = self.documents(file, &nowhere)?.iter().map(|document| &document["name"]);
             of_files = names.rev().find(|name| name.is_set()).cloned().unwrap_or(of_files);
@@ -186,11 +192,11 @@ impl<'a> Loader<'a> {
         let names = [
             options.name.clone(),
             all.get(NAME_VARIABLE).cloned().unwrap_or_default(),
-            normal_name(of_files.text()),
-            normal_name(dir.rsplit('/').next().unwrap_or_default()),
+            normalize_name(of_files.text()),
+            normalize_name(dir.rsplit('/').next().unwrap_or_default()),
         ];
         match names.into_iter().find(|name| !name.is_empty()).unwrap_or_default() {
-            name if !name.is_empty() && name == normal_name(&name) => Ok(name),
+            name if !name.is_empty() && name == normalize_name(&name) => Ok(name),
             name => Err(nowhere.error(format!(
                 "invalid project name \"{name}\": write lowercase letters, digits, - and _, and \
                  begin with a letter or digit"
@@ -198,16 +204,20 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn interpolate(&mut self, node: &mut Node, environment: &Environment) -> Result<(), Error> {
+    fn interpolate(
+        &mut self,
+        node: &mut YamlNode,
+        environment: &Environment,
+    ) -> Result<(), ComposeError> {
         if node.text().contains('$') {
             let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
-            node.value = text.map_err(|why| node.error(why))?.into();
+            node.value = text.map_err(|reason| node.error(reason))?.into();
         }
-        self.budget.spend(node.text().len(), &node.place)?;
+        self.budget.spend(node.text().len(), &node.location)?;
         node.children_mut().try_for_each(|child| self.interpolate(child, environment))
     }
 
-    fn enter(&mut self, step: String, at: &Location) -> Result<(), Error> {
+    fn enter(&mut self, step: String, at: &Location) -> Result<(), ComposeError> {
         if let Some(first) = self.chain.iter().position(|known| *known == step) {
             let cycle = self.chain[first..].join(" -> ");
             return Err(at.error(format!("cycle detected: {cycle} -> {step}")));
@@ -220,35 +230,45 @@ impl<'a> Loader<'a> {
     }
 
     /// The files of the project, or of one entry of `include`, merged.
-    fn files(&mut self, files: &[String], scope: Scope<'_>, at: &Location) -> Result<Node, Error> {
-        let mut root = Node::default();
+    fn files(
+        &mut self,
+        files: &[String],
+        scope: Scope<'_>,
+        at: &Location,
+    ) -> Result<YamlNode, ComposeError> {
+        let mut root = YamlNode::default();
         for file in files {
             self.enter(file.clone(), at)?;
             for document in self.documents(file, at)?.to_vec() {
-                merge(&mut root, self.document(file, document, scope)?, &PROJECT, Merge::Deep);
-                settle(&mut root);
+                merge(&mut root, self.document(file, document, scope)?, &PROJECT, MergeRule::Deep);
+                strip_tags(&mut root);
             }
             self.chain.pop();
         }
-        for service in root.entry("services").children_mut().filter(|one| one.is_given()) {
+        for service in root.entry("services").children_mut().filter(|item| item.is_present()) {
             defaults::fill_from_scope(service, scope.dir, scope.environment, &mut self.budget)?;
         }
         Ok(root)
     }
 
-    fn document(&mut self, file: &str, mut own: Node, scope: Scope<'_>) -> Result<Node, Error> {
-        if !matches!(own.value, Value::Map(_) | Value::Null) {
+    fn document(
+        &mut self,
+        file: &str,
+        mut own: YamlNode,
+        scope: Scope<'_>,
+    ) -> Result<YamlNode, ComposeError> {
+        if !matches!(own.value, YamlValue::Map(_) | YamlValue::Null) {
             return Err(own.error("a Compose file is a mapping: begin with `services:`"));
         }
         self.interpolate(&mut own, scope.environment)?;
         // A copy of the budget stops the conversion early. The result is paid for as a whole.
-        scope.folders().convert(&mut own, &PROJECT, "", &mut self.budget.clone())?;
-        self.budget.spend(own.weight(), &own.place)?;
-        let mut whole = Node::default();
+        scope.base_dirs().convert(&mut own, &PROJECT, "", &mut self.budget.clone())?;
+        self.budget.spend(own.size_estimate(), &own.location)?;
+        let mut whole = YamlNode::default();
         for entry in own.remove("include").items() {
-            merge(&mut whole, self.include(entry, scope)?, &PROJECT, Merge::Deep);
+            merge(&mut whole, self.include(entry, scope)?, &PROJECT, MergeRule::Deep);
         }
-        merge(&mut whole, own, &PROJECT, Merge::Deep);
+        merge(&mut whole, own, &PROJECT, MergeRule::Deep);
         let siblings = whole["services"].clone();
         for service in whole.entry("services").children_mut() {
             self.extend(service, (file, &siblings), scope)?;
@@ -256,14 +276,14 @@ impl<'a> Loader<'a> {
         Ok(whole)
     }
 
-    fn include(&mut self, entry: &Node, scope: Scope<'_>) -> Result<Node, Error> {
+    fn include(&mut self, entry: &YamlNode, scope: Scope<'_>) -> Result<YamlNode, ComposeError> {
         let paths = |key: &str| entry[key].texts().map(str::to_owned).collect::<Vec<_>>();
         let files = paths("path");
         let first = files.first().ok_or_else(|| entry.error("include: `path` is missing"))?;
         let dir = entry["project_directory"].scalar().unwrap_or_else(|| path::parent(first));
         let environment = self.environment(scope.environment, &paths("env_file"), &dir)?;
         let scope = Scope { dir: &dir, environment: &environment };
-        let mut included = self.files(&files, scope, &entry.place)?;
+        let mut included = self.files(&files, scope, &entry.location)?;
         included.map_mut().retain(|key, _| !key.starts_with("x-"));
         Ok(included)
     }
@@ -271,12 +291,12 @@ impl<'a> Loader<'a> {
     /// Puts a service over its base. `siblings` are those services of `file` that are converted.
     fn extend(
         &mut self,
-        service: &mut Node,
-        (file, siblings): (&str, &Node),
+        service: &mut YamlNode,
+        (file, siblings): (&str, &YamlNode),
         scope: Scope<'_>,
-    ) -> Result<(), Error> {
-        let (extends, none) = (service.remove("extends"), Node::default());
-        if !extends.is_given() {
+    ) -> Result<(), ComposeError> {
+        let (extends, none) = (service.remove("extends"), YamlNode::default());
+        if !extends.is_present() {
             return Ok(());
         }
         let (name, dir) = (extends["service"].text(), path::parent(extends["file"].text()));
@@ -284,46 +304,55 @@ impl<'a> Loader<'a> {
             "" => (file, siblings, scope),
             other => (other, &none, Scope { dir: &dir, ..scope }),
         };
-        self.enter(format!("{name} of {file}"), &extends.place)?;
+        self.enter(format!("{name} of {file}"), &extends.location)?;
         let mut base = match siblings.get(name) {
             Some(base) => base.clone(),
             None => self.service_of(file, &extends["service"], scope)?,
         };
-        self.budget.spend(base.weight(), &extends.place)?;
+        self.budget.spend(base.size_estimate(), &extends.location)?;
         self.extend(&mut base, (file, siblings), scope)?;
         self.chain.pop();
-        settle(&mut base);
+        strip_tags(&mut base);
         let own = std::mem::take(&mut service.value);
-        merge(&mut base, service.with(own), &SERVICE, Merge::Deep);
+        merge(&mut base, service.with_value(own), &SERVICE, MergeRule::Deep);
         service.value = base.value;
         Ok(())
     }
 
     /// Loads one service from a file. Errors in its other services are ignored.
-    fn service_of(&mut self, file: &str, at: &Node, scope: Scope<'_>) -> Result<Node, Error> {
+    fn service_of(
+        &mut self,
+        file: &str,
+        at: &YamlNode,
+        scope: Scope<'_>,
+    ) -> Result<YamlNode, ComposeError> {
         let name = at.text();
-        let all = self.documents(file, &at.place)?.iter().map(|document| &document["services"]);
+        let all = self.documents(file, &at.location)?.iter().map(|document| &document["services"]);
         let Some(mut base) = all.clone().rev().find_map(|services| services.get(name)).cloned()
         else {
-            let hint = suggestion(name, all.flat_map(Node::keys));
+            let hint = suggestion(name, all.flat_map(YamlNode::keys));
             return Err(at.error(format!("extends: {file} has no service `{name}`{hint}")));
         };
         self.interpolate(&mut base, scope.environment)?;
         let path = format!("services.{name}");
-        scope.folders().convert(&mut base, &SERVICE, &path, &mut self.budget.clone())?;
+        scope.base_dirs().convert(&mut base, &SERVICE, &path, &mut self.budget.clone())?;
         Ok(base)
     }
 
     /// Adds `env_file` to a service's environment, and `label_file` to its labels.
-    fn add_variables(&mut self, service: &mut Node, outer: &Environment) -> Result<(), Error> {
+    fn add_variables(
+        &mut self,
+        service: &mut YamlNode,
+        outer: &Environment,
+    ) -> Result<(), ComposeError> {
         for (files, field) in [("env_file", "environment"), ("label_file", "labels")] {
             let mut variables = Environment::new();
             let lookup = |name: &str| outer.get(name).cloned().or(service[field][name].scalar());
             for file in service[files].items() {
                 let path = file.get("path").unwrap_or(file).text();
                 let text = match file["required"].value {
-                    Value::Flag(false) => self.text(path, &file.place)?.unwrap_or_default(),
-                    _ => self.required_text(path, &file.place)?,
+                    YamlValue::Bool(false) => self.text(path, &file.location)?.unwrap_or_default(),
+                    _ => self.required_text(path, &file.location)?,
                 };
                 match file["format"].text() {
                     "raw" => dotenv::parse_raw(&text, &lookup, &mut variables),
@@ -331,8 +360,8 @@ impl<'a> Loader<'a> {
                 }
             }
             for (name, value) in variables {
-                let value = service[files].with(value);
-                self.budget.spend(value.weight(), &value.place)?;
+                let value = service[files].with_value(value);
+                self.budget.spend(value.size_estimate(), &value.location)?;
                 service.entry(field).map_mut().entry(name).or_insert(value);
             }
         }
@@ -340,7 +369,7 @@ impl<'a> Loader<'a> {
     }
 }
 
-fn normal_name(text: &str) -> String {
+fn normalize_name(text: &str) -> String {
     let mut name = text.to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
     name.trim_start_matches(['-', '_']).to_owned()

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::fields::{Form, Merge};
+use crate::fields::{FieldForm, MergeRule};
 use crate::node::Tag;
-use crate::{Node, Value};
+use crate::{YamlNode, YamlValue};
 
 /// Tags stay in the result: those of a service act on its base, and then on earlier files.
-pub(crate) fn merge(base: &mut Node, over: Node, form: &Form, rule: Merge) {
+pub(crate) fn merge(base: &mut YamlNode, over: YamlNode, form: &FieldForm, rule: MergeRule) {
     let replaces = match rule {
-        Merge::Replace => true,
-        Merge::IfSame(key) => {
-            base[key].is_given() && over[key].is_given() && base[key].text() != over[key].text()
+        MergeRule::Replace => true,
+        MergeRule::IfSame(key) => {
+            base[key].is_present() && over[key].is_present() && base[key].text() != over[key].text()
         }
         _ => false,
     };
@@ -23,32 +23,40 @@ pub(crate) fn merge(base: &mut Node, over: Node, form: &Form, rule: Merge) {
         return;
     }
     match (&mut base.value, over.value) {
-        (Value::Map(old), Value::Map(new)) => {
-            for (key, one) in new {
-                let (form, rule) = below(form, &key);
-                merge(old.entry(key).or_insert_with(|| one.with(Value::Null)), one, form, rule);
+        (YamlValue::Map(old), YamlValue::Map(new)) => {
+            for (key, item) in new {
+                let (form, rule) = child_rule(form, &key);
+                merge(
+                    old.entry(key).or_insert_with(|| item.with_value(YamlValue::Null)),
+                    item,
+                    form,
+                    rule,
+                );
             }
         }
-        (Value::List(old), Value::List(new)) => {
+        (YamlValue::List(old), YamlValue::List(new)) => {
             old.extend(new);
-            remove_repeats(base, rule);
+            remove_duplicates(base, rule);
         }
-        (_, Value::Null) => {}
-        (_, value) => (base.value, base.place) = (value, over.place),
+        (_, YamlValue::Null) => {}
+        (_, value) => (base.value, base.location) = (value, over.location),
     }
 }
 
-fn below<'a>(form: &'a Form, key: &str) -> (&'a Form, Merge) {
+fn child_rule<'a>(form: &'a FieldForm, key: &str) -> (&'a FieldForm, MergeRule) {
     match form.long() {
         // `A:` over `A: 1` asks for the caller's variable.
-        Form::Map(inner @ Form::Text) => (inner, Merge::Replace),
-        Form::Map(inner) => (inner, Merge::Deep),
-        form => form.field(key).map_or((&Form::Text, Merge::Deep), |one| (&one.form, one.merge)),
+        FieldForm::Map(inner @ FieldForm::Text) => (inner, MergeRule::Replace),
+        FieldForm::Map(inner) => (inner, MergeRule::Deep),
+        form => form
+            .field(key)
+            .map_or((&FieldForm::Text, MergeRule::Deep), |item| (&item.form, item.merge)),
     }
 }
 
-pub(crate) fn remove_repeats(node: &mut Node, rule: Merge) {
-    let (Value::List(items), Merge::Unique(key) | Merge::Join(key)) = (&mut node.value, rule)
+pub(crate) fn remove_duplicates(node: &mut YamlNode, rule: MergeRule) {
+    let (YamlValue::List(items), MergeRule::Unique(key) | MergeRule::Join(key)) =
+        (&mut node.value, rule)
     else {
         return;
     };
@@ -56,7 +64,7 @@ pub(crate) fn remove_repeats(node: &mut Node, rule: Merge) {
     for item in std::mem::take(items) {
         let at = *positions.entry(key(&item)).or_insert(items.len());
         match (items.get_mut(at), rule) {
-            (Some(old), Merge::Join(_)) => merge(old, item, &Form::Text, Merge::Deep),
+            (Some(old), MergeRule::Join(_)) => merge(old, item, &FieldForm::Text, MergeRule::Deep),
             (Some(old), _) => *old = item,
             (None, _) => items.push(item),
         }
@@ -64,29 +72,29 @@ pub(crate) fn remove_repeats(node: &mut Node, rule: Merge) {
 }
 
 /// Removes the tags, and the values that `!reset` cleared.
-pub(crate) fn settle(node: &mut Node) {
+pub(crate) fn strip_tags(node: &mut YamlNode) {
     node.tag = None;
-    if let Value::Map(map) = &mut node.value {
-        map.retain(|_, one| one.tag != Some(Tag::Reset));
+    if let YamlValue::Map(map) = &mut node.value {
+        map.retain(|_, item| item.tag != Some(Tag::Reset));
     }
-    node.children_mut().for_each(settle);
+    node.children_mut().for_each(strip_tags);
 }
 
-pub(crate) fn by_text(item: &Node) -> String {
+pub(crate) fn by_text(item: &YamlNode) -> String {
     item.text().to_owned()
 }
 
 /// The part before `=`.
-pub(crate) fn by_name(item: &Node) -> String {
+pub(crate) fn by_name(item: &YamlNode) -> String {
     item.text().split('=').next().unwrap_or_default().to_owned()
 }
 
 /// A secret or config without a target gets one from its name.
-pub(crate) fn by_target(item: &Node, folder: &str) -> String {
-    item["target"].scalar().unwrap_or_else(|| format!("{folder}/{}", item["source"].text()))
+pub(crate) fn by_target(item: &YamlNode, dir: &str) -> String {
+    item["target"].scalar().unwrap_or_else(|| format!("{dir}/{}", item["source"].text()))
 }
 
-pub(crate) fn by_port(port: &Node) -> String {
+pub(crate) fn by_port(port: &YamlNode) -> String {
     let address = if port["host_ip"].is_set() { port["host_ip"].text() } else { "0.0.0.0" };
     let (published, protocol) = (port["published"].text(), port["protocol"].text());
     format!("{address}:{published}:{}/{protocol}", port["target"].int())

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::suggestion;
-use crate::fields::{self, Effect, PROJECT, RESOURCES};
-use crate::{Environment, Error, Location, Node, Options, render};
+use crate::fields::{self, FieldEffect, PROJECT, RESOURCES};
+use crate::{ComposeError, Environment, LoadOptions, Location, YamlNode, render};
 
 #[derive(Clone, Debug, Default)]
 pub struct Project {
@@ -16,27 +16,27 @@ pub struct Project {
     /// The caller's variables, and those of env files.
     pub environment: Environment,
     /// `services`, `networks` and so on, in their long forms.
-    pub root: Node,
+    pub root: YamlNode,
     /// Services that a profile or a selection leaves out.
-    pub disabled: Node,
+    pub disabled: YamlNode,
     pub warnings: Vec<String>,
 }
 
 /// What a project is deployed as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum DeployTarget {
     Containers,
     Stack,
 }
 
 impl Project {
-    pub fn services(&self) -> impl Iterator<Item = (&str, &Node)> {
+    pub fn services(&self) -> impl Iterator<Item = (&str, &YamlNode)> {
         self.root["services"].entries()
     }
 
     /// # Errors
     /// There is no such service among the enabled ones.
-    pub fn service(&self, name: &str) -> Result<&Node, Error> {
+    pub fn service(&self, name: &str) -> Result<&YamlNode, ComposeError> {
         self.root["services"].get(name).ok_or_else(|| {
             let hint = suggestion(name, self.root["services"].keys());
             Location::default().error(format!("no such service: {name}{hint}"))
@@ -55,13 +55,14 @@ impl Project {
     pub fn replicas(&self, name: &str) -> Option<u64> {
         let service = &self.root["services"][name];
         let mut counts = [&service["scale"], &service["deploy"]["replicas"]].into_iter();
-        counts.find(|count| count.is_given()).map(|count| count.int().unsigned_abs())
+        counts.find(|count| count.is_present()).map(|count| count.int().unsigned_abs())
     }
 
     /// `true` if another service waits for this one to complete.
     #[must_use]
     pub fn is_awaited(&self, name: &str) -> bool {
-        let mut conditions = self.services().map(|(_, one)| &one["depends_on"][name]["condition"]);
+        let mut conditions =
+            self.services().map(|(_, item)| &item["depends_on"][name]["condition"]);
         conditions.any(|condition| condition.text() == "service_completed_successfully")
     }
 
@@ -71,15 +72,15 @@ impl Project {
         render::project(&self.root)
     }
 
-    pub(crate) fn apply_profiles(&mut self, options: &Options) {
+    pub(crate) fn apply_profiles(&mut self, options: &LoadOptions) {
         let variable =
             self.environment.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
         let named = options.services.iter().map(|name| &self.root["services"][name]["profiles"]);
         let active: BTreeSet<&str> = (options.profiles.iter().map(String::as_str))
             .chain(variable.into_iter().flat_map(|list| list.split(',')).map(str::trim))
-            .chain(named.flat_map(Node::texts))
+            .chain(named.flat_map(YamlNode::texts))
             .collect();
-        let is_enabled = |profiles: &Node| {
+        let is_enabled = |profiles: &YamlNode| {
             !profiles.is_set() || profiles.texts().chain(["*"]).any(|name| active.contains(name))
         };
         let enabled = self.services().filter(|(_, service)| is_enabled(&service["profiles"]));
@@ -95,7 +96,7 @@ impl Project {
     ///
     /// # Errors
     /// A name is no service's.
-    pub fn with_dependencies(&self, names: &[String]) -> Result<BTreeSet<String>, Error> {
+    pub fn with_dependencies(&self, names: &[String]) -> Result<BTreeSet<String>, ComposeError> {
         let (mut all, mut open) = (BTreeSet::new(), names.to_vec());
         while let Some(name) = open.pop() {
             let service = self.service(&name)?;
@@ -124,15 +125,15 @@ impl Project {
     }
 
     /// The enabled services that this one depends on.
-    pub fn dependencies<'a>(&'a self, service: &'a Node) -> impl Iterator<Item = &'a str> {
-        service["depends_on"].keys().filter(|name| self.root["services"][name].is_given())
+    pub fn dependencies<'a>(&'a self, service: &'a YamlNode) -> impl Iterator<Item = &'a str> {
+        service["depends_on"].keys().filter(|name| self.root["services"][name].is_present())
     }
 
     /// The services, each after those that it depends on.
     ///
     /// # Errors
     /// Dependencies form a cycle. A project that was loaded has none.
-    pub fn start_order(&self) -> Result<Vec<&str>, Error> {
+    pub fn start_order(&self) -> Result<Vec<&str>, ComposeError> {
         let services = &self.root["services"];
         let (mut order, mut is_done) = (Vec::new(), BTreeMap::new());
         // A walk in depth with a stack of its own: a chain may be as long as the file.
@@ -164,10 +165,10 @@ impl Project {
 
     /// Lists the fields that the target doesn't support, each with its position and a workaround.
     #[must_use]
-    pub fn refusals(&self, target: Target) -> Vec<Error> {
+    pub fn unsupported_fields(&self, target: DeployTarget) -> Vec<ComposeError> {
         let mut all = Vec::new();
         fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
-            if let Effect::Refused(advice) = field.effect(target)
+            if let FieldEffect::Unsupported(advice) = field.effect(target)
                 && parent[field.name].is_set()
             {
                 all.push(parent[field.name].error(format!("{path}: {advice}")));
@@ -178,14 +179,16 @@ impl Project {
 }
 
 /// Kind, name and place of each top-level resource that a service names.
-pub(crate) fn references(service: &Node) -> impl Iterator<Item = (&'static str, &str, &Node)> {
+pub(crate) fn references(
+    service: &YamlNode,
+) -> impl Iterator<Item = (&'static str, &str, &YamlNode)> {
     let volumes = service["volumes"].items().iter();
-    let volumes = volumes.filter(|one| one["type"].text() == "volume" && one["source"].is_set());
+    let volumes = volumes.filter(|item| item["type"].text() == "volume" && item["source"].is_set());
     let secrets = service["secrets"].items().iter().chain(service["build"]["secrets"].items());
-    let mounted = (volumes.map(|one| ("volumes", one)))
-        .chain(secrets.map(|one| ("secrets", one)))
-        .chain(service["configs"].items().iter().map(|one| ("configs", one)));
+    let mounted = (volumes.map(|item| ("volumes", item)))
+        .chain(secrets.map(|item| ("secrets", item)))
+        .chain(service["configs"].items().iter().map(|item| ("configs", item)));
     let named = |kind| service[kind].entries().map(move |(name, at)| (kind, name, at));
     let named = ["networks", "models"].into_iter().flat_map(named);
-    named.chain(mounted.map(|(kind, one)| (kind, one["source"].text(), one)))
+    named.chain(mounted.map(|(kind, item)| (kind, item["source"].text(), item)))
 }

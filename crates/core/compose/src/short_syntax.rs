@@ -5,19 +5,19 @@ use std::net::IpAddr;
 
 use types::{PortRange, split_port_mapping};
 
-use crate::node::Budget;
-use crate::{Error, Node, Value};
+use crate::node::MemoryBudget;
+use crate::{ComposeError, YamlNode, YamlValue};
 
-type Outcome = Result<(), Error>;
+type Outcome = Result<(), ComposeError>;
 
-fn list_of(node: &Node, words: impl IntoIterator<Item = String>) -> Value {
-    Value::List(words.into_iter().map(|word| node.with(word)).collect())
+fn list_of(node: &YamlNode, words: impl IntoIterator<Item = String>) -> YamlValue {
+    YamlValue::List(words.into_iter().map(|word| node.with_value(word)).collect())
 }
 
 /// Splits a command line into words.
-pub(crate) fn command(node: &mut Node) -> Outcome {
-    if let Value::Text(line) = &node.value {
-        node.value = list_of(node, split_words(line).map_err(|why| node.error(why))?);
+pub(crate) fn command(node: &mut YamlNode) -> Outcome {
+    if let YamlValue::Text(line) = &node.value {
+        node.value = list_of(node, split_words(line).map_err(|reason| node.error(reason))?);
     }
     Ok(())
 }
@@ -67,73 +67,73 @@ pub fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
     if quote.or(substitution).is_some() { Err("a quote is not closed") } else { Ok(words) }
 }
 
-pub(crate) fn health_test(node: &mut Node) -> Outcome {
-    if let Value::Text(line) = &node.value {
+pub(crate) fn health_test(node: &mut YamlNode) -> Outcome {
+    if let YamlValue::Text(line) = &node.value {
         node.value = list_of(node, ["CMD-SHELL".to_owned(), line.clone()]);
     }
     Ok(())
 }
 
 /// Wraps a single value in a list.
-pub(crate) fn one_or_more(node: &mut Node) -> Outcome {
+pub(crate) fn one_or_more(node: &mut YamlNode) -> Outcome {
     if node.scalar().is_some() {
-        node.value = Value::List(vec![node.with(node.value.clone())]);
+        node.value = YamlValue::List(vec![node.with_value(node.value.clone())]);
     }
     Ok(())
 }
 
 /// A list becomes a map; `entry` makes the key and value of an item's text.
-fn keyed(node: &mut Node, entry: impl Fn(&Node, &str) -> (String, Node)) -> Outcome {
-    let Value::List(items) = &node.value else { return Ok(()) };
+fn keyed(node: &mut YamlNode, entry: impl Fn(&YamlNode, &str) -> (String, YamlNode)) -> Outcome {
+    let YamlValue::List(items) = &node.value else { return Ok(()) };
     let entries = items.iter().filter(|item| item.tag.is_none()).map(|item| {
         let text = item.scalar().ok_or_else(|| item.error("this item must be a text: quote it"))?;
         Ok(entry(item, &text))
     });
-    node.value = Value::Map(entries.collect::<Result<_, Error>>()?);
+    node.value = YamlValue::Map(entries.collect::<Result<_, ComposeError>>()?);
     Ok(())
 }
 
 /// `[A=1, B]`, and lists of names.
-pub(crate) fn pairs(node: &mut Node) -> Outcome {
+pub(crate) fn pairs(node: &mut YamlNode) -> Outcome {
     keyed(node, |item, text| match text.split_once('=') {
-        Some((key, value)) => (key.to_owned(), item.with(value)),
-        None => (text.to_owned(), item.with(Value::Null)),
+        Some((key, value)) => (key.to_owned(), item.with_value(value)),
+        None => (text.to_owned(), item.with_value(YamlValue::Null)),
     })
 }
 
 /// Pairs in which a key alone has the empty value.
-pub(crate) fn labels(node: &mut Node) -> Outcome {
+pub(crate) fn labels(node: &mut YamlNode) -> Outcome {
     pairs(node)?;
-    node.children_mut().filter(|one| !one.is_given()).for_each(|one| one.value = "".into());
+    node.children_mut().filter(|item| !item.is_present()).for_each(|item| item.value = "".into());
     Ok(())
 }
 
-pub(crate) fn depends_on(node: &mut Node) -> Outcome {
+pub(crate) fn depends_on(node: &mut YamlNode) -> Outcome {
     keyed(node, |item, name| (name.to_owned(), dependency(item)))
 }
 
-pub(crate) fn dependency(at: &Node) -> Node {
-    let mut long = at.with(Value::Null);
+pub(crate) fn dependency(at: &YamlNode) -> YamlNode {
+    let mut long = at.with_value(YamlValue::Null);
     long.set("condition", "service_started");
     long.set("required", true);
     long
 }
 
 /// `{a: 1, b: [2, 3], c: null}` becomes `[a=1, b=2, b=3, c]`.
-pub(crate) fn assignments(node: &mut Node, budget: &mut Budget) -> Outcome {
-    let Value::Map(map) = &mut node.value else { return Ok(()) };
+pub(crate) fn assignments(node: &mut YamlNode, budget: &mut MemoryBudget) -> Outcome {
+    let YamlValue::Map(map) = &mut node.value else { return Ok(()) };
     let mut all = Vec::new();
     for (key, values) in map {
         one_or_more(values)?;
-        budget.spend(key.len().saturating_mul(values.items().len()), &values.place)?;
-        all.extend((!values.is_set()).then(|| values.with(key.as_str())));
-        all.extend(values.texts().map(|value| values.with(format!("{key}={value}"))));
+        budget.spend(key.len().saturating_mul(values.items().len()), &values.location)?;
+        all.extend((!values.is_set()).then(|| values.with_value(key.as_str())));
+        all.extend(values.texts().map(|value| values.with_value(format!("{key}={value}"))));
     }
-    node.value = Value::List(all);
+    node.value = YamlValue::List(all);
     Ok(())
 }
 
-pub(crate) fn host(node: &mut Node) -> Outcome {
+pub(crate) fn host(node: &mut YamlNode) -> Outcome {
     let pair = node.text().split_once('=').or_else(|| node.text().split_once(':'));
     let pair = pair.filter(|(name, _)| !name.is_empty() && !name.contains(':'));
     let (name, address) = pair.ok_or_else(|| node.error("write NAME=ADDRESS"))?;
@@ -141,7 +141,7 @@ pub(crate) fn host(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-pub(crate) fn device(node: &mut Node) -> Outcome {
+pub(crate) fn device(node: &mut YamlNode) -> Outcome {
     let Some(text) = node.scalar() else { return Ok(()) };
     let (source, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
         [source] => (source, source, "rwm"),
@@ -155,35 +155,35 @@ pub(crate) fn device(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-pub(crate) fn gpus(node: &mut Node) -> Outcome {
+pub(crate) fn gpus(node: &mut YamlNode) -> Outcome {
     if node.text() == "all" {
-        node.value = Value::List(vec![node.with(Value::Map([].into()))]);
+        node.value = YamlValue::List(vec![node.with_value(YamlValue::Map([].into()))]);
     }
     Ok(())
 }
 
-pub(crate) fn device_request(node: &mut Node) -> Outcome {
-    let is_open = !node["count"].is_given() && !node["device_ids"].is_given();
-    if matches!(node.value, Value::Map(_)) && (is_open || node["count"].text() == "all") {
-        node.set("count", Value::Int(-1));
+pub(crate) fn device_request(node: &mut YamlNode) -> Outcome {
+    let is_open = !node["count"].is_present() && !node["device_ids"].is_present();
+    if matches!(node.value, YamlValue::Map(_)) && (is_open || node["count"].text() == "all") {
+        node.set("count", YamlValue::Int(-1));
     }
-    if node["count"].is_given() && node["device_ids"].is_given() {
+    if node["count"].is_present() && node["device_ids"].is_present() {
         return Err(node.error("write either `count` or `device_ids`"));
     }
     Ok(())
 }
 
 /// `external: {name: x}` is the older form of `name: x` with `external: true`.
-pub(crate) fn resource(node: &mut Node) -> Outcome {
-    if let Value::Map(external) = node["external"].value.clone() {
-        node.fill("name", external.get("name").cloned().unwrap_or_default().value);
+pub(crate) fn resource(node: &mut YamlNode) -> Outcome {
+    if let YamlValue::Map(external) = node["external"].value.clone() {
+        node.set_default("name", external.get("name").cloned().unwrap_or_default().value);
         node.set("external", true);
     }
     Ok(())
 }
 
 /// `[SOURCE:]TARGET[:OPTIONS]`.
-pub(crate) fn volume(node: &mut Node) -> Outcome {
+pub(crate) fn volume(node: &mut YamlNode) -> Outcome {
     let Some(text) = node.scalar() else { return Ok(()) };
     // A single letter before a colon is a drive of Windows.
     let drive = matches!(text.as_bytes(), [letter, b':', ..] if letter.is_ascii_alphabetic());
@@ -218,8 +218,8 @@ pub(crate) fn volume(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-pub(crate) fn ports(node: &mut Node, budget: &mut Budget) -> Outcome {
-    let Value::List(items) = &mut node.value else { return Ok(()) };
+pub(crate) fn ports(node: &mut YamlNode, budget: &mut MemoryBudget) -> Outcome {
+    let YamlValue::List(items) = &mut node.value else { return Ok(()) };
     for item in std::mem::take(items) {
         let Some(text) = item.scalar().filter(|_| item.tag.is_none()) else {
             items.push(item);
@@ -228,7 +228,7 @@ pub(crate) fn ports(node: &mut Node, budget: &mut Budget) -> Outcome {
         let wrong = || format!("`{text}`: write [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp|sctp]");
         let first = items.len();
         for long in port(&item, &text).ok_or_else(|| item.error(wrong()))? {
-            budget.spend(long.weight(), &item.place)?;
+            budget.spend(long.size_estimate(), &item.location)?;
             items.push(long);
         }
         // Compose sorts a range as texts, and the order is part of the hash.
@@ -237,14 +237,14 @@ pub(crate) fn ports(node: &mut Node, budget: &mut Budget) -> Outcome {
             return Err(item.error(format!("a service has at most {PORTS_MAX} ports")));
         }
     }
-    for item in items.iter_mut().filter(|item| matches!(item.value, Value::Map(_))) {
-        item.fill("mode", "ingress");
-        item.fill("protocol", "tcp");
+    for item in items.iter_mut().filter(|item| matches!(item.value, YamlValue::Map(_))) {
+        item.set_default("mode", "ingress");
+        item.set_default("protocol", "tcp");
     }
     Ok(())
 }
 
-fn port<'a>(at: &'a Node, text: &'a str) -> Option<impl Iterator<Item = Node> + 'a> {
+fn port<'a>(at: &'a YamlNode, text: &'a str) -> Option<impl Iterator<Item = YamlNode> + 'a> {
     let (text, protocol) = text.split_once('/').unwrap_or((text, ""));
     let protocol = types::PortProtocol::from_name(&protocol.to_lowercase())?;
     let (address, published, targets) = split_port_mapping(text);
@@ -256,8 +256,8 @@ fn port<'a>(at: &'a Node, text: &'a str) -> Option<impl Iterator<Item = Node> + 
     let long = move |(target, host): (u16, Option<PortRange>)| {
         // A range to choose from is kept as it was written.
         let single = host.filter(|host| host.is_single());
-        let mut long = at.with(Value::Null);
-        long.set("target", Value::Int(target.into()));
+        let mut long = at.with_value(YamlValue::Null);
+        long.set("target", YamlValue::Int(target.into()));
         long.set("published", single.map_or_else(|| published.into(), |port| port.to_string()));
         long.set("host_ip", address);
         long.set("protocol", protocol.name());

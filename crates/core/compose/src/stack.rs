@@ -5,11 +5,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
-use types::{DataId, Privileges};
+use types::{Privileges, SecretOrConfigId};
 
 use crate::fields::SERVICE;
-use crate::translate::{self, copied_of, either, nano_cpus, push};
-use crate::{Error, Node, Project, ReadFile, Target, Value};
+use crate::translate::{self, copied_of, nano_cpus, push, resource_limit};
+use crate::{ComposeError, DeployTarget, Project, ReadFile, YamlNode, YamlValue};
 
 pub const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The image as the file names it, before its digest is looked up.
@@ -18,7 +18,11 @@ pub const IMAGE: &str = "com.docker.stack.image";
 /// Builds the body of `POST /services/create`. Networks, secrets and configs are referred to by
 /// name; the last two also get a placeholder ID that the caller replaces. Fails on a value that
 /// services don't support.
-pub fn service(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json, Error> {
+pub fn service_request(
+    project: &Project,
+    name: &str,
+    read: ReadFile<'_>,
+) -> Result<Json, ComposeError> {
     let service = project.service(name)?;
     let (deploy, mode) = (&service["deploy"], mode(project, name)?);
     let mut spec = json!({
@@ -50,15 +54,19 @@ pub fn service(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json
     Ok(spec)
 }
 
-fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Json, Error> {
+fn container(
+    project: &Project,
+    service: &YamlNode,
+    read: ReadFile<'_>,
+) -> Result<Json, ComposeError> {
     if !service["image"].is_set() {
         return Err(service["build"]
             .error("a deploy builds nothing: name an `image` for `shoal compose build`"));
     }
     let entrypoint = &service["entrypoint"];
-    let mut spec = translate::common(service, Target::Stack);
+    let mut spec = translate::common(service, DeployTarget::Stack);
     // A service has no empty entrypoint: its command takes the entrypoint's place instead.
-    if entrypoint.is_given() && entrypoint.texts().all(str::is_empty) {
+    if entrypoint.is_present() && entrypoint.texts().all(str::is_empty) {
         if !service["command"].is_set() {
             return Err(entrypoint.error("with an empty entrypoint, write the `command`"));
         }
@@ -78,14 +86,14 @@ fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Js
         spec["Privileges"] = json!(privileges.map_err(wrong)?);
     }
     for (kind, noun) in [("secrets", "Secret"), ("configs", "Config")] {
-        for one in service[kind].items() {
-            let [uid, gid] = ["uid", "gid"].map(|key| one[key].scalar().unwrap_or("0".into()));
-            let (target, mode) = (translate::file_target(one), translate::file_mode(one));
+        for item in service[kind].items() {
+            let [uid, gid] = ["uid", "gid"].map(|key| item[key].scalar().unwrap_or("0".into()));
+            let (target, mode) = (translate::file_target(item), translate::file_mode(item));
             let short = target.strip_prefix("/run/secrets/").filter(|_| kind == "secrets");
             let reference = json!({
                 "File": { "Name": short.unwrap_or(target), "UID": uid, "GID": gid, "Mode": mode },
-                format!("{noun}ID"): DataId::MAX.to_string(),
-                format!("{noun}Name"): project.root[kind][one["source"].text()]["name"].text(),
+                format!("{noun}ID"): SecretOrConfigId::MAX.to_string(),
+                format!("{noun}Name"): project.root[kind][item["source"].text()]["name"].text(),
             });
             push(&mut spec[format!("{noun}s")], reference);
         }
@@ -93,18 +101,18 @@ fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Js
     Ok(spec)
 }
 
-fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
-    let mut all = translate::mounts(project, service, Target::Stack)?;
+fn mounts(project: &Project, service: &YamlNode) -> Result<Json, ComposeError> {
+    let mut all = translate::mounts(project, service, DeployTarget::Stack)?;
     // Each node creates the volume locally, so its definition goes with the mount.
     for (body, mount) in all.iter_mut().zip(service["volumes"].items()) {
         let volume = &project.root["volumes"][mount["source"].text()];
-        if body["Type"] == "volume" && volume.is_given() && !volume["external"].is_set() {
-            let mut definition = translate::resource(volume, "volumes", Target::Stack);
+        if body["Type"] == "volume" && volume.is_present() && !volume["external"].is_set() {
+            let mut definition = translate::resource(volume, "volumes", DeployTarget::Stack);
             let options = &mut body["VolumeOptions"];
             options["DriverConfig"] = definition["DriverConfig"].take();
             volume["labels"]
                 .entries()
-                .for_each(|(key, one)| options["Labels"][key] = one.to_json());
+                .for_each(|(key, item)| options["Labels"][key] = item.to_json());
             options["Labels"][NAMESPACE] = json!(project.name);
         }
     }
@@ -119,7 +127,7 @@ fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
     Ok(json!(all))
 }
 
-fn mode(project: &Project, name: &str) -> Result<Json, Error> {
+fn mode(project: &Project, name: &str) -> Result<Json, ComposeError> {
     let mode = &project.root["services"][name]["deploy"]["mode"];
     let count = project.replicas(name).unwrap_or(1);
     let default = if project.is_awaited(name) { "replicated-job" } else { "replicated" };
@@ -137,14 +145,14 @@ fn mode(project: &Project, name: &str) -> Result<Json, Error> {
     })
 }
 
-fn resources(service: &Node) -> Json {
+fn resources(service: &YamlNode) -> Json {
     let reserved = &service["deploy"]["resources"]["reservations"];
-    let generic = reserved["generic_resources"].items().iter().map(|one| {
-        let one = &one["discrete_resource_spec"];
-        let (kind, value) = (one["kind"].text(), one["value"].int());
+    let generic = reserved["generic_resources"].items().iter().map(|item| {
+        let item = &item["discrete_resource_spec"];
+        let (kind, value) = (item["kind"].text(), item["value"].int());
         json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": value } })
     });
-    let memory = either(service, "mem_limit", "limits.memory").int();
+    let memory = resource_limit(service, "mem_limit", "limits.memory").int();
     // Compose counts memory and swap together, a service swap alone.
     let swap = match service["memswap_limit"].int() {
         0 => None,
@@ -153,13 +161,13 @@ fn resources(service: &Node) -> Json {
     };
     json!({
         "Limits": {
-            "NanoCPUs": nano_cpus(either(service, "cpus", "limits.cpus")),
+            "NanoCPUs": nano_cpus(resource_limit(service, "cpus", "limits.cpus")),
             "MemoryBytes": memory,
-            "Pids": either(service, "pids_limit", "limits.pids").int().max(0),
+            "Pids": resource_limit(service, "pids_limit", "limits.pids").int().max(0),
         },
         "Reservations": {
             "NanoCPUs": nano_cpus(&reserved["cpus"]),
-            "MemoryBytes": either(service, "mem_reservation", "reservations.memory").int(),
+            "MemoryBytes": resource_limit(service, "mem_reservation", "reservations.memory").int(),
             "GenericResources": generic.collect::<Json>(),
         },
         "SwapBytes": swap,
@@ -167,7 +175,7 @@ fn resources(service: &Node) -> Json {
     })
 }
 
-fn restart_policy(service: &Node, mode: &Json) -> Result<Json, Error> {
+fn restart_policy(service: &YamlNode, mode: &Json) -> Result<Json, ComposeError> {
     let (name, attempts) = translate::restart(service)?;
     let policy = &service["deploy"]["restart_policy"];
     let is_job = mode.get("ReplicatedJob").or(mode.get("GlobalJob")).is_some();
@@ -181,9 +189,10 @@ fn restart_policy(service: &Node, mode: &Json) -> Result<Json, Error> {
     Ok(json!({ "Condition": condition, "MaxAttempts": attempts, "Delay": delay, "Window": window }))
 }
 
-fn placement(service: &Node) -> Json {
+fn placement(service: &YamlNode) -> Json {
     let placement = &service["deploy"]["placement"];
-    let spread = |one: &Node| json!({ "Spread": { "SpreadDescriptor": one["spread"].text() } });
+    let spread =
+        |item: &YamlNode| json!({ "Spread": { "SpreadDescriptor": item["spread"].text() } });
     let platform = service["platform"].is_set().then(|| {
         let mut parts = service["platform"].text().split('/');
         json!([{ "OS": parts.next(), "Architecture": parts.next() }])
@@ -196,7 +205,7 @@ fn placement(service: &Node) -> Json {
     })
 }
 
-fn networks(project: &Project, name: &str) -> Result<Json, Error> {
+fn networks(project: &Project, name: &str) -> Result<Json, ComposeError> {
     let service = &project.root["services"][name];
     let shared = ["network_mode", "pid", "ipc"].map(|key| &service[key]);
     if let Some(mode) = shared.into_iter().find(|mode| mode.text().contains(':')) {
@@ -207,10 +216,10 @@ fn networks(project: &Project, name: &str) -> Result<Json, Error> {
     if service["network_mode"].is_set() {
         return Ok(json!([{ "Target": service["network_mode"].text() }]));
     }
-    let one = |(key, settings): (&str, &Node)| {
+    let item = |(key, settings): (&str, &YamlNode)| {
         let network = project.root["networks"][key]["name"].text();
         let addresses = ["ipv4_address", "ipv6_address"].map(|key| settings[key].scalar());
-        let mut attachment = copied_of(settings, &SERVICE, &["networks"], Target::Stack);
+        let mut attachment = copied_of(settings, &SERVICE, &["networks"], DeployTarget::Stack);
         attachment["Target"] = json!(network);
         attachment["Addresses"] = addresses.into_iter().flatten().collect();
         if types::NetworkId::from_predefined_name(network).is_none() {
@@ -219,15 +228,15 @@ fn networks(project: &Project, name: &str) -> Result<Json, Error> {
         }
         attachment
     };
-    Ok(translate::by_priority(service).into_iter().map(one).collect())
+    Ok(translate::by_priority(service).into_iter().map(item).collect())
 }
 
-fn rollout(config: &Node) -> Json {
-    if !config.is_given() {
+fn rollout(config: &YamlNode) -> Json {
+    if !config.is_present() {
         return Json::Null;
     }
     let mut config = config.clone();
-    config.fill("parallelism", Value::Int(1));
+    config.set_default("parallelism", YamlValue::Int(1));
     json!({
         "Parallelism": config["parallelism"].int(),
         "Delay": config["delay"].to_json(),
@@ -238,9 +247,9 @@ fn rollout(config: &Node) -> Json {
     })
 }
 
-fn ports(service: &Node) -> Result<Json, Error> {
-    let one = |port: &Node| {
-        let mut spec = copied_of(port, &SERVICE, &["ports"], Target::Stack);
+fn ports(service: &YamlNode) -> Result<Json, ComposeError> {
+    let item = |port: &YamlNode| {
+        let mut spec = copied_of(port, &SERVICE, &["ports"], DeployTarget::Stack);
         if port["published"].is_set() {
             let wrong = |_| port.error("all replicas share one published port: write a number");
             spec["PublishedPort"] = json!(port["published"].text().parse::<u16>().map_err(wrong)?);
@@ -250,21 +259,21 @@ fn ports(service: &Node) -> Result<Json, Error> {
         }
         Ok(spec)
     };
-    service["ports"].items().iter().map(one).collect()
+    service["ports"].items().iter().map(item).collect()
 }
 
 /// The body that creates one of the stack's `networks`, `secrets` or `configs`.
 ///
 /// # Errors
 /// The content of a secret or config cannot be read.
-pub fn resource(
+pub fn resource_request(
     project: &Project,
     kind: &str,
     key: &str,
     read: ReadFile<'_>,
-) -> Result<Json, Error> {
+) -> Result<Json, ComposeError> {
     let node = &project.root[kind][key];
-    let mut body = translate::resource(node, kind, Target::Stack);
+    let mut body = translate::resource(node, kind, DeployTarget::Stack);
     body["Name"] = node["name"].to_json();
     body["Labels"][NAMESPACE] = json!(project.name);
     if kind != "networks" {

@@ -2,11 +2,16 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::fields::{Form, PROJECT, SERVICE, copied};
-use crate::{Error, Node, Project, ReadFile, Target, Value, path};
+use crate::fields::{FieldForm, PROJECT, SERVICE, copied};
+use crate::{ComposeError, DeployTarget, Project, ReadFile, YamlNode, YamlValue, path};
 
 /// The copied fields of an object whose rows are at `path` below `form`.
-pub(crate) fn copied_of(node: &Node, form: &Form, path: &[&str], target: Target) -> Json {
+pub(crate) fn copied_of(
+    node: &YamlNode,
+    form: &FieldForm,
+    path: &[&str],
+    target: DeployTarget,
+) -> Json {
     let form =
         path.iter().fold(form, |form, key| &form.field(key).expect("a row of the table").form);
     copied(node, form.fields(), target)
@@ -21,7 +26,7 @@ pub(crate) fn push(list: &mut Json, item: Json) {
 }
 
 /// A service's copied fields, its health check and its devices.
-pub(crate) fn common(service: &Node, target: Target) -> Json {
+pub(crate) fn common(service: &YamlNode, target: DeployTarget) -> Json {
     let mut body = copied(service, SERVICE.fields(), target);
     if service["healthcheck"]["disable"].is_set() {
         body["Healthcheck"] = json!({ "Test": ["NONE"] });
@@ -31,8 +36,8 @@ pub(crate) fn common(service: &Node, target: Target) -> Json {
         let source = device["source"].text();
         if source.starts_with('/') {
             let mut device = device.clone();
-            device.fill("target", source);
-            device.fill("permissions", "rwm");
+            device.set_default("target", source);
+            device.set_default("permissions", "rwm");
             push(&mut host["Devices"], copied_of(&device, &SERVICE, &["devices"], target));
         } else {
             push(&mut host["DeviceRequests"], json!({ "Driver": "cdi", "DeviceIDs": [source] }));
@@ -40,9 +45,9 @@ pub(crate) fn common(service: &Node, target: Target) -> Json {
     }
     let reserved = &service["deploy"]["resources"]["reservations"]["devices"];
     for (requests, implied) in [(reserved, None), (&service["gpus"], Some("gpu"))] {
-        for one in requests.items() {
-            let mut request = copied_of(one, &SERVICE, &["gpus"], target);
-            let capabilities: Vec<&str> = one["capabilities"].texts().chain(implied).collect();
+        for item in requests.items() {
+            let mut request = copied_of(item, &SERVICE, &["gpus"], target);
+            let capabilities: Vec<&str> = item["capabilities"].texts().chain(implied).collect();
             request["Capabilities"] = json!([capabilities]);
             push(&mut host["DeviceRequests"], request);
         }
@@ -51,8 +56,8 @@ pub(crate) fn common(service: &Node, target: Target) -> Json {
 }
 
 /// `NAME=value`, or the name alone of a variable that is to be unset.
-pub fn variables(environment: &Node) -> Vec<String> {
-    let entry = |(name, value): (&str, &Node)| match value.is_given() {
+pub fn variables(environment: &YamlNode) -> Vec<String> {
+    let entry = |(name, value): (&str, &YamlNode)| match value.is_present() {
         true => format!("{name}={}", value.text()),
         false => name.to_owned(),
     };
@@ -60,27 +65,27 @@ pub fn variables(environment: &Node) -> Vec<String> {
 }
 
 /// Reads a limit from the service itself, or from `path` under `deploy.resources`.
-pub(crate) fn either<'a>(service: &'a Node, key: &str, path: &str) -> &'a Node {
+pub(crate) fn resource_limit<'a>(service: &'a YamlNode, key: &str, path: &str) -> &'a YamlNode {
     let deployed = path.split('.').fold(&service["deploy"]["resources"], |node, key| &node[key]);
-    if deployed.is_given() { deployed } else { &service[key] }
+    if deployed.is_present() { deployed } else { &service[key] }
 }
 
-pub(crate) fn nano_cpus(cpus: &Node) -> i64 {
+pub(crate) fn nano_cpus(cpus: &YamlNode) -> i64 {
     (cpus.float() * 1e9).round() as i64
 }
 
 /// The `ulimits` of a service or a build, in Docker's JSON.
 #[must_use]
-pub fn ulimits(service: &Node) -> Json {
-    let one = |(name, limit): (&str, &Node)| {
+pub fn ulimits(service: &YamlNode) -> Json {
+    let item = |(name, limit): (&str, &YamlNode)| {
         let [soft, hard] = ["soft", "hard"].map(|key| limit.get(key).unwrap_or(limit).int());
         json!({ "Name": name, "Soft": soft, "Hard": hard })
     };
-    service["ulimits"].entries().map(one).collect()
+    service["ulimits"].entries().map(item).collect()
 }
 
 /// The policy in `--restart` syntax, empty if there is none, and the number of attempts.
-pub(crate) fn restart(service: &Node) -> Result<(&str, i64), Error> {
+pub(crate) fn restart(service: &YamlNode) -> Result<(&str, i64), ComposeError> {
     let policy = &service["deploy"]["restart_policy"];
     let at = if policy["condition"].is_set() { &policy["condition"] } else { &service["restart"] };
     let wrong = || at.error("a restart policy is no, always, on-failure[:N] or unless-stopped");
@@ -96,7 +101,7 @@ pub(crate) fn restart(service: &Node) -> Result<(&str, i64), Error> {
     }
 }
 
-pub(crate) fn by_priority(service: &Node) -> Vec<(&str, &Node)> {
+pub(crate) fn by_priority(service: &YamlNode) -> Vec<(&str, &YamlNode)> {
     let mut all: Vec<_> = service["networks"].entries().collect();
     all.sort_by_key(|(_, settings)| std::cmp::Reverse(settings["priority"].int()));
     all
@@ -104,17 +109,17 @@ pub(crate) fn by_priority(service: &Node) -> Vec<(&str, &Node)> {
 
 pub(crate) fn mounts(
     project: &Project,
-    service: &Node,
-    target: Target,
-) -> Result<Vec<Json>, Error> {
-    let one = |mount: &Node| {
+    service: &YamlNode,
+    target: DeployTarget,
+) -> Result<Vec<Json>, ComposeError> {
+    let item = |mount: &YamlNode| {
         let mut body = copied_of(mount, &SERVICE, &["volumes"], target);
         let (bind, source) = (&mount["bind"], mount["source"].text());
         match mount["type"].text() {
             "bind" => {
                 let options = &mut body["BindOptions"];
-                let is_refused = matches!(bind["create_host_path"].value, Value::Flag(false));
-                options["CreateMountpoint"] = json!(bind.is_given() && !is_refused);
+                let is_refused = matches!(bind["create_host_path"].value, YamlValue::Bool(false));
+                options["CreateMountpoint"] = json!(bind.is_present() && !is_refused);
                 for (word, key) in [
                     ("disabled", "NonRecursive"),
                     ("writable", "ReadOnlyNonRecursive"),
@@ -129,39 +134,39 @@ pub(crate) fn mounts(
         }
         Ok(body)
     };
-    service["volumes"].items().iter().map(one).collect()
+    service["volumes"].items().iter().map(item).collect()
 }
 
 /// `KEY=VALUE`, with the text of a seccomp profile in the place of its path.
 pub(crate) fn security_options(
     project: &Project,
-    service: &Node,
+    service: &YamlNode,
     read: ReadFile<'_>,
-) -> Result<Vec<String>, Error> {
-    let one = |option: &Node| match option.text().split_once(['=', ':']) {
+) -> Result<Vec<String>, ComposeError> {
+    let item = |option: &YamlNode| match option.text().split_once(['=', ':']) {
         Some(("seccomp", file)) if !matches!(file, "unconfined" | "builtin") => {
-            let bytes = read_file(&option.with(path::join(&project.dir, file)), read)?;
-            let text =
-                base::decode_text(&bytes).map_err(|why| option.error(format!("{file} {why}")))?;
+            let bytes = read_file(&option.with_value(path::join(&project.dir, file)), read)?;
+            let text = base::decode_text(&bytes)
+                .map_err(|reason| option.error(format!("{file} {reason}")))?;
             Ok(format!("seccomp={text}"))
         }
         Some((key, value)) => Ok(format!("{key}={value}")),
         None => Ok(option.text().to_owned()),
     };
-    service["security_opt"].items().iter().map(one).collect()
+    service["security_opt"].items().iter().map(item).collect()
 }
 
-fn read_file(path: &Node, read: ReadFile<'_>) -> Result<Vec<u8>, Error> {
+fn read_file(path: &YamlNode, read: ReadFile<'_>) -> Result<Vec<u8>, ComposeError> {
     let bytes = read(path.text()).and_then(|bytes| bytes.ok_or_else(|| "no such file".to_owned()));
-    bytes.map_err(|why| path.error(format!("cannot read {}: {why}", path.text())))
+    bytes.map_err(|reason| path.error(format!("cannot read {}: {reason}", path.text())))
 }
 
 /// The bytes of a secret or config.
 pub(crate) fn content(
     project: &Project,
-    source: &Node,
+    source: &YamlNode,
     read: ReadFile<'_>,
-) -> Result<Vec<u8>, Error> {
+) -> Result<Vec<u8>, ComposeError> {
     let variable = &source["environment"];
     if source["file"].is_set() {
         read_file(&source["file"], read)
@@ -173,16 +178,16 @@ pub(crate) fn content(
     }
 }
 
-pub(crate) fn file_target(reference: &Node) -> &str {
+pub(crate) fn file_target(reference: &YamlNode) -> &str {
     reference[if reference["target"].is_set() { "target" } else { "source" }].text()
 }
 
-pub(crate) fn file_mode(reference: &Node) -> u32 {
-    if reference["mode"].is_given() { reference["mode"].int() as u32 } else { 0o444 }
+pub(crate) fn file_mode(reference: &YamlNode) -> u32 {
+    if reference["mode"].is_present() { reference["mode"].int() as u32 } else { 0o444 }
 }
 
 /// The copied fields of a top-level resource, and the address pools of a network.
-pub(crate) fn resource(node: &Node, kind: &str, target: Target) -> Json {
+pub(crate) fn resource(node: &YamlNode, kind: &str, target: DeployTarget) -> Json {
     let mut body = copied_of(node, &PROJECT, &[kind], target);
     for pool in node["ipam"]["config"].items() {
         let pool = copied_of(pool, &PROJECT, &[kind, "ipam", "config"], target);

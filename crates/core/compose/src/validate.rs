@@ -6,37 +6,39 @@ use std::collections::BTreeMap;
 use crate::error::suggestion;
 use crate::fields::{self, PROJECT, RESOURCES};
 use crate::project::references;
-use crate::{Error, Node, Project};
+use crate::{ComposeError, Project, YamlNode};
 
 /// Checks names and required fields.
-pub(crate) fn check_shape(root: &Node) -> Result<(), Error> {
+pub(crate) fn validate_shape(root: &YamlNode) -> Result<(), ComposeError> {
     for kind in ["services", "volumes", "secrets", "configs"] {
-        for (name, one) in root[kind].entries() {
+        for (name, item) in root[kind].entries() {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             if name.is_empty() || !name.chars().all(is_allowed) {
                 return Err(
-                    one.error(format!("{kind}.{name}: a name has letters, digits, ., _ and -"))
+                    item.error(format!("{kind}.{name}: a name has letters, digits, ., _ and -"))
                 );
             }
-            if kind != "volumes" && !one.is_given() {
-                return Err(one.error(format!("{kind}.{name} must be a mapping")));
+            if kind != "volumes" && !item.is_present() {
+                return Err(item.error(format!("{kind}.{name} must be a mapping")));
             }
         }
     }
     let mut missing = None;
     fields::visit(root, &PROJECT, "", &mut |path, field, parent| {
-        if field.is_required && !parent[field.name].is_given() {
+        if field.is_required && !parent[field.name].is_present() {
             missing.get_or_insert_with(|| parent.error(format!("{path} is missing")));
         }
     });
     missing.map_or(Ok(()), Err)
 }
 
-pub(crate) fn check_project(project: &Project) -> Result<(), Error> {
+pub(crate) fn validate_project(project: &Project) -> Result<(), ComposeError> {
     let mut container_names = BTreeMap::new();
     for (name, service) in project.services() {
-        let checked = check_service(service).and_then(|()| check_references(project, service));
-        checked.map_err(|error| error.place.error(format!("service {name}: {}", error.message)))?;
+        let checked =
+            validate_service(service).and_then(|()| validate_references(project, service));
+        checked
+            .map_err(|error| error.location.error(format!("service {name}: {}", error.message)))?;
         let container = &service["container_name"];
         if container.is_set()
             && let Some(other) = container_names.insert(container.text(), name)
@@ -47,12 +49,14 @@ pub(crate) fn check_project(project: &Project) -> Result<(), Error> {
         }
     }
     for kind in RESOURCES {
-        project.root[kind].entries().try_for_each(|(name, one)| check_resource(kind, name, one))?;
+        project.root[kind]
+            .entries()
+            .try_for_each(|(name, item)| validate_resource(kind, name, item))?;
     }
     project.start_order().map(drop)
 }
 
-fn check_service(service: &Node) -> Result<(), Error> {
+fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
     if !["image", "build", "provider"].iter().any(|key| service[key].is_set()) {
         return Err(service.error("it has neither `image` nor `build`"));
     }
@@ -60,9 +64,9 @@ fn check_service(service: &Node) -> Result<(), Error> {
         (service, "network_mode", "networks"),
         (&service["build"], "dockerfile", "dockerfile_inline"),
     ];
-    for (parent, one, other) in pairs {
-        if parent[one].is_set() && parent[other].is_set() {
-            return Err(parent[one].error(format!("write either `{one}` or `{other}`")));
+    for (parent, item, other) in pairs {
+        if parent[item].is_set() && parent[other].is_set() {
+            return Err(parent[item].error(format!("write either `{item}` or `{other}`")));
         }
     }
     for (key, path) in [
@@ -73,7 +77,8 @@ fn check_service(service: &Node) -> Result<(), Error> {
         ("mem_reservation", "deploy.resources.reservations.memory"),
     ] {
         let other = path.split('.').fold(service, |node, key| &node[key]);
-        if service[key].is_given() && other.is_given() && service[key].float() != other.float() {
+        if service[key].is_present() && other.is_present() && service[key].float() != other.float()
+        {
             return Err(other.error(format!("`{key}` and `{path}` differ: write one of them")));
         }
     }
@@ -100,13 +105,13 @@ fn check_service(service: &Node) -> Result<(), Error> {
     }
 }
 
-fn check_references(project: &Project, service: &Node) -> Result<(), Error> {
+fn validate_references(project: &Project, service: &YamlNode) -> Result<(), ComposeError> {
     let needed = service["depends_on"].entries();
-    let needed =
-        needed.filter(|(name, one)| one["required"].is_set() || !project.disabled[name].is_given());
+    let needed = needed
+        .filter(|(name, item)| item["required"].is_set() || !project.disabled[name].is_present());
     let needed = needed.map(|(name, at)| ("services", name, at));
     for (kind, name, at) in references(service).chain(needed) {
-        if kind == "services" && project.disabled[name].is_given() {
+        if kind == "services" && project.disabled[name].is_present() {
             return Err(at.error(format!("it depends on `{name}`, whose profile is not active")));
         }
         if project.root[kind].get(name).is_none() {
@@ -117,10 +122,10 @@ fn check_references(project: &Project, service: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-fn check_resource(kind: &str, name: &str, one: &Node) -> Result<(), Error> {
-    let given = |keys: &[&str]| keys.iter().filter(|key| one[key].is_given()).count();
+fn validate_resource(kind: &str, name: &str, item: &YamlNode) -> Result<(), ComposeError> {
+    let given = |keys: &[&str]| keys.iter().filter(|key| item[key].is_present()).count();
     let (sources, is_external) =
-        (given(&["file", "environment", "content"]), one["external"].is_set());
+        (given(&["file", "environment", "content"]), item["external"].is_set());
     let problem = match kind {
         "volumes" if is_external && given(&["driver", "driver_opts", "labels"]) > 0 => {
             "an external volume has only a `name`"
@@ -132,5 +137,5 @@ fn check_resource(kind: &str, name: &str, one: &Node) -> Result<(), Error> {
         }
         _ => return Ok(()),
     };
-    Err(one.error(format!("{kind}.{name}: {problem}")))
+    Err(item.error(format!("{kind}.{name}: {problem}")))
 }

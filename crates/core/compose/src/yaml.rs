@@ -7,45 +7,51 @@ use std::collections::BTreeMap;
 
 use granit_parser::{Event, Parser, ScalarStyle};
 
-use crate::node::{Budget, Tag};
-use crate::{Error, Location, Node, Value};
+use crate::node::{MemoryBudget, Tag};
+use crate::{ComposeError, Location, YamlNode, YamlValue};
 
 /// A list or map that is still being parsed. A map's keys and values alternate in `items`.
-struct Open {
-    node: Node,
+struct OpenCollection {
+    node: YamlNode,
     anchor: usize,
-    items: Vec<Node>,
+    items: Vec<YamlNode>,
 }
 
 /// The documents of a file.
-pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<Node>, Error> {
+pub(crate) fn parse(
+    path: &str,
+    text: &str,
+    budget: &mut MemoryBudget,
+) -> Result<Vec<YamlNode>, ComposeError> {
     let file = Location::of_file(path);
     let at = |line, column: usize| Location { line, column: column + 1, ..file.clone() };
-    let (mut documents, mut open) = (Vec::new(), Vec::<Open>::new());
-    let mut anchors = BTreeMap::<usize, Node>::new();
+    let (mut documents, mut open) = (Vec::new(), Vec::<OpenCollection>::new());
+    let mut anchors = BTreeMap::<usize, YamlNode>::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event
             .map_err(|error| at(error.marker().line(), error.marker().col()).error(error.info()))?;
-        let place = at(span.start.line(), span.start.col());
+        let location = at(span.start.line(), span.start.col());
         let is_map = matches!(event, Event::MappingStart { .. });
         let (node, anchor) = match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let tag = tag.as_ref().map_or("", |tag| tag.suffix());
-                let is_key = open.last().is_some_and(Open::wants_key);
+                let is_key = open.last().is_some_and(OpenCollection::wants_key);
                 let is_typed =
                     matches!(style, ScalarStyle::Plain { .. }) && tag != "str" && !is_key;
-                let value = if is_typed { plain(&value) } else { Value::from(&*value) };
-                let node = Node { value, place, tag: tag_of(tag) };
-                budget.spend(node.weight(), &node.place)?;
+                let value =
+                    if is_typed { parse_plain_scalar(&value) } else { YamlValue::from(&*value) };
+                let node = YamlNode { value, location, tag: tag_of(tag) };
+                budget.spend(node.size_estimate(), &node.location)?;
                 (node, anchor_id)
             }
             Event::SequenceStart { anchor_id, tag, .. }
             | Event::MappingStart { anchor_id, tag, .. } => {
-                check_depth(open.len() + 1, &place)?;
-                budget.spend(size_of::<Node>(), &place)?;
-                let value = if is_map { Value::Map(BTreeMap::new()) } else { Value::Null };
-                let node = Node { value, place, tag: tag.and_then(|tag| tag_of(tag.suffix())) };
-                open.push(Open { node, anchor: anchor_id, items: Vec::new() });
+                check_depth(open.len() + 1, &location)?;
+                budget.spend(size_of::<YamlNode>(), &location)?;
+                let value = if is_map { YamlValue::Map(BTreeMap::new()) } else { YamlValue::Null };
+                let node =
+                    YamlNode { value, location, tag: tag.and_then(|tag| tag_of(tag.suffix())) };
+                open.push(OpenCollection { node, anchor: anchor_id, items: Vec::new() });
                 continue;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match open.pop() {
@@ -54,15 +60,15 @@ pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<N
             },
             Event::Alias { anchor_id, .. } => {
                 let node = anchors.get(&anchor_id);
-                let node = node.ok_or_else(|| place.error("an anchor cannot contain itself"))?;
-                check_depth(open.len() + node.depth(), &place)?;
-                budget.spend(node.weight(), &place)?;
+                let node = node.ok_or_else(|| location.error("an anchor cannot contain itself"))?;
+                check_depth(open.len() + node.depth(), &location)?;
+                budget.spend(node.size_estimate(), &location)?;
                 (node.clone(), 0)
             }
             _ => continue,
         };
         if anchor != 0 {
-            budget.spend(node.weight(), &node.place)?;
+            budget.spend(node.size_estimate(), &node.location)?;
             anchors.insert(anchor, node.clone());
         }
         open.last_mut().map_or(&mut documents, |last| &mut last.items).push(node);
@@ -70,29 +76,33 @@ pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<N
     Ok(documents)
 }
 
-impl Open {
+impl OpenCollection {
     fn wants_key(&self) -> bool {
-        self.node.is_given() && self.items.len().is_multiple_of(2)
+        self.node.is_present() && self.items.len().is_multiple_of(2)
     }
 
-    fn close(self) -> Result<(Node, usize), Error> {
+    fn close(self) -> Result<(YamlNode, usize), ComposeError> {
         let Self { mut node, anchor, items } = self;
-        let Value::Map(map) = &mut node.value else {
-            return Ok((Node { value: Value::List(items), ..node }, anchor));
+        let YamlValue::Map(map) = &mut node.value else {
+            return Ok((YamlNode { value: YamlValue::List(items), ..node }, anchor));
         };
         let (mut items, mut merged) = (items.into_iter(), Vec::new());
         while let (Some(key), Some(value)) = (items.next(), items.next()) {
             let name = key.scalar().ok_or_else(|| key.error("a key must be a word"))?;
-            let value = Node { place: key.place.clone(), ..value };
+            let value = YamlNode { location: key.location.clone(), ..value };
             if name == "<<" {
-                merged.extend(if let Value::List(all) = value.value { all } else { vec![value] });
+                merged.extend(if let YamlValue::List(all) = value.value {
+                    all
+                } else {
+                    vec![value]
+                });
             } else if let Some(first) = map.insert(name.clone(), value) {
-                let line = first.place.line;
+                let line = first.location.line;
                 return Err(key.error(format!("`{name}` stands twice: first in line {line}")));
             }
         }
         for source in merged {
-            let Value::Map(source) = source.value else {
+            let YamlValue::Map(source) = source.value else {
                 return Err(source.error("`<<` takes a mapping, or a list of mappings"));
             };
             for (key, value) in source {
@@ -103,7 +113,7 @@ impl Open {
     }
 }
 
-fn check_depth(depth: usize, place: &Location) -> Result<(), Error> {
+fn check_depth(depth: usize, place: &Location) -> Result<(), ComposeError> {
     match depth {
         ..=DEPTH_MAX => Ok(()),
         _ => Err(place.error(format!("values are nested more than {DEPTH_MAX} deep"))),
@@ -118,17 +128,17 @@ fn tag_of(name: &str) -> Option<Tag> {
     }
 }
 
-fn plain(text: &str) -> Value {
+fn parse_plain_scalar(text: &str) -> YamlValue {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-        "true" | "True" | "TRUE" => Value::Flag(true),
-        "false" | "False" | "FALSE" => Value::Flag(false),
+        "" | "~" | "null" | "Null" | "NULL" => YamlValue::Null,
+        "true" | "True" | "TRUE" => YamlValue::Bool(true),
+        "false" | "False" | "FALSE" => YamlValue::Bool(false),
         _ => number(text).unwrap_or_else(|| text.into()),
     }
 }
 
 /// A leading zero means octal, as in YAML 1.1.
-fn number(text: &str) -> Option<Value> {
+fn number(text: &str) -> Option<YamlValue> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     if !unsigned.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return None;
@@ -139,10 +149,10 @@ fn number(text: &str) -> Option<Value> {
     let mut radixes = radixes.filter_map(|(mark, radix)| Some((digits.strip_prefix(mark)?, radix)));
     let (rest, radix) = radixes.find(|_| digits != "0").unwrap_or((&digits, 10));
     match u64::from_str_radix(rest, radix).ok().filter(|_| !rest.starts_with('+')) {
-        Some(whole) => Some(Value::Int(sign * i64::try_from(whole).ok()?)),
+        Some(whole) => Some(YamlValue::Int(sign * i64::try_from(whole).ok()?)),
         None => {
             let number = digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
-            Some(Value::Float(sign as f64 * number))
+            Some(YamlValue::Float(sign as f64 * number))
         }
     }
 }

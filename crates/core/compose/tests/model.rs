@@ -13,42 +13,42 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use compose::container::Replica;
-use compose::fields::{Form, PROJECT};
-use compose::{Error, Options, Project, Target, path};
+use compose::container::ServiceContainer;
+use compose::fields::{FieldForm, PROJECT};
+use compose::{ComposeError, DeployTarget, LoadOptions, Project, path};
 use serde_json::{Value, json};
 
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
 
-fn options(files: &[&str], name: &str) -> Options {
-    Options {
+fn options(files: &[&str], name: &str) -> LoadOptions {
+    LoadOptions {
         files: files.iter().map(|file| (*file).to_owned()).collect(),
         name: name.to_owned(),
         environment: [("HOME".into(), "/root".into()), ("KEY".into(), "v".into())].into(),
-        ..Options::default()
+        ..LoadOptions::default()
     }
 }
 
-fn load(options: &Options, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Project, Error> {
+fn load(options: &LoadOptions, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Project, ComposeError> {
     let mut project = compose::load(options, &|path| Ok(std::fs::read(path).ok().map(save)))?;
     project.drop_unused();
     Ok(project)
 }
 
 /// As the recordings have it.
-fn portable(text: &str, options: &Options) -> Value {
+fn portable(text: &str, options: &LoadOptions) -> Value {
     let mut text = text.replace(&path::parent(&options.files[0]), "/project");
-    if let Some((folder, _)) = options.files[0].split_once("/compose-go/") {
-        text = text.replace(&format!("{folder}/compose-go"), "/files");
+    if let Some((dir, _)) = options.files[0].split_once("/compose-go/") {
+        text = text.replace(&format!("{dir}/compose-go"), "/files");
     }
     serde_json::from_str(&text).unwrap()
 }
 
-fn ours(options: &Options, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Value, Error> {
+fn ours(options: &LoadOptions, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Value, ComposeError> {
     Ok(portable(&load(options, save)?.to_json().to_string().replace('$', "$$"), options))
 }
 
-fn ask(program: &str, options: &Options, args: &[&str]) -> Result<String, String> {
+fn run_compose(program: &str, options: &LoadOptions, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
     command.env_clear().envs(&options.environment).args(["-p", &options.name]);
     command.args(options.files.iter().flat_map(|file| ["-f", file])).arg("config").args(args);
@@ -69,7 +69,7 @@ fn differences(path: &str, ours: &Value, theirs: &Value) -> Vec<String> {
     keys.into_iter().flat_map(below).collect()
 }
 
-fn own_cases() -> Vec<Options> {
+fn own_cases() -> Vec<LoadOptions> {
     let case = |entry: std::io::Result<std::fs::DirEntry>| {
         let dir = entry.unwrap().path();
         let files = ["compose.yaml", "compose.override.yaml"].map(|name| dir.join(name));
@@ -89,7 +89,8 @@ fn own_files_resolve_as_recorded() {
         let file = format!("{}.resolved.json", case.files[0]);
         if let (Ok(program), Ok(_)) = (std::env::var("COMPOSE_BIN"), std::env::var("SHOAL_RECORD"))
         {
-            let answer = portable(&ask(&program, &case, &["--format", "json"]).unwrap(), &case);
+            let answer =
+                portable(&run_compose(&program, &case, &["--format", "json"]).unwrap(), &case);
             std::fs::write(&file, format!("{answer:#}\n")).unwrap();
         }
         let (ours, theirs) = (ours(&case, |bytes| bytes).unwrap(), read_json(&file).unwrap());
@@ -113,7 +114,7 @@ fn files_read_the_same_however_they_were_saved() {
     }
 }
 
-fn names_of(form: &Form) -> BTreeSet<&'static str> {
+fn names_of(form: &FieldForm) -> BTreeSet<&'static str> {
     let all = form.fields().iter();
     all.flat_map(|field| names_of(&field.form).into_iter().chain([field.name])).collect()
 }
@@ -128,19 +129,18 @@ fn own_files_use_every_field() {
 }
 
 #[track_caller]
-fn public_folder() -> Option<PathBuf> {
-    let folder =
-        std::env::var_os("COMPOSE_FILES").map(|folder| std::fs::canonicalize(folder).unwrap());
-    if folder.is_none() {
+fn public_dir() -> Option<PathBuf> {
+    let dir = std::env::var_os("COMPOSE_FILES").map(|dir| std::fs::canonicalize(dir).unwrap());
+    if dir.is_none() {
         testkit::skip("COMPOSE_FILES is not set");
     }
-    folder
+    dir
 }
 
 /// The files that have a recorded answer or refusal.
-fn public_files(folder: &Path) -> Vec<String> {
+fn public_files(dir: &Path) -> Vec<String> {
     let mut all = Vec::new();
-    for path in std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path()) {
+    for path in std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()) {
         let name = path.to_str().unwrap();
         let file = name.strip_suffix(".resolved.json").or(name.strip_suffix(".refused.txt"));
         all.extend(file.map(str::to_owned).into_iter().chain(public_files(&path)));
@@ -151,8 +151,8 @@ fn public_files(folder: &Path) -> Vec<String> {
 
 #[test]
 fn public_files_resolve_as_recorded() {
-    let Some(folder) = public_folder() else { return };
-    let (files, mut wrong) = (public_files(&folder), Vec::new());
+    let Some(dir) = public_dir() else { return };
+    let (files, mut wrong) = (public_files(&dir), Vec::new());
     for file in &files {
         let ours = ours(&options(&[file], "project"), |bytes| bytes);
         match (ours, read_json(format!("{file}.resolved.json"))) {
@@ -166,7 +166,7 @@ fn public_files_resolve_as_recorded() {
 
 #[test]
 fn each_field_of_the_schema_has_a_row() {
-    fn check(whole: &Value, schema: &Value, form: &Form, path: &str) {
+    fn check(whole: &Value, schema: &Value, form: &FieldForm, path: &str) {
         let named = schema["$ref"].as_str().and_then(|name| whole.pointer(&name[1..]));
         let choices = schema["oneOf"].as_array().into_iter().flatten();
         let values =
@@ -182,27 +182,28 @@ fn each_field_of_the_schema_has_a_row() {
             }
         }
     }
-    let Some(folder) = public_folder() else { return };
-    let schema = read_json(folder.join("compose-spec.json")).unwrap();
+    let Some(dir) = public_dir() else { return };
+    let schema = read_json(dir.join("compose-spec.json")).unwrap();
     check(&schema, &schema, &PROJECT, "");
 }
 
 #[test]
 fn random_pairs_merge_and_hash_as_the_plugin_does() {
-    let Some(folder) = public_folder() else { return };
+    let Some(dir) = public_dir() else { return };
     let Ok(program) = std::env::var("COMPOSE_BIN") else {
         return testkit::skip("COMPOSE_BIN is not set");
     };
-    let files = [public_files(&folder), public_files(CASES.as_ref())].concat();
-    let (mut random, mut wrong, mut merged) = (base::IdSource::new(1), Vec::new(), 0);
+    let files = [public_files(&dir), public_files(CASES.as_ref())].concat();
+    let (mut random, mut wrong, mut merged) = (base::IdGenerator::new(1), Vec::new(), 0);
     while merged < 200 {
-        let pair = [(); 2].map(|()| files[random.below(files.len() as u64) as usize].as_str());
+        let pair =
+            [(); 2].map(|()| files[random.random_below(files.len() as u64) as usize].as_str());
         let (case, name) = (options(&pair, "project"), format!("{pair:?}"));
-        match (ours(&case, |bytes| bytes), ask(&program, &case, &["--format", "json"])) {
+        match (ours(&case, |bytes| bytes), run_compose(&program, &case, &["--format", "json"])) {
             (Ok(ours), Ok(theirs)) => {
                 merged += 1;
                 wrong.extend(differences(&name, &ours, &portable(&theirs, &case)));
-                let hashes = ask(&program, &case, &["--hash", "*"]).unwrap();
+                let hashes = run_compose(&program, &case, &["--hash", "*"]).unwrap();
                 for (service, node) in load(&case, |bytes| bytes).unwrap().services() {
                     let line = format!("{service} {}", compose::hash("services", node));
                     wrong.extend((!hashes.contains(&line)).then(|| format!("{name}: {line}")));
@@ -217,7 +218,7 @@ fn random_pairs_merge_and_hash_as_the_plugin_does() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-fn of_text(text: &[u8]) -> Result<Project, Error> {
+fn of_text(text: &[u8]) -> Result<Project, ComposeError> {
     compose::load(&options(&["/p/c.yml"], "shop"), &|path| {
         Ok((path == "/p/c.yml").then(|| text.into()))
     })
@@ -234,7 +235,7 @@ fn hashes_are_those_of_compose() {
 }
 
 #[test]
-fn errors_name_the_place_and_the_nearest_word() {
+fn errors_give_the_position_and_a_suggestion() {
     for (line, message) in [
         ("prots: [80]", "4:5: unknown field services.web.prots; did you mean `ports`?"),
         ("ports: [80, 8o]", "4:17: services.web.ports: `8o`: write"),
@@ -258,7 +259,7 @@ fn errors_name_the_place_and_the_nearest_word() {
 }
 
 #[test]
-fn a_short_file_cannot_grow_without_end() {
+fn a_short_file_cannot_expand_without_limit() {
     let level = |n: usize| format!("x-{n}: &a{n} [*a{0}, *a{0}]\n", n - 1);
     let bomb =
         format!("x-0: &a0 {}\n{}", "x".repeat(9_999), (1..60).map(level).collect::<String>());
@@ -267,14 +268,14 @@ fn a_short_file_cannot_grow_without_end() {
 }
 
 #[test]
-fn short_forms_and_defaults_are_paid_for_before_they_are_written_out() {
+fn short_forms_and_defaults_count_against_the_budget() {
     let many = |line: &str, count| -> String {
         (0..count).map(|at| line.replace('#', &format!("{at:03}"))).collect()
     };
     let long = "x".repeat(500_000);
     let ranges = format!("services:\n{}", many("  s#: {image: a, ports: [1-65535]}\n", 400));
     // The place shows that one of the first services was refused, not the whole document.
-    assert!((3..6).contains(&of_text(ranges.as_bytes()).unwrap_err().place.line));
+    assert!((3..6).contains(&of_text(ranges.as_bytes()).unwrap_err().location.line));
     for text in [
         format!("services: {{a: {{extra_hosts: {{? {long} : [{}]}}}}}}", many("h#,", 200)),
         format!("services: {{a: {{image: {long}, pre_start: [{}]}}}}", many("{user: u#},", 200)),
@@ -290,17 +291,18 @@ fn short_forms_and_defaults_are_paid_for_before_they_are_written_out() {
 }
 
 #[test]
-fn bent_files_are_read_or_refused_with_their_file() {
+fn mutated_files_load_or_fail_with_their_file_name() {
     let clean = std::fs::read(format!("{CASES}/short-forms/compose.yaml")).unwrap();
-    let (mut random, marks) = (base::IdSource::new(2), b"${}[]:,-'\"\\&*!~0 \n=/");
+    let (mut random, marks) = (base::IdGenerator::new(2), b"${}[]:,-'\"\\&*!~0 \n=/");
     for _ in 0..500 {
         let mut text = clean.clone();
         for _ in 0..2 {
-            text[random.below(clean.len() as u64) as usize] = marks[random.below(20) as usize];
+            text[random.random_below(clean.len() as u64) as usize] =
+                marks[random.random_below(20) as usize];
         }
         match of_text(&text) {
             Ok(project) => assert!(project.to_json()["services"].is_object()),
-            Err(error) => assert!(error.place.file.is_some(), "{error}"),
+            Err(error) => assert!(error.location.file.is_some(), "{error}"),
         }
     }
 }
@@ -311,8 +313,8 @@ fn the_printed_model_resolves_to_itself() {
         let mut project = load(&case, |bytes| bytes).unwrap();
         // The model leaves out disabled services and the top-level `models`.
         project.select(&project.services().map(|(name, _)| name.to_owned()).collect());
-        project.root.entry("services").children_mut().for_each(|one| drop(one.remove("models")));
-        let again = Options { profiles: vec!["*".into()], ..options(&["/p/c.yml"], "") };
+        project.root.entry("services").children_mut().for_each(|item| drop(item.remove("models")));
+        let again = LoadOptions { profiles: vec!["*".into()], ..options(&["/p/c.yml"], "") };
         let read = |path: &str| match path {
             "/p/c.yml" => Ok(Some(project.to_yaml().into_bytes())),
             path => Ok(std::fs::read(path).ok()),
@@ -323,43 +325,47 @@ fn the_printed_model_resolves_to_itself() {
 }
 
 /// The request for the container or service of `web`, without the hash, which any field changes.
-fn translated(project: &Project, target: Target) -> Value {
+fn translated(project: &Project, target: DeployTarget) -> Value {
     let (read, service) = (&|_: &str| Ok(None), &project.root["services"]["web"]);
-    if target == Target::Stack {
-        return compose::stack::service(project, "web", read).unwrap_or_default();
+    if target == DeployTarget::Stack {
+        return compose::stack::service_request(project, "web", read).unwrap_or_default();
     }
-    let replica = Replica { service: "web", name: "w", number: Some(1), image_id: "", links: &[] };
-    let mut body = compose::container::request(project, service, replica, read).unwrap();
+    let replica =
+        ServiceContainer { service: "web", name: "w", number: Some(1), image_id: "", links: &[] };
+    let mut body = compose::container::create_request(project, service, replica, read).unwrap();
     body["Labels"][compose::container::label::HASH].take();
     body
 }
 
 #[test]
-fn each_field_of_a_service_has_an_effect_or_is_refused_with_its_place() {
+fn each_service_field_has_an_effect_or_is_rejected() {
     let file = format!("{CASES}/every-field/compose.yaml");
     let mut project = load(&options(&[&file], ""), |bytes| bytes).unwrap();
     let web = project.root["services"]["web"].clone();
     // The loader and the commands obey these, and tests of their own show it.
     let elsewhere = |target| match target {
-        Target::Stack => "env_file label_file image",
-        Target::Containers => {
+        DeployTarget::Stack => "env_file label_file image",
+        DeployTarget::Containers => {
             "env_file label_file image attach build develop configs container_name links platform \
              pull_policy pre_start post_start pre_stop"
         }
     };
-    for target in [Target::Containers, Target::Stack] {
-        for field in compose::fields::SERVICE.fields().iter().filter(|one| web[one.name].is_given())
+    for target in [DeployTarget::Containers, DeployTarget::Stack] {
+        for field in
+            compose::fields::SERVICE.fields().iter().filter(|item| web[item.name].is_present())
         {
             let service = project.root.entry("services").entry("web");
-            *service = compose::Node::default();
+            *service = compose::YamlNode::default();
             service.set("image", "web");
             service.entry("networks").entry("default");
             let plain = translated(&project, target);
             *project.root.entry("services").entry("web").entry(field.name) =
                 web[field.name].clone();
-            let is_refused =
-                project.refusals(target).iter().any(|one| one.place == web[field.name].place);
-            let is_named = field.effect(target) == compose::fields::Effect::Unused
+            let is_refused = project
+                .unsupported_fields(target)
+                .iter()
+                .any(|item| item.location == web[field.name].location);
+            let is_named = field.effect(target) == compose::fields::FieldEffect::Unused
                 || elsewhere(target).split(' ').any(|name| name == field.name);
             let has_effect = ![plain, Value::Null].contains(&translated(&project, target));
             assert!(has_effect || is_refused || is_named, "{target:?}: {}", field.name);

@@ -6,27 +6,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
-use types::{Connection, NodeId, ServiceId, Task, TaskId, TaskState};
+use types::{NetworkConnection, NodeId, ServiceId, Task, TaskId, TaskState};
 
 /// Assignments that one session was sent.
 #[derive(Debug, Default)]
 pub struct SentAssignments {
     tasks: BTreeMap<TaskId, TaskState>,
     /// The extra networks of the few tasks that were connected to some.
-    connected: BTreeMap<TaskId, Vec<Connection>>,
+    connected: BTreeMap<TaskId, Vec<NetworkConnection>>,
     revisions: BTreeSet<(ServiceId, u64)>,
 }
 
 /// The assignment changes that a session must be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct AssignmentChanges {
     /// Revisions that the session does not know yet; before the tasks that refer to them.
     pub revisions: Vec<(ServiceId, u64)>,
     pub tasks: Vec<TaskId>,
     pub removed: Vec<TaskId>,
 }
 
-impl Difference {
+impl AssignmentChanges {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty() && self.removed.is_empty()
@@ -41,25 +41,25 @@ impl SentAssignments {
         view: &Snapshot,
         node: NodeId,
         mut holds: impl FnMut(&Task) -> bool,
-    ) -> Difference {
-        let mut difference = Difference::default();
+    ) -> AssignmentChanges {
+        let mut difference = AssignmentChanges::default();
         let mut seen = BTreeSet::new();
         for task in view.tasks_on_node(node) {
             if task.status.state < TaskState::Assigned {
                 continue; // a global task whose node is not confirmed yet
             }
             seen.insert(task.id);
-            let told = self.tasks.get(&task.id).copied();
-            if told == Some(task.desired) && !self.connects(task) {
+            let reported = self.tasks.get(&task.id).copied();
+            if reported == Some(task.desired) && !self.update_connections(task) {
                 continue;
             }
-            let leaves = told.is_some_and(|told| told <= TaskState::Running)
+            let leaves = reported.is_some_and(|reported| reported <= TaskState::Running)
                 && task.desired > TaskState::Running
                 && task.status.state == TaskState::Running;
             if leaves && holds(task) {
                 continue;
             }
-            self.connects(task);
+            self.update_connections(task);
             self.tasks.insert(task.id, task.desired);
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
@@ -79,7 +79,7 @@ impl SentAssignments {
 
     /// Records the task's extra networks. Returns `true` if they differ from what the node was
     /// sent.
-    fn connects(&mut self, task: &Task) -> bool {
+    fn update_connections(&mut self, task: &Task) -> bool {
         let now = task.network.as_deref().map_or(&[][..], |given| &given.connected);
         if self.connected.get(&task.id).map_or(&[][..], Vec::as_slice) == now {
             return false;
@@ -94,7 +94,7 @@ impl SentAssignments {
 
 #[cfg(test)]
 mod tests {
-    use state::{Author, Change};
+    use state::{Change, ChangeAuthor};
     use testkit::{apply, fixture, node_id};
 
     use super::*;
@@ -109,29 +109,29 @@ mod tests {
     #[test]
     fn a_session_learns_of_its_tasks_once() {
         let view = fixture(BASE).view;
-        let mut told = SentAssignments::default();
-        let first = told.update(&view, node_id("a"), |_| false);
+        let mut reported = SentAssignments::default();
+        let first = reported.update(&view, node_id("a"), |_| false);
         assert_eq!((first.tasks.len(), first.revisions.len(), first.removed.len()), (2, 1, 0));
-        assert!(told.update(&view, node_id("a"), |_| false).is_empty());
+        assert!(reported.update(&view, node_id("a"), |_| false).is_empty());
     }
 
     #[test]
-    fn changed_desires_and_deleted_tasks_are_told() {
-        let mut told = SentAssignments::default();
-        told.update(&fixture(BASE).view, node_id("a"), |_| false);
+    fn desired_state_changes_and_deletions_are_sent() {
+        let mut reported = SentAssignments::default();
+        reported.update(&fixture(BASE).view, node_id("a"), |_| false);
         let changed = BASE.replace("@a running", "@a running desired=shutdown").replace(
             "task web.3 @a failed desired=shutdown",
             "task web.3 @b failed desired=shutdown",
         );
-        let difference = told.update(&fixture(&changed).view, node_id("a"), |_| false);
+        let difference = reported.update(&fixture(&changed).view, node_id("a"), |_| false);
         assert_eq!((difference.tasks.len(), difference.removed.len()), (1, 1));
         assert!(difference.revisions.is_empty());
     }
     #[test]
-    fn what_a_task_is_connected_to_is_told_once() {
+    fn network_connections_are_sent_once() {
         let mut view = fixture(BASE).view;
-        let mut told = SentAssignments::default();
-        told.update(&view, node_id("a"), |_| false);
+        let mut reported = SentAssignments::default();
+        reported.update(&view, node_id("a"), |_| false);
         let network = types::NetworkId::MAX;
         let spec = types::NetworkSpec {
             name: "back".into(),
@@ -143,32 +143,32 @@ mod tests {
         let task = view.tasks_on_node(node_id("a")).next().unwrap().id;
         let v4 = Some([10, 1, 0, 7].into());
         let attachment = types::Attachment { network, v4, v6: None };
-        let connection = Box::new(Connection { attachment, aliases: Vec::new() });
+        let connection = Box::new(NetworkConnection { attachment, aliases: Vec::new() });
         for (author, change) in [
-            (Author::Api, Change::CreateNetwork { id: network, spec: spec.into() }),
+            (ChangeAuthor::Api, Change::CreateNetwork { id: network, spec: spec.into() }),
             (
-                Author::Allocator,
+                ChangeAuthor::Allocator,
                 Change::AllocateNetwork { id: network, vni: 5_000, mtu: 1_450, subnets },
             ),
-            (Author::Allocator, Change::ConnectTask { task, connection }),
+            (ChangeAuthor::Allocator, Change::ConnectTask { task, connection }),
         ] {
             apply(&mut view, author, change);
         }
-        assert_eq!(told.update(&view, node_id("a"), |_| false).tasks, [task]);
-        assert!(told.update(&view, node_id("a"), |_| false).is_empty());
-        apply(&mut view, Author::Allocator, Change::DisconnectTask { task, network });
-        assert_eq!(told.update(&view, node_id("a"), |_| false).tasks, [task]);
-        assert!(told.update(&view, node_id("a"), |_| false).is_empty());
+        assert_eq!(reported.update(&view, node_id("a"), |_| false).tasks, [task]);
+        assert!(reported.update(&view, node_id("a"), |_| false).is_empty());
+        apply(&mut view, ChangeAuthor::Allocator, Change::DisconnectTask { task, network });
+        assert_eq!(reported.update(&view, node_id("a"), |_| false).tasks, [task]);
+        assert!(reported.update(&view, node_id("a"), |_| false).is_empty());
     }
 
     #[test]
-    fn a_stop_that_is_held_back_is_told_once_it_is_let_go() {
-        let mut told = SentAssignments::default();
-        told.update(&fixture(BASE).view, node_id("a"), |_| true);
+    fn a_delayed_stop_is_sent_once_released() {
+        let mut reported = SentAssignments::default();
+        reported.update(&fixture(BASE).view, node_id("a"), |_| true);
         let leaving = BASE.replace("@a running", "@a running desired=shutdown");
         let view = fixture(&leaving).view;
-        assert!(told.update(&view, node_id("a"), |_| true).is_empty());
-        assert_eq!(told.update(&view, node_id("a"), |_| false).tasks.len(), 1);
+        assert!(reported.update(&view, node_id("a"), |_| true).is_empty());
+        assert_eq!(reported.update(&view, node_id("a"), |_| false).tasks.len(), 1);
         // A new session does not know that it ran: its node does, and stops it.
         let mut anew = SentAssignments::default();
         assert_eq!(anew.update(&view, node_id("a"), |_| true).tasks.len(), 2);

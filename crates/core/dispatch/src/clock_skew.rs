@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use types::limits::CLOCK_TOLERANCE;
-use types::{Condition, ConditionCode, NodeId};
+use types::{ConditionCode, NodeCondition, NodeId};
 
 /// A skewed clock must come this far inside the tolerance to count as correct again.
-const MARGIN_MS: u64 = 1_000;
+const HYSTERESIS_MS: u64 = 1_000;
 /// The message is kept while the skew stays within this many seconds of the figure in it.
 const TEXT_SLACK_SECS: u64 = 2;
 /// Readings beyond it are of no use for arithmetic: three hundred years.
@@ -20,12 +20,12 @@ const READING_MAX_MS: i64 = 10_000_000_000_000;
 /// How far a node's clock is ahead of the leader's, and the error of that measurement, in
 /// milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reading {
+pub struct ClockReading {
     ahead_ms: i64,
     error_ms: u64,
 }
 
-impl Reading {
+impl ClockReading {
     #[must_use]
     pub fn new(ahead_ms: i64, error_ms: u64) -> Self {
         Self { ahead_ms: ahead_ms.clamp(-READING_MAX_MS, READING_MAX_MS), error_ms }
@@ -34,30 +34,30 @@ impl Reading {
 
 /// Judgement of a node's clock by its last reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClockVerdict {
     /// There is no reading yet, or it is too imprecise. The previous verdict stays.
     Unknown,
-    Right,
-    Off(Condition),
+    InSync,
+    Skewed(NodeCondition),
 }
 
 /// The last clock reading of every node.
 #[derive(Debug, Default)]
-pub struct Clocks {
-    readings: BTreeMap<NodeId, Reading>,
+pub struct ClockReadings {
+    readings: BTreeMap<NodeId, ClockReading>,
     /// The skew, in seconds, that was last reported for each node.
-    told: BTreeMap<NodeId, i64>,
+    reported: BTreeMap<NodeId, i64>,
 }
 
-impl Clocks {
-    pub fn read(&mut self, node: NodeId, reading: Reading) {
+impl ClockReadings {
+    pub fn record(&mut self, node: NodeId, reading: ClockReading) {
         self.readings.insert(node, reading);
     }
 
     /// Converts a time on `node`'s clock to the leader's, capped at `now`. A node without a reading
     /// is assumed to be in sync.
     #[must_use]
-    pub fn date(&self, node: NodeId, at: Timestamp, now: Timestamp) -> Timestamp {
+    pub fn to_leader_time(&self, node: NodeId, at: Timestamp, now: Timestamp) -> Timestamp {
         let reading = self.readings.get(&node);
         // A difference that may be none: two times of one node keep their distance.
         let known = reading.filter(|reading| reading.ahead_ms.unsigned_abs() > reading.error_ms);
@@ -71,33 +71,33 @@ impl Clocks {
     /// Call this when a node is removed or unreachable.
     pub fn forget(&mut self, node: NodeId) {
         self.readings.remove(&node);
-        self.told.remove(&node);
+        self.reported.remove(&node);
     }
 
     /// Compares a node's clock with those of the connected `managers`, once all of them have been
     /// read. A minority of the managers may be wrong.
-    pub fn judge(&mut self, node: NodeId, managers: &BTreeSet<NodeId>) -> Verdict {
-        let Some(reading) = self.readings.get(&node).copied() else { return Verdict::Unknown };
-        let Some(common) = self.common(managers) else { return Verdict::Unknown };
+    pub fn evaluate(&mut self, node: NodeId, managers: &BTreeSet<NodeId>) -> ClockVerdict {
+        let Some(reading) = self.readings.get(&node).copied() else { return ClockVerdict::Unknown };
+        let Some(common) = self.median(managers) else { return ClockVerdict::Unknown };
         let ahead = reading.ahead_ms.saturating_sub(common.ahead_ms);
         let error = reading.error_ms.saturating_add(common.error_ms);
         let limit = CLOCK_TOLERANCE.0;
-        let margin = if self.told.contains_key(&node) { MARGIN_MS } else { 0 };
+        let margin = if self.reported.contains_key(&node) { HYSTERESIS_MS } else { 0 };
         if ahead.unsigned_abs().saturating_sub(error) > limit {
-            return Verdict::Off(self.tell(node, ahead));
+            return ClockVerdict::Skewed(self.skew_condition(node, ahead));
         }
         if ahead.unsigned_abs().saturating_add(error) <= limit - margin {
-            self.told.remove(&node);
-            return Verdict::Right;
+            self.reported.remove(&node);
+            return ClockVerdict::InSync;
         }
-        Verdict::Unknown
+        ClockVerdict::Unknown
     }
 
     /// The median of the managers' clocks. Of two middle values, it picks the one closer to the
     /// leader's.
-    fn common(&self, managers: &BTreeSet<NodeId>) -> Option<Reading> {
+    fn median(&self, managers: &BTreeSet<NodeId>) -> Option<ClockReading> {
         let known = managers.iter().map(|node| self.readings.get(node).copied());
-        let mut known = known.collect::<Option<Vec<Reading>>>()?;
+        let mut known = known.collect::<Option<Vec<ClockReading>>>()?;
         known.sort_unstable();
         let upper = *known.get(known.len() / 2)?;
         let lower = known[(known.len() - 1) / 2];
@@ -107,15 +107,15 @@ impl Clocks {
         })
     }
 
-    fn tell(&mut self, node: NodeId, ahead_ms: i64) -> Condition {
+    fn skew_condition(&mut self, node: NodeId, ahead_ms: i64) -> NodeCondition {
         let found = (ahead_ms + 500 * ahead_ms.signum()) / 1_000;
-        let told = self.told.entry(node).or_insert(found);
-        if told.abs_diff(found) >= TEXT_SLACK_SECS {
-            *told = found;
+        let reported = self.reported.entry(node).or_insert(found);
+        if reported.abs_diff(found) >= TEXT_SLACK_SECS {
+            *reported = found;
         }
-        let side = if *told < 0 { "behind" } else { "ahead" };
-        let message = format!("clock {} s {side}", told.unsigned_abs());
-        Condition::new(ConditionCode::ClockOff, message)
+        let side = if *reported < 0 { "behind" } else { "ahead" };
+        let message = format!("clock {} s {side}", reported.unsigned_abs());
+        NodeCondition::new(ConditionCode::ClockOff, message)
     }
 }
 
@@ -126,13 +126,13 @@ mod tests {
     use super::*;
 
     /// Readings as `name=ahead` or `name=ahead~error`, in milliseconds; managers have capitals.
-    fn clocks(text: &str) -> (Clocks, BTreeSet<NodeId>) {
-        let (mut clocks, mut managers) = (Clocks::default(), BTreeSet::new());
+    fn clocks(text: &str) -> (ClockReadings, BTreeSet<NodeId>) {
+        let (mut clocks, mut managers) = (ClockReadings::default(), BTreeSet::new());
         for word in text.split_whitespace() {
             let (name, value) = word.split_once('=').unwrap();
             let (ahead, error) = value.split_once('~').unwrap_or((value, "0"));
-            let reading = Reading::new(ahead.parse().unwrap(), error.parse().unwrap());
-            clocks.read(node_id(name), reading);
+            let reading = ClockReading::new(ahead.parse().unwrap(), error.parse().unwrap());
+            clocks.record(node_id(name), reading);
             if name.to_uppercase() == name {
                 managers.insert(node_id(name));
             }
@@ -144,16 +144,16 @@ mod tests {
     fn off(text: &str) -> String {
         let (mut clocks, managers) = clocks(text);
         let names = text.split_whitespace().filter_map(|word| word.split_once('='));
-        let one = |(name, _): (&str, &str)| match clocks.judge(node_id(name), &managers) {
-            Verdict::Off(condition) => Some(format!("{name}: {}", condition.message)),
-            Verdict::Right => None,
-            Verdict::Unknown => Some(format!("{name}: unknown")),
+        let item = |(name, _): (&str, &str)| match clocks.evaluate(node_id(name), &managers) {
+            ClockVerdict::Skewed(condition) => Some(format!("{name}: {}", condition.message)),
+            ClockVerdict::InSync => None,
+            ClockVerdict::Unknown => Some(format!("{name}: unknown")),
         };
-        names.filter_map(one).collect::<Vec<_>>().join(", ")
+        names.filter_map(item).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn the_odd_clock_is_the_one_that_differs_from_most_managers() {
+    fn skew_is_relative_to_the_majority_of_managers() {
         for (readings, want) in [
             ("A=0 B=9000 C=-900", ""),
             ("A=0 B=0 C=60000", "C: clock 60 s ahead"),
@@ -192,11 +192,11 @@ mod tests {
     #[test]
     fn a_clock_at_the_edge_does_not_flap() {
         let (mut clocks, managers) = clocks("A=0 b=10001");
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for ahead in [10_001, 9_999, 9_001, 11_499, 11_500, 9_000, 9_999, 10_001] {
-            clocks.read(node_id("b"), Reading::new(ahead, 0));
-            told.push(match clocks.judge(node_id("b"), &managers) {
-                Verdict::Off(condition) => condition.message,
+            clocks.record(node_id("b"), ClockReading::new(ahead, 0));
+            reported.push(match clocks.evaluate(node_id("b"), &managers) {
+                ClockVerdict::Skewed(condition) => condition.message,
                 verdict => format!("{verdict:?}"),
             });
         }
@@ -210,14 +210,14 @@ mod tests {
             "Right",
             "clock 10 s ahead",
         ];
-        assert_eq!(told, want);
+        assert_eq!(reported, want);
     }
 
     #[test]
-    fn what_a_node_dates_is_dated_by_the_leaders_clock() {
+    fn node_times_are_converted_to_the_leaders_clock() {
         let (clocks, _) = clocks("A=0 ahead=600000 behind=-600000 near=40~50");
         let now = Timestamp(10_000_000);
-        for (name, said, want) in [
+        for (name, output, want) in [
             ("ahead", 10_590_000, 9_990_000),
             ("behind", 9_390_000, 9_990_000),
             ("near", 9_990_000, 9_990_000),
@@ -226,31 +226,31 @@ mod tests {
             ("unread", 10_600_000, 10_000_000),
             ("behind", 9_500_000, 10_000_000),
         ] {
-            let at = clocks.date(node_id(name), Timestamp(said), now);
-            assert_eq!(at, Timestamp(want), "{name} {said}");
+            let at = clocks.to_leader_time(node_id(name), Timestamp(output), now);
+            assert_eq!(at, Timestamp(want), "{name} {output}");
         }
     }
 
     #[test]
-    fn nothing_is_said_of_a_clock_that_was_never_read_or_is_forgotten() {
+    fn a_clock_without_a_reading_has_no_verdict() {
         let (mut clocks, managers) = clocks("A=0 b=60000");
-        assert_eq!(clocks.judge(node_id("c"), &managers), Verdict::Unknown);
+        assert_eq!(clocks.evaluate(node_id("c"), &managers), ClockVerdict::Unknown);
         clocks.forget(node_id("b"));
-        assert_eq!(clocks.judge(node_id("b"), &managers), Verdict::Unknown);
+        assert_eq!(clocks.evaluate(node_id("b"), &managers), ClockVerdict::Unknown);
     }
 
     #[test]
-    fn nobody_is_judged_before_each_connected_manager_was_read() {
+    fn verdicts_wait_for_all_connected_managers() {
         let (mut clocks, mut managers) = clocks("A=0 B=-60000 w=-60000");
         managers.insert(node_id("C"));
-        let judge = |clocks: &mut Clocks| {
-            ["A", "B", "w"].map(|name| match clocks.judge(node_id(name), &managers) {
-                Verdict::Off(condition) => condition.message,
+        let judge = |clocks: &mut ClockReadings| {
+            ["A", "B", "w"].map(|name| match clocks.evaluate(node_id(name), &managers) {
+                ClockVerdict::Skewed(condition) => condition.message,
                 verdict => format!("{verdict:?}"),
             })
         };
         assert_eq!(judge(&mut clocks), ["Unknown"; 3]);
-        clocks.read(node_id("C"), Reading::new(-60_000, 0));
+        clocks.record(node_id("C"), ClockReading::new(-60_000, 0));
         assert_eq!(judge(&mut clocks), ["clock 60 s ahead", "Right", "Right"]);
     }
 }

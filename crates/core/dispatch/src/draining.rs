@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use types::{NetworkId, TaskId, limits::DEPARTURE_WAIT_MAX};
+use types::{NetworkId, TaskId, limits::DRAIN_HOLD_MAX};
 
 /// Tasks that are being removed from load balancers and DNS.
 #[derive(Debug, Default)]
-pub struct Departures {
+pub struct DrainingTasks {
     held: BTreeMap<TaskId, HeldStop>,
     /// Ordered by deadline.
     deadlines: BTreeSet<(Millis, TaskId)>,
-    gone: BTreeSet<TaskId>,
+    released: BTreeSet<TaskId>,
 }
 
 #[derive(Debug)]
@@ -32,14 +32,20 @@ pub struct ReleasedStop {
     pub networks: Vec<NetworkId>,
 }
 
-impl Departures {
+impl DrainingTasks {
     /// `true` while a task's stop must be delayed. The first call starts the wait.
-    pub fn holds(&mut self, task: TaskId, networks: &[NetworkId], index: u64, now: Millis) -> bool {
-        if networks.is_empty() || self.gone.contains(&task) {
+    pub fn should_delay_stop(
+        &mut self,
+        task: TaskId,
+        networks: &[NetworkId],
+        index: u64,
+        now: Millis,
+    ) -> bool {
+        if networks.is_empty() || self.released.contains(&task) {
             return false;
         }
         self.held.entry(task).or_insert_with(|| {
-            let until = Millis(now.0.saturating_add(DEPARTURE_WAIT_MAX.0));
+            let until = Millis(now.0.saturating_add(DRAIN_HOLD_MAX.0));
             self.deadlines.insert((until, task));
             HeldStop { index, until, networks: networks.to_vec() }
         });
@@ -48,7 +54,7 @@ impl Departures {
 
     /// Releases the stops that have timed out, and those that every node has caught up with.
     /// `passed` returns the lowest index that a network's nodes have applied.
-    pub fn let_go(
+    pub fn release(
         &mut self,
         now: Millis,
         mut passed: impl FnMut(NetworkId) -> u64,
@@ -61,16 +67,16 @@ impl Departures {
                 gone.push(ReleasedStop { task: *task, index: held.index, networks });
             }
         }
-        for one in &gone {
-            self.forget(one.task);
-            self.gone.insert(one.task);
+        for item in &gone {
+            self.forget(item.task);
+            self.released.insert(item.task);
         }
         gone
     }
 
     /// Call this when the task has exited.
     pub fn forget(&mut self, task: TaskId) {
-        self.gone.remove(&task);
+        self.released.remove(&task);
         if let Some(held) = self.held.remove(&task) {
             self.deadlines.remove(&(held.until, task));
         }
@@ -94,21 +100,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_waits_for_the_last_node_and_not_for_ever() {
-        let mut departures = Departures::default();
+    fn a_stop_waits_for_the_slowest_node_up_to_a_limit() {
+        let mut departures = DrainingTasks::default();
         let (task, other, network): (TaskId, TaskId, NetworkId) = (id(1), id(2), id(3));
-        assert!(!departures.holds(task, &[], 5, Millis(0)), "nobody sends to it");
-        assert!(departures.holds(task, &[network], 5, Millis(0)));
-        assert!(departures.holds(other, &[network], 9, Millis(10)));
-        assert_eq!(departures.next_deadline(), Some(DEPARTURE_WAIT_MAX));
+        assert!(!departures.should_delay_stop(task, &[], 5, Millis(0)), "nobody sends to it");
+        assert!(departures.should_delay_stop(task, &[network], 5, Millis(0)));
+        assert!(departures.should_delay_stop(other, &[network], 9, Millis(10)));
+        assert_eq!(departures.next_deadline(), Some(DRAIN_HOLD_MAX));
         let departed = |task, index| vec![ReleasedStop { task, index, networks: vec![network] }];
-        assert_eq!(departures.let_go(Millis(20), |_| 4), []);
-        assert_eq!(departures.let_go(Millis(20), |_| 5), departed(task, 5));
-        assert!(!departures.holds(task, &[network], 99, Millis(30)), "it stays let go");
-        let late = Millis(10 + DEPARTURE_WAIT_MAX.0);
-        assert_eq!(departures.let_go(late, |_| 5), departed(other, 9));
+        assert_eq!(departures.release(Millis(20), |_| 4), []);
+        assert_eq!(departures.release(Millis(20), |_| 5), departed(task, 5));
+        assert!(!departures.should_delay_stop(task, &[network], 99, Millis(30)), "it stays let go");
+        let late = Millis(10 + DRAIN_HOLD_MAX.0);
+        assert_eq!(departures.release(late, |_| 5), departed(other, 9));
         assert_eq!(departures.next_deadline(), None);
         departures.forget(task);
-        assert!(departures.holds(task, &[network], 6, late));
+        assert!(departures.should_delay_stop(task, &[network], 6, late));
     }
 }

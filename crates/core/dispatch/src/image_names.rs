@@ -9,7 +9,7 @@ use types::{
     ErrorCode, Fault, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole, SharedImage, limits,
 };
 
-use crate::images::describes;
+use crate::images::reports_image;
 
 /// A user has given a name to an image on `node`. Only name, ID, origin and architecture are read
 /// from the report.
@@ -21,7 +21,7 @@ pub fn decide_name(
     node: &Node,
     reported: SharedImage,
 ) -> Result<Option<SharedImage>, Fault> {
-    let role = authority_of(view, node);
+    let role = naming_role(view, node);
     if role == NodeRole::Worker {
         // Loading one archive on every node is common, and changes nothing.
         let known = view.image_named(&reported.name).filter(|known| known.id == reported.id);
@@ -32,7 +32,7 @@ pub fn decide_name(
     }
     let is_known = view.image_named(&reported.name).is_some_and(|known| {
         known.id == reported.id
-            && view.namer_of(known) == role
+            && view.image_named_by(known) == role
             && (known.origin == reported.origin || known.origin == ImageOrigin::Built)
             && !known.pruned_by.contains(&node.id)
     });
@@ -40,7 +40,7 @@ pub fn decide_name(
     Ok((!is_known).then(|| SharedImage {
         node: node.id,
         is_current: true,
-        keepers: vec![node.id],
+        replicas: vec![node.id],
         named_by: is_recorded.then_some(role),
         version: if is_recorded { view.index() + 1 } else { 0 },
         pruned_by: Vec::new(),
@@ -60,7 +60,7 @@ pub fn decide_offer(
 ) -> Result<Option<SharedImage>, Fault> {
     let version = reported.version;
     let is_from_before_restore =
-        view.restoration().is_some_and(|restored| (1..restored.index).contains(&version));
+        view.restore_info().is_some_and(|restored| (1..restored.index).contains(&version));
     let is_newer = |known: &SharedImage| {
         is_from_before_restore && known.version < version
             || known.node == node.id && known.version <= version
@@ -82,7 +82,7 @@ pub fn decide_offer(
 pub fn decide_withdrawal(view: &Snapshot, node: &Node, key: &ImageKey) -> Option<SharedImage> {
     let known = view.image_named(&key.0).filter(|known| known.id == key.1)?;
     let is_allowed =
-        authority_of(view, node) == NodeRole::Manager || is_held_by_worker(view, known, node.id);
+        naming_role(view, node) == NodeRole::Manager || is_held_by_worker(view, known, node.id);
     is_allowed.then(|| SharedImage { is_current: false, ..(**known).clone() })
 }
 
@@ -104,9 +104,9 @@ pub fn decide_prune(
             changed.push(SharedImage { is_current: false, ..image });
             continue;
         }
-        let was_keeper = image.keepers.contains(&node.id);
-        image.keepers.retain(|keeper| *keeper != node.id);
-        let mut others = image.keepers.iter().filter_map(|keeper| view.node(*keeper));
+        let was_keeper = image.replicas.contains(&node.id);
+        image.replicas.retain(|replica| *replica != node.id);
+        let mut others = image.replicas.iter().filter_map(|replica| view.node(*replica));
         if !others.any(|other| other.is_peer() && has_copy(other)) {
             return Err(rejection("no other node keeps a copy"));
         }
@@ -117,8 +117,8 @@ pub fn decide_prune(
             image.pruned_by.retain(|other| *other != node.id && view.node(*other).is_some());
             image.pruned_by.push(node.id);
             let others =
-                view.nodes().filter(|one| one.is_peer() && !image.pruned_by.contains(&one.id));
-            if others.count() < limits::IMAGE_KEEPERS && is_named_by_service(view, &image) {
+                view.nodes().filter(|item| item.is_peer() && !image.pruned_by.contains(&item.id));
+            if others.count() < limits::IMAGE_REPLICAS && is_named_by_service(view, &image) {
                 return Err(rejection(
                     "a service uses it, and no other node can keep a second copy",
                 ));
@@ -132,12 +132,12 @@ pub fn decide_prune(
 pub(crate) fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
     let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
     let mut names = specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok());
-    names.any(|name| image.is_meant_by(&name))
+    names.any(|name| image.matches_reference(&name))
 }
 
 /// From level 4 on, a manager names the result of a build that it gave to a builder. Managers of
 /// format 3 wait for the builder to do that.
-fn authority_of(view: &Snapshot, node: &Node) -> NodeRole {
+fn naming_role(view: &Snapshot, node: &Node) -> NodeRole {
     match node.spec.is_builder() && view.format_level() < limits::IMAGE_TRUST_LEVEL {
         true => NodeRole::Manager,
         false => node.role,
@@ -145,11 +145,11 @@ fn authority_of(view: &Snapshot, node: &Node) -> NodeRole {
 }
 
 fn is_held_by_worker(view: &Snapshot, image: &SharedImage, worker: NodeId) -> bool {
-    image.node == worker && view.namer_of(image) == NodeRole::Worker
+    image.node == worker && view.image_named_by(image) == NodeRole::Worker
 }
 
 fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Result<(), Fault> {
-    if let Some(ban) = view.ban_on_worker_name(&new.name) {
+    if let Some(ban) = view.why_worker_cannot_name(&new.name) {
         return Err(rejection(ban));
     }
     let mut own = 0;
@@ -170,7 +170,7 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
             return Err(rejection("the cluster knows this image with another architecture"));
         }
         own += usize::from(is_own);
-        of_workers += usize::from(view.namer_of(image) == NodeRole::Worker);
+        of_workers += usize::from(view.image_named_by(image) == NodeRole::Worker);
     }
     let mut managers = view.nodes().filter(|node| node.role == NodeRole::Manager);
     if view.image_named(&new.name).is_none()
@@ -189,8 +189,8 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
 fn has_pulled(node: &Node, name: &str) -> bool {
     let Ok(parsed) = ImageName::parse(name) else { return false };
     let prefix = format!("{}@", parsed.repository());
-    let mut digests = node.description.images.iter().filter_map(|one| one.strip_prefix(&prefix));
-    describes(node, name) && digests.any(|digest| !describes(node, digest))
+    let mut digests = node.description.images.iter().filter_map(|item| item.strip_prefix(&prefix));
+    reports_image(node, name) && digests.any(|digest| !reports_image(node, digest))
 }
 
 fn held_by(view: &Snapshot, holder: NodeId) -> Fault {

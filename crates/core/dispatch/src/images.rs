@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use state::{Change, Snapshot};
-use types::limits::IMAGE_KEEPERS;
+use types::limits::IMAGE_REPLICAS;
 use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
 use crate::image_names::is_named_by_service;
@@ -16,12 +16,12 @@ use crate::image_names::is_named_by_service;
 /// Concurrent transfers of one image from one node. Further receivers wait for a new source.
 const SENDS_MAX: usize = 2;
 /// A fetched image appears in the node's description well within this time.
-const FETCHED_MEMORY: Millis = Millis::from_secs(60);
+const FETCHED_RETENTION: Millis = Millis::from_secs(60);
 /// How long a node waits for each receiver ahead of it before it gets a sender anyway. Without this
 /// limit, one slow receiver would hold up all the others.
-const PATIENCE: Millis = Millis::from_secs(10);
+const WAIT_PER_RECEIVER: Millis = Millis::from_secs(10);
 /// A waiting node repeats its request well within this time.
-const WAITING_MEMORY: Millis = Millis::from_secs(30);
+const WAITING_RETENTION: Millis = Millis::from_secs(30);
 
 /// Assigns replicas to each record, and removes records that no name or service needs.
 #[must_use]
@@ -29,7 +29,7 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
     let pinned = std::cell::LazyCell::new(|| pinned_digests(view));
     let mut kept: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
     for image in view.images() {
-        image.keepers.iter().for_each(|node| _ = kept.entry(*node).or_default().insert(&image.id));
+        image.replicas.iter().for_each(|node| _ = kept.entry(*node).or_default().insert(&image.id));
     }
     let mut changes = Vec::new();
     for image in view.images() {
@@ -37,22 +37,22 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
             changes.push(Change::RemoveImage(image.key()));
             continue;
         }
-        let mut keepers = image.keepers.clone();
-        keepers.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
-        while keepers.len() < IMAGE_KEEPERS {
-            let free = view.nodes().filter(|node| node.is_peer() && !keepers.contains(&node.id));
+        let mut replicas = image.replicas.clone();
+        replicas.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
+        while replicas.len() < IMAGE_REPLICAS {
+            let free = view.nodes().filter(|node| node.is_peer() && !replicas.contains(&node.id));
             // A node that has pruned the image is only chosen again if no other replica is left.
             let free =
-                free.filter(|node| keepers.is_empty() || !image.pruned_by.contains(&node.id));
-            let Some(node) = free.min_by_key(|node| keeper_rank(image, node, kept.get(&node.id)))
+                free.filter(|node| replicas.is_empty() || !image.pruned_by.contains(&node.id));
+            let Some(node) = free.min_by_key(|node| replica_rank(image, node, kept.get(&node.id)))
             else {
                 break;
             };
-            keepers.push(node.id);
+            replicas.push(node.id);
             kept.entry(node.id).or_default().insert(&image.id);
         }
-        if keepers != image.keepers {
-            changes.push(Change::KeepImage { key: image.key(), keepers });
+        if replicas != image.replicas {
+            changes.push(Change::SetImageReplicas { key: image.key(), keepers: replicas });
         }
     }
     changes
@@ -67,7 +67,7 @@ fn is_set_aside(view: &Snapshot, image: &SharedImage) -> bool {
         view.node(image.node).is_none() || is_named_by_service(view, &named)
     };
     image.is_from_worker()
-        && view.ban_on_worker_name(&image.name).is_some()
+        && view.why_worker_cannot_name(&image.name).is_some()
         && view.image_named(&image.name).is_none()
         && is_needed()
 }
@@ -78,17 +78,18 @@ fn pinned_digests(view: &Snapshot) -> BTreeSet<String> {
     specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok()?.digest).collect()
 }
 
-fn keeper_rank(
+fn replica_rank(
     image: &SharedImage,
     node: &Node,
     kept: Option<&BTreeSet<&str>>,
 ) -> (bool, bool, usize) {
-    let has_it = describes(node, &image.id) || kept.is_some_and(|kept| kept.contains(&*image.id));
-    let may_run = node.takes_tasks() && image.runs_on(&node.description.platform.architecture);
+    let has_it =
+        reports_image(node, &image.id) || kept.is_some_and(|kept| kept.contains(&*image.id));
+    let may_run = node.is_schedulable() && image.runs_on(&node.description.platform.architecture);
     (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
 }
 
-pub(crate) fn describes(node: &Node, image: &str) -> bool {
+pub(crate) fn reports_image(node: &Node, image: &str) -> bool {
     node.description.images.binary_search_by(|known| known.as_str().cmp(image)).is_ok()
 }
 
@@ -115,7 +116,7 @@ pub enum ImageSource {
 /// The image transfers that the leader knows about. Images are identified by ID if shared,
 /// otherwise by full reference.
 #[derive(Debug, Default)]
-pub struct Transfers {
+pub struct ImageTransfers {
     /// Image, sender and receiver.
     running: Vec<(String, NodeId, NodeId)>,
     fetched: BTreeMap<(String, NodeId), Millis>,
@@ -123,11 +124,11 @@ pub struct Transfers {
     waiting: BTreeMap<(String, NodeId), (Millis, Millis)>,
 }
 
-impl Transfers {
+impl ImageTransfers {
     /// `true` if the node has reported that it has the image.
     #[must_use]
     pub fn has_copy(&self, node: &Node, image: &str) -> bool {
-        describes(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
+        reports_image(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
     }
 
     /// Chooses among the nodes for which `is_usable` holds, for a receiver that has `waited`.
@@ -153,12 +154,12 @@ impl Transfers {
         let receivers: BTreeSet<NodeId> = running().map(|(_, _, to)| *to).collect();
         match freest {
             Some((sends, node)) if sends < SENDS_MAX => ImageSource::Node(node),
-            _ if waited.0 < PATIENCE.0 * receivers.len() as u64 => ImageSource::Busy,
+            _ if waited.0 < WAIT_PER_RECEIVER.0 * receivers.len() as u64 => ImageSource::Busy,
             _ => {
                 let origin = usable().filter(is_origin).map(load).min();
                 // A replica may have the image without having reported it to this leader.
                 let keeps = |node: &&Arc<Node>| {
-                    records.iter().any(|shared| shared.keepers.contains(&node.id))
+                    records.iter().any(|shared| shared.replicas.contains(&node.id))
                 };
                 let last = origin.into_iter().chain(freest).min().map(|(_, node)| node);
                 match last.or_else(|| usable().find(keeps).map(|node| node.id)) {
@@ -172,7 +173,7 @@ impl Transfers {
 
     /// Notes that `to` asks for the image, and returns how long it has been waiting.
     pub fn wait(&mut self, image: &str, to: NodeId, now: Millis) -> Millis {
-        self.waiting.retain(|_, (_, latest)| latest.0 + WAITING_MEMORY.0 > now.0);
+        self.waiting.retain(|_, (_, latest)| latest.0 + WAITING_RETENTION.0 > now.0);
         let (first, latest) = self.waiting.entry((image.to_owned(), to)).or_insert((now, now));
         *latest = now;
         Millis(now.0.saturating_sub(first.0))
@@ -188,14 +189,14 @@ impl Transfers {
     }
 
     pub fn fetched(&mut self, image: String, node: NodeId, now: Millis) {
-        self.fetched.retain(|_, at| at.0 + FETCHED_MEMORY.0 > now.0);
+        self.fetched.retain(|_, at| at.0 + FETCHED_RETENTION.0 > now.0);
         self.fetched.insert((image, node), now);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use state::Author;
+    use state::ChangeAuthor;
     use testkit::{apply, fixture, node_id};
 
     use super::*;
@@ -214,25 +215,25 @@ mod tests {
             architecture: "amd64".into(),
             node: node_id("a"),
             is_current,
-            keepers: vec![node_id("a")],
+            replicas: vec![node_id("a")],
             named_by: Some(NodeRole::Manager),
             version: 1,
             pruned_by: Vec::new(),
         };
-        apply(&mut view, Author::Api, Change::SetImage(Box::new(image)));
+        apply(&mut view, ChangeAuthor::Api, Change::SetImage(Box::new(image)));
         decide_images(&view)
             .into_iter()
-            .for_each(|change| apply(&mut view, Author::Dispatch, change));
+            .for_each(|change| apply(&mut view, ChangeAuthor::Dispatch, change));
         assert_eq!(decide_images(&view), []);
         view
     }
 
     #[test]
-    fn a_keeper_that_is_lost_is_replaced() {
+    fn a_lost_replica_is_replaced() {
         for (state, stays) in [("ready", true), ("down", false)] {
             let view = built(&format!("node a {state}"), true);
-            let keepers = &view.images().next().unwrap().keepers;
-            assert_eq!((keepers.len(), keepers.contains(&node_id("a"))), (2, stays));
+            let replicas = &view.images().next().unwrap().replicas;
+            assert_eq!((replicas.len(), replicas.contains(&node_id("a"))), (2, stays));
         }
     }
 
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_builder_sends_again_only_when_nobody_else_can() {
-        let (view, mut transfers) = (built("node a ready", true), Transfers::default());
+        let (view, mut transfers) = (built("node a ready", true), ImageTransfers::default());
         let [a, b] = ["a", "b"].map(node_id);
         assert_eq!(transfers.choose(&view, &id(), Millis::ZERO, |_| true), ImageSource::Node(a));
         transfers.begin(&id(), a, b);
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_slow_receiver_holds_up_the_others_for_a_limited_time() {
-        let (view, mut transfers) = (built("node a ready", true), Transfers::default());
+        let (view, mut transfers) = (built("node a ready", true), ImageTransfers::default());
         let [a, b, c] = ["a", "b", "c"].map(node_id);
         // Opening more streams doesn't make the others wait longer.
         transfers.begin(&id(), a, b);
@@ -288,13 +289,17 @@ mod tests {
         let b = node_id("b");
         let tag = "docker.io/library/nginx:latest";
         let pinned = format!("docker.io/library/nginx@{}", id());
-        let mut transfers = Transfers::default();
+        let mut transfers = ImageTransfers::default();
         transfers.fetched(tag.into(), b, Millis::ZERO);
         transfers.fetched(pinned.clone(), b, Millis::ZERO);
         let source = |view: &Snapshot, image| transfers.choose(view, image, Millis::ZERO, |_| true);
         assert_eq!(source(&view, tag), ImageSource::None);
         assert_eq!(source(&view, &pinned), ImageSource::Node(b));
-        apply(&mut view, Author::Cluster, Change::SetNodeRole { id: b, role: NodeRole::Manager });
+        apply(
+            &mut view,
+            ChangeAuthor::Cluster,
+            Change::SetNodeRole { id: b, role: NodeRole::Manager },
+        );
         assert_eq!(source(&view, tag), ImageSource::Node(b));
     }
 }

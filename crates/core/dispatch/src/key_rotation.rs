@@ -14,12 +14,12 @@ pub struct KeyLag {
 
 /// The progress of a key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyProgress {
+pub struct KeyRotationProgress {
     pub generation: u32,
     /// Nodes that are ready.
     pub live: usize,
     /// Nodes that are not ready.
-    pub away: usize,
+    pub down: usize,
     /// The ready nodes that lag, in order. The rotation is complete when this is empty.
     pub lags: Vec<KeyLag>,
 }
@@ -27,12 +27,12 @@ pub struct KeyProgress {
 /// At most two generations can be in use, so a new rotation must wait for nodes that still need the
 /// previous key.
 #[must_use]
-pub fn key_progress(view: &Snapshot) -> KeyProgress {
+pub fn key_rotation_progress(view: &Snapshot) -> KeyRotationProgress {
     let generation = view.cluster().map_or(1, |cluster| cluster.network_key_generation);
-    let mut progress = KeyProgress { generation, ..KeyProgress::default() };
+    let mut progress = KeyRotationProgress { generation, ..KeyRotationProgress::default() };
     for node in view.nodes() {
         if node.status.state != NodeState::Ready {
-            progress.away += 1;
+            progress.down += 1;
             continue;
         }
         progress.live += 1;
@@ -43,26 +43,26 @@ pub fn key_progress(view: &Snapshot) -> KeyProgress {
 }
 
 fn lag(node: &Node, generation: u32) -> Option<&'static str> {
-    let said = node.description.data_path.encryption.as_ref();
-    let Some(said) = said.filter(|said| said.keys.contains_key(&generation)) else {
+    let output = node.description.data_path.encryption.as_ref();
+    let Some(output) = output.filter(|output| output.keys.contains_key(&generation)) else {
         return Some("its new key");
     };
-    match said.keys.range(..generation).next() {
+    match output.keys.range(..generation).next() {
         None => None,
-        Some(_) if said.sends_with < generation => Some("handshakes with the new key"),
+        Some(_) if output.sends_with < generation => Some("handshakes with the new key"),
         Some(_) => Some("its peers to be done with the old key"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use state::{Author, Change};
+    use state::{Change, ChangeAuthor};
     use testkit::{apply, fixture, node_id};
     use types::{NetworkKey, NodeEncryption};
 
     use super::*;
 
-    fn say(view: &mut Snapshot, name: &str, keys: &[u32], sends_with: u32) {
+    fn report_keys(view: &mut Snapshot, name: &str, keys: &[u32], sends_with: u32) {
         let id = node_id(name);
         let mut description = view.node(id).unwrap().description.clone();
         let byte = |of: u32| name.as_bytes()[0] ^ u8::try_from(of << 5 & 0xff).unwrap();
@@ -70,34 +70,34 @@ mod tests {
         description.data_path.encryption =
             Some(NodeEncryption { keys, sends_with, ..NodeEncryption::default() });
         let description = Box::new(description);
-        apply(view, Author::Dispatch, Change::DescribeNode { id, description });
+        apply(view, ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
     }
 
     /// As `node: what it waits for`.
     fn lags(view: &Snapshot) -> Vec<String> {
-        let progress = key_progress(view);
-        assert_eq!((progress.live, progress.away), (2, 1));
+        let progress = key_rotation_progress(view);
+        assert_eq!((progress.live, progress.down), (2, 1));
         let name = |id| view.node(id).unwrap().hostname();
         progress.lags.iter().map(|lag| format!("{}: {}", name(lag.node), lag.waits_for)).collect()
     }
 
     #[test]
-    fn a_change_is_over_when_every_live_node_has_one_key_the_new_one() {
+    fn rotation_ends_when_every_live_node_has_only_the_new_key() {
         let mut view = fixture("now 12:00:00\nnode a ready\nnode b ready\nnode c down").view;
         assert_eq!(lags(&view), ["a: its new key", "b: its new key"]);
-        say(&mut view, "a", &[1], 0);
-        say(&mut view, "b", &[1], 1);
-        say(&mut view, "c", &[1], 1);
+        report_keys(&mut view, "a", &[1], 0);
+        report_keys(&mut view, "b", &[1], 1);
+        report_keys(&mut view, "c", &[1], 1);
         assert!(lags(&view).is_empty());
-        apply(&mut view, Author::Api, Change::RotateNetworkKey { expect: 1 });
-        assert_eq!(key_progress(&view).generation, 2);
+        apply(&mut view, ChangeAuthor::Api, Change::RotateNetworkKey { expect: 1 });
+        assert_eq!(key_rotation_progress(&view).generation, 2);
         assert_eq!(lags(&view), ["a: its new key", "b: its new key"]);
-        say(&mut view, "a", &[1, 2], 1);
+        report_keys(&mut view, "a", &[1, 2], 1);
         assert_eq!(lags(&view), ["a: handshakes with the new key", "b: its new key"]);
-        say(&mut view, "a", &[1, 2], 2);
-        say(&mut view, "b", &[2], 2);
+        report_keys(&mut view, "a", &[1, 2], 2);
+        report_keys(&mut view, "b", &[2], 2);
         assert_eq!(lags(&view), ["a: its peers to be done with the old key"]);
-        say(&mut view, "a", &[2], 2);
+        report_keys(&mut view, "a", &[2], 2);
         assert!(lags(&view).is_empty());
     }
 }

@@ -6,34 +6,35 @@
 //!
 //! A node is sent every task that is assigned to it, until the task is deleted.
 
-mod assign;
-mod clocks;
-mod data_files;
-mod departures;
-mod hindrances;
+mod assignments;
+mod clock_skew;
+mod draining;
 mod image_names;
 mod images;
+mod key_rotation;
 mod liveness;
 mod lost;
+mod network_check;
 mod network_map;
 mod orphans;
-mod paths;
-mod rotation;
-mod survivors;
+mod reachability;
+mod secrets;
+mod unknown_tasks;
 
-pub use assign::{Difference, SentAssignments};
-pub use clocks::{Clocks, Reading, Verdict};
-pub use data_files::{DataFileChanges, SentDataFiles};
-pub use departures::{Departures, ReleasedStop};
-pub use hindrances::Hindrances;
+pub use assignments::{AssignmentChanges, SentAssignments};
+pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
+pub use draining::{DrainingTasks, ReleasedStop};
 pub use image_names::{decide_name, decide_offer, decide_prune, decide_withdrawal};
-pub use images::{ImageSource, Transfers, decide_images, may_fetch};
-pub use liveness::Liveness;
+pub use images::{ImageSource, ImageTransfers, decide_images, may_fetch};
+pub use key_rotation::{KeyLag, KeyRotationProgress, key_rotation_progress};
+pub use liveness::HeartbeatTracker;
 pub use lost::lost_tasks;
-pub use network_map::{NetworkMap, SentNetworkMap};
-pub use orphans::Orphans;
-pub use paths::{
-    Answer, PathVerdict, data_path_address, is_down, judge_paths, members, path_condition, paths_on,
+pub use network_check::{
+    NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members,
+    path_condition, paths_on,
 };
-pub use rotation::{KeyLag, KeyProgress, key_progress};
-pub use survivors::Survivor;
+pub use network_map::{NetworkMap, SentNetworkMap};
+pub use orphans::OrphanDecider;
+pub use reachability::ReachabilityProblems;
+pub use secrets::{SecretChanges, SentSecrets};
+pub use unknown_tasks::UnknownTask;

@@ -10,14 +10,14 @@ use types::NodeId;
 
 /// The heartbeat deadline of each node, in monotonic time.
 #[derive(Debug, Default)]
-pub struct Liveness {
+pub struct HeartbeatTracker {
     deadlines: BTreeMap<NodeId, Millis>,
     order: BTreeSet<(Millis, NodeId)>,
 }
 
-impl Liveness {
+impl HeartbeatTracker {
     /// Resets the node's deadline to `grace` from now.
-    pub fn heard(&mut self, node: NodeId, now: Millis, grace: Millis) {
+    pub fn record_heartbeat(&mut self, node: NodeId, now: Millis, grace: Millis) {
         let deadline = Millis(now.0.saturating_add(grace.0));
         if let Some(old) = self.deadlines.insert(node, deadline) {
             self.order.remove(&(old, node));
@@ -28,7 +28,7 @@ impl Liveness {
     /// Watches a node that is not watched yet.
     pub fn watch(&mut self, node: NodeId, now: Millis, grace: Millis) {
         if !self.deadlines.contains_key(&node) {
-            self.heard(node, now, grace);
+            self.record_heartbeat(node, now, grace);
         }
     }
 
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn a_node_that_stays_silent_expires_once() {
-        let mut live = Liveness::default();
-        live.heard(node_id("a"), Millis(0), Millis(100));
-        live.heard(node_id("b"), Millis(0), Millis(100));
-        live.heard(node_id("a"), Millis(50), Millis(100));
+        let mut live = HeartbeatTracker::default();
+        live.record_heartbeat(node_id("a"), Millis(0), Millis(100));
+        live.record_heartbeat(node_id("b"), Millis(0), Millis(100));
+        live.record_heartbeat(node_id("a"), Millis(50), Millis(100));
         assert_eq!(live.next_deadline(), Some(Millis(100)));
         assert_eq!(live.expire(Millis(100)), vec![node_id("b")]);
         assert_eq!(live.expire(Millis(149)), vec![]);
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn watching_does_not_prolong_a_deadline() {
-        let mut live = Liveness::default();
+        let mut live = HeartbeatTracker::default();
         live.watch(node_id("a"), Millis(0), Millis(10));
         live.watch(node_id("a"), Millis(9), Millis(10));
         assert_eq!(live.expire(Millis(10)), vec![node_id("a")]);

@@ -23,12 +23,12 @@ pub fn lost_tasks(
         |task: &Task| task.status.state >= TaskState::Accepted && !task.status.state.is_terminal();
     view.tasks_on_node(node)
         .filter(|task| accepted(task) && !has.contains(&task.id))
-        .map(|task| (task.id, ended(task, now)))
+        .map(|task| (task.id, final_status(task, now)))
         .collect()
 }
 
 /// A task that was meant to stop counts as stopped. Any other has failed.
-fn ended(task: &Task, now: Timestamp) -> TaskStatus {
+fn final_status(task: &Task, now: Timestamp) -> TaskStatus {
     let state = match task.desired > TaskState::Running {
         true => TaskState::Shutdown,
         false => TaskState::Failed,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_accepted_and_is_not_named_is_lost() {
+    fn accepted_tasks_missing_from_the_inventory_are_lost() {
         let fixture = fixture(
             "now 12:00:00
              node a ready

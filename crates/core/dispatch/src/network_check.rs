@@ -7,12 +7,12 @@ use std::net::IpAddr;
 
 use state::Snapshot;
 use types::{
-    BadPath, Condition, ConditionCode, Network, NetworkCheck, NetworkId, NodeId, PathCheck,
-    PathTrouble, TunnelCheck, encryption_port, limits,
+    BadPath, ConditionCode, Network, NetworkCheck, NetworkId, NodeCondition, NodeId, PathCheck,
+    PathProblem, TunnelCheck, encryption_port, limits,
 };
 
 /// The result of asking one node to check a network, or why there is none.
-pub type Answer = Result<NetworkCheck, String>;
+pub type NodeCheckResult = Result<NetworkCheck, String>;
 
 /// The verdict on the path from a node to a peer. Without a peer, it is about the node's own setup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,13 +43,13 @@ pub fn data_path_address(view: &Snapshot, node: NodeId) -> Option<IpAddr> {
 /// Diagnoses all paths of a network. `answers` has an entry for every member that was asked; nodes
 /// that are down are not asked.
 #[must_use]
-pub fn judge_paths(
+pub fn diagnose_paths(
     view: &Snapshot,
     network: &Network,
-    answers: &BTreeMap<NodeId, Answer>,
+    answers: &BTreeMap<NodeId, NodeCheckResult>,
 ) -> Vec<PathVerdict> {
     let members = members(view, network);
-    let judge = Judge { view, answers };
+    let judge = Diagnoser { view, answers };
     let mut all = Vec::new();
     for node in &members {
         let (node, mut own) = (*node, Vec::new());
@@ -58,7 +58,7 @@ pub fn judge_paths(
             Some(Err(problem)) => own.push(problem.clone()),
             Some(Ok(check)) => {
                 own.extend(check.problems.iter().cloned());
-                own.extend(judge.strangers(check));
+                own.extend(judge.unknown_senders(check));
             }
         }
         let verdict = |problem: String| PathVerdict { node, peer: None, found: None, problem };
@@ -75,12 +75,12 @@ pub fn judge_paths(
     all
 }
 
-struct Judge<'a> {
+struct Diagnoser<'a> {
     view: &'a Snapshot,
-    answers: &'a BTreeMap<NodeId, Answer>,
+    answers: &'a BTreeMap<NodeId, NodeCheckResult>,
 }
 
-impl Judge<'_> {
+impl Diagnoser<'_> {
     fn path(&self, node: NodeId, peer: NodeId, found: Option<&PathCheck>) -> String {
         if !self.answers.contains_key(&peer) {
             return format!("node {} is down", self.view.node_name(peer));
@@ -97,10 +97,10 @@ impl Judge<'_> {
             return problem;
         }
         if found.answered == 0 {
-            return self.silence(node, peer);
+            return self.no_reply(node, peer);
         }
-        if found.passes < found.wanted {
-            let (passes, wanted) = (found.passes, found.wanted);
+        if found.measured_mtu < found.wanted_mtu {
+            let (passes, wanted) = (found.measured_mtu, found.wanted_mtu);
             return format!(
                 "wrong MTU: packets over {passes} bytes do not pass, containers send up to \
                  {wanted}; raise the MTU of the links between, or make the network with \
@@ -123,11 +123,11 @@ impl Judge<'_> {
         tunnel: &TunnelCheck,
     ) -> Option<String> {
         // The message for a packet size problem includes the fix.
-        if found.answered > 0 && found.passes < found.wanted {
+        if found.answered > 0 && found.measured_mtu < found.wanted_mtu {
             return None;
         }
-        if !tunnel.trouble.is_empty() {
-            return Some(tunnel.trouble.clone());
+        if !tunnel.problem.is_empty() {
+            return Some(tunnel.problem.clone());
         }
         if found.answered > 0 {
             return None;
@@ -135,7 +135,7 @@ impl Judge<'_> {
         let (own, other) = (self.view.node_name(node), self.view.node_name(peer));
         let keys = |of: NodeId| self.view.node(of)?.description.data_path.encryption.as_ref();
         for (of, name) in [(node, &own), (peer, &other)] {
-            if keys(of).is_none_or(|said| said.keys.is_empty()) {
+            if keys(of).is_none_or(|output| output.keys.is_empty()) {
                 return Some(format!("no handshake: {name} has not said a key yet"));
             }
         }
@@ -177,9 +177,9 @@ impl Judge<'_> {
     }
 
     /// Explains a path with no replies, using what the other end saw.
-    fn silence(&self, node: NodeId, peer: NodeId) -> String {
+    fn no_reply(&self, node: NodeId, peer: NodeId) -> String {
         for (sender, receiver) in [(node, peer), (peer, node)] {
-            let seen = self.strangers_at(receiver);
+            let seen = self.unknown_senders_at(receiver);
             if !seen.is_empty() {
                 let (from, at, own) = (
                     self.view.node_name(sender),
@@ -199,16 +199,16 @@ impl Judge<'_> {
         format!("no answer: UDP port {port} is blocked between {own} and {other}, one way or both")
     }
 
-    fn strangers_at(&self, node: NodeId) -> String {
+    fn unknown_senders_at(&self, node: NodeId) -> String {
         match self.answers.get(&node) {
-            Some(Ok(check)) => joined(&check.strangers),
+            Some(Ok(check)) => joined(&check.unknown_senders),
             _ => String::new(),
         }
     }
 
     /// Reports packets from hosts outside the cluster, unless an unreachable peer explains them.
-    fn strangers(&self, check: &NetworkCheck) -> Option<String> {
-        let seen = joined(&check.strangers);
+    fn unknown_senders(&self, check: &NetworkCheck) -> Option<String> {
+        let seen = joined(&check.unknown_senders);
         let explained = check.paths.iter().any(|path| path.answered == 0);
         (!seen.is_empty() && !explained).then(|| {
             format!("packets of this network come from {seen}, which is no node's address: dropped")
@@ -228,32 +228,32 @@ fn joined(addresses: &[IpAddr]) -> String {
 /// Describes a node's bad paths, or returns `None` if there are none. The caller should leave out
 /// peers that are down, since they say nothing about paths.
 #[must_use]
-pub fn path_condition(view: &Snapshot, bad: &[BadPath]) -> Option<Condition> {
-    let texts: BTreeSet<String> = bad.iter().filter_map(|bad| path_words(view, bad)).collect();
+pub fn path_condition(view: &Snapshot, bad: &[BadPath]) -> Option<NodeCondition> {
+    let texts: BTreeSet<String> = bad.iter().filter_map(|bad| describe_path(view, bad)).collect();
     let (count, shown) = (texts.len(), texts.iter().take(SHOWN_MAX).cloned());
     let mut shown: Vec<String> = shown.collect();
     if count > SHOWN_MAX {
         shown.push(format!("and {} more", count - SHOWN_MAX));
     }
     let message = shown.join("; ");
-    (count > 0).then_some(Condition::new(ConditionCode::PeerPath, message))
+    (count > 0).then_some(NodeCondition::new(ConditionCode::PeerPath, message))
 }
 
 /// The text stays the same as long as the problem does.
-fn path_words(view: &Snapshot, bad: &BadPath) -> Option<String> {
+fn describe_path(view: &Snapshot, bad: &BadPath) -> Option<String> {
     let peer = view.node(bad.node)?.hostname().to_owned();
     let network = view.network(bad.network)?.spec.name.clone();
-    Some(format!("{peer} ({network}): {}", trouble_words(bad.trouble)))
+    Some(format!("{peer} ({network}): {}", describe_problem(bad.problem)))
 }
 
 /// Lists the faults of the paths on one network, each with the name of the peer.
 #[must_use]
 pub fn paths_on(view: &Snapshot, network: &Network, bad: &[BadPath]) -> Vec<String> {
     let members = members(view, network);
-    let on = bad.iter().filter(|bad| concerns(bad, network.id, &members));
+    let on = bad.iter().filter(|bad| affects(bad, network.id, &members));
     let words = |bad: &BadPath| {
         let peer = view.node(bad.node)?.hostname().to_owned();
-        Some(format!("{peer}: {}", trouble_words(bad.trouble)))
+        Some(format!("{peer}: {}", describe_problem(bad.problem)))
     };
     on.filter_map(words).collect()
 }
@@ -261,14 +261,14 @@ pub fn paths_on(view: &Snapshot, network: &Network, bad: &[BadPath]) -> Vec<Stri
 /// `true` if a bad path also affects `network`, which has these members. A peer that is silent on
 /// the network where it is watched is silent on all of them: the node that watches it then reports
 /// nothing about the others.
-pub(crate) fn concerns(bad: &BadPath, network: NetworkId, members: &BTreeSet<NodeId>) -> bool {
-    bad.network == network || (bad.trouble == PathTrouble::Silent && members.contains(&bad.node))
+pub(crate) fn affects(bad: &BadPath, network: NetworkId, members: &BTreeSet<NodeId>) -> bool {
+    bad.network == network || (bad.problem == PathProblem::Silent && members.contains(&bad.node))
 }
 
-pub(crate) fn trouble_words(trouble: PathTrouble) -> String {
-    match trouble {
-        PathTrouble::Silent => "no answer over the data path".to_owned(),
-        PathTrouble::TooLarge(bytes) => format!("packets of {bytes} bytes do not pass"),
+pub(crate) fn describe_problem(problem: PathProblem) -> String {
+    match problem {
+        PathProblem::Silent => "no answer over the data path".to_owned(),
+        PathProblem::TooLarge(bytes) => format!("packets of {bytes} bytes do not pass"),
     }
 }
 

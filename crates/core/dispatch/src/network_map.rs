@@ -11,8 +11,8 @@ mod parts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::{Event, Snapshot};
-use types::{NetworkId, NetworkMapUpdate, NodeId, OwnPart, ServiceId, TaskId};
+use state::{Snapshot, StateEvent};
+use types::{LocalNodePart, NetworkId, NetworkMapUpdate, NodeId, ServiceId, TaskId};
 
 use self::journal::Journal;
 
@@ -36,16 +36,16 @@ pub struct NetworkMap {
     /// The key generation that nodes should have, which is sent in each node's own part.
     generation: u32,
     /// Networks that have changed since the last `take_dirty`.
-    touched: BTreeSet<NetworkId>,
+    dirty_networks: BTreeSet<NetworkId>,
     /// Nodes whose own part or memberships have changed.
-    touched_nodes: BTreeSet<NodeId>,
+    dirty_nodes: BTreeSet<NodeId>,
 }
 
 /// Parts of the network map that one session was sent.
 #[derive(Debug, Default)]
 pub struct SentNetworkMap {
     any: bool,
-    own: Option<OwnPart>,
+    own: Option<LocalNodePart>,
     /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
 }
@@ -69,34 +69,36 @@ impl NetworkMap {
         for task in view.tasks() {
             self.refresh_task(view, task.id);
         }
-        for guest in view.guests() {
+        for guest in view.external_endpoints() {
             self.refresh_task(view, guest.id);
         }
     }
 
     /// Refreshes the parts that an event affects.
-    pub fn mark(&mut self, view: &Snapshot, event: &Event) {
+    pub fn apply_event(&mut self, view: &Snapshot, event: &StateEvent) {
         self.index = view.index();
         match event {
-            Event::Network(id) => self.refresh_network(view, *id),
-            Event::Service(id) => self.refresh_service(view, *id),
-            Event::Node(id) => self.refresh_node(view, *id),
-            Event::Task { task, .. } | Event::Guest(task) => self.refresh_task(view, *task),
-            Event::Cluster => self.refresh_cluster(view),
-            Event::Data(_) | Event::Images | Event::Volume(_) => {}
+            StateEvent::Network(id) => self.refresh_network(view, *id),
+            StateEvent::Service(id) => self.refresh_service(view, *id),
+            StateEvent::Node(id) => self.refresh_node(view, *id),
+            StateEvent::Task { task, .. } | StateEvent::ExternalEndpoint(task) => {
+                self.refresh_task(view, *task)
+            }
+            StateEvent::Cluster => self.refresh_cluster(view),
+            StateEvent::SecretOrConfig(_) | StateEvent::Images | StateEvent::Volume(_) => {}
         }
     }
 
     /// `true` if the network map has changes that nodes may have to be sent.
     #[must_use]
-    pub fn is_touched(&self) -> bool {
-        !(self.touched.is_empty() && self.touched_nodes.is_empty())
+    pub fn is_dirty(&self) -> bool {
+        !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
     }
 
     /// Returns the nodes that may need an update since the last call.
-    pub fn take_touched(&mut self) -> BTreeSet<NodeId> {
-        let mut nodes = std::mem::take(&mut self.touched_nodes);
-        for network in std::mem::take(&mut self.touched) {
+    pub fn take_dirty(&mut self) -> BTreeSet<NodeId> {
+        let mut nodes = std::mem::take(&mut self.dirty_nodes);
+        for network in std::mem::take(&mut self.dirty_networks) {
             if let Some(journal) = self.journals.get(&network) {
                 nodes.extend(journal.members());
             }
@@ -128,7 +130,7 @@ impl NetworkMap {
     }
 
     /// Marks a node as unresponsive, or as responsive again.
-    pub fn suspect(&mut self, view: &Snapshot, node: NodeId, suspected: bool) {
+    pub fn set_suspected(&mut self, view: &Snapshot, node: NodeId, suspected: bool) {
         let changed = match suspected {
             true => self.suspected.insert(node),
             false => self.suspected.remove(&node),
@@ -137,7 +139,7 @@ impl NetworkMap {
             return;
         }
         let tasks = view.tasks_on_node(node).map(|task| task.id);
-        for task in tasks.chain(view.guests_on_node(node).map(|guest| guest.id)) {
+        for task in tasks.chain(view.external_endpoints_on_node(node).map(|guest| guest.id)) {
             self.refresh_task(view, task);
         }
     }
@@ -148,27 +150,27 @@ impl NetworkMap {
         &self,
         view: &Snapshot,
         node: NodeId,
-        heard: &mut SentNetworkMap,
+        received: &mut SentNetworkMap,
     ) -> Option<NetworkMapUpdate> {
         let none = BTreeSet::new();
         let wanted = self.memberships.get(&node).unwrap_or(&none);
-        let missed = |(id, told): (&NetworkId, &u64)| {
-            self.journals.get(id).is_some_and(|journal| *told < journal.floor())
+        let missed = |(id, reported): (&NetworkId, &u64)| {
+            self.journals.get(id).is_some_and(|journal| *reported < journal.floor())
         };
-        if !heard.any || heard.networks.iter().any(missed) {
-            *heard = SentNetworkMap { any: true, ..SentNetworkMap::default() };
+        if !received.any || received.networks.iter().any(missed) {
+            *received = SentNetworkMap { any: true, ..SentNetworkMap::default() };
             let mut update = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
-            self.gather(view, node, wanted, heard, &mut update);
+            self.gather(view, node, wanted, received, &mut update);
             return Some(update);
         }
         let mut update = NetworkMapUpdate::default();
         let left: Vec<NetworkId> =
-            heard.networks.keys().filter(|id| !wanted.contains(id)).copied().collect();
+            received.networks.keys().filter(|id| !wanted.contains(id)).copied().collect();
         for id in left {
-            heard.networks.remove(&id);
+            received.networks.remove(&id);
             update.removed_networks.push(id);
         }
-        self.gather(view, node, wanted, heard, &mut update);
+        self.gather(view, node, wanted, received, &mut update);
         (!update.is_empty()).then_some(update)
     }
 
@@ -177,19 +179,19 @@ impl NetworkMap {
         view: &Snapshot,
         node: NodeId,
         wanted: &BTreeSet<NetworkId>,
-        heard: &mut SentNetworkMap,
+        received: &mut SentNetworkMap,
         update: &mut NetworkMapUpdate,
     ) {
         update.index = self.index;
-        let own = parts::own(view, node);
-        if own != heard.own {
-            heard.own.clone_from(&own);
+        let own = parts::local_node(view, node);
+        if own != received.own {
+            received.own.clone_from(&own);
             update.own = own;
         }
         for id in wanted {
             let Some(journal) = self.journals.get(id) else { continue };
-            let told = heard.networks.insert(*id, self.sequence);
-            journal.tell(view, node, told, update);
+            let reported = received.networks.insert(*id, self.sequence);
+            journal.append_changes(view, node, reported, update);
         }
     }
 
@@ -198,7 +200,7 @@ impl NetworkMap {
         let Some(part) = part else {
             if self.journals.remove(&id).is_some() {
                 let left = self.leave_all(id);
-                self.touched_nodes.extend(left);
+                self.dirty_nodes.extend(left);
             }
             if self.ingress == Some(id) {
                 self.ingress = None;
@@ -210,7 +212,7 @@ impl NetworkMap {
         self.sequence += 1;
         let journal = self.journals.entry(id).or_default();
         if journal.set_network(part, self.sequence) {
-            self.touched.insert(id);
+            self.dirty_networks.insert(id);
         }
         if ingress && self.ingress != Some(id) {
             self.ingress = Some(id);
@@ -228,7 +230,7 @@ impl NetworkMap {
     fn refresh_cluster(&mut self, view: &Snapshot) {
         let generation = generation(view);
         if std::mem::replace(&mut self.generation, generation) != generation {
-            self.touched_nodes.extend(view.nodes().map(|node| node.id));
+            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
         }
     }
 
@@ -243,7 +245,7 @@ impl NetworkMap {
     }
 
     fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {
-        self.touched_nodes.insert(id);
+        self.dirty_nodes.insert(id);
         let is_there = view.node(id).is_some_and(|node| node.number != 0);
         if let Some(ingress) = self.ingress {
             match is_there {
@@ -256,7 +258,7 @@ impl NetworkMap {
             let Some(journal) = self.journals.get_mut(&network) else { continue };
             self.sequence += 1;
             if journal.set_peer(id, part, self.sequence) {
-                self.touched.insert(network);
+                self.dirty_networks.insert(network);
             }
         }
         if !is_there {
@@ -276,7 +278,7 @@ impl NetworkMap {
             return;
         }
         let tasks = view.tasks_on_node(id).map(|task| task.id);
-        let tasks = tasks.chain(view.guests_on_node(id).map(|guest| guest.id));
+        let tasks = tasks.chain(view.external_endpoints_on_node(id).map(|guest| guest.id));
         let known: Vec<TaskId> = tasks.filter(|task| self.tasks.contains_key(task)).collect();
         known.into_iter().for_each(|task| self.refresh_task(view, task));
     }
@@ -307,7 +309,7 @@ impl NetworkMap {
     }
 
     fn refresh_task(&mut self, view: &Snapshot, id: TaskId) {
-        let seat = parts::seat(view, id);
+        let seat = parts::locate(view, id);
         let wanted = seat.as_ref().map(|seat| seat.networks.clone()).unwrap_or_default();
         let old = self.tasks.get(&id).cloned().unwrap_or_default();
         for network in old.iter().filter(|network| !wanted.contains(network)) {
@@ -343,7 +345,7 @@ impl NetworkMap {
         // A change of one part may have made changes of others.
         self.sequence = self.sequence.max(journal.last());
         if changed.changed() {
-            self.touched.insert(network);
+            self.dirty_networks.insert(network);
         }
         changed
     }
@@ -354,7 +356,7 @@ impl NetworkMap {
         {
             return;
         }
-        self.touched_nodes.insert(node);
+        self.dirty_nodes.insert(node);
         let part = parts::peer(view, network, node, self.mtu_of(network));
         self.record(network, |journal, at| journal.set_peer(node, part, at));
     }
@@ -362,7 +364,7 @@ impl NetworkMap {
     fn leave(&mut self, network: NetworkId, node: NodeId) {
         let was = self.memberships.get_mut(&node).is_some_and(|all| all.remove(&network));
         if was {
-            self.touched_nodes.insert(node);
+            self.dirty_nodes.insert(node);
             self.record(network, |journal, at| journal.remove_peer(node, at));
         }
         if self.memberships.get(&node).is_some_and(BTreeSet::is_empty) {

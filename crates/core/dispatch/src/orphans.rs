@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{Author, Change, ChangeSet, Ctx, Decider, Event, Plan, Snapshot};
+use state::{
+    Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Plan, Snapshot, StateEvent,
+};
 use types::limits::NODE_ORPHAN_PERIOD;
 use types::{NodeId, NodeState, TaskState, TaskStatus};
 
@@ -19,43 +21,43 @@ const DOWN: &str = "Task belonged to a node that has been down for more than 24 
 
 /// Orphans the tasks of one node at a time.
 #[derive(Debug)]
-pub struct Orphans;
+pub struct OrphanDecider;
 
-impl Decider for Orphans {
+impl Decider for OrphanDecider {
     type Key = NodeId;
     const NAME: &'static str = "orphans";
 
     fn mark_all(view: &Snapshot, dirty: &mut BTreeSet<NodeId>) {
         let mut next = view.next_node_with_tasks(None);
         while let Some(node) = next {
-            if is_silent(view, node) {
+            if is_absent(view, node) {
                 dirty.insert(node);
             }
             next = view.next_node_with_tasks(Some(node));
         }
     }
 
-    fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<NodeId>) {
+    fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<NodeId>) {
         let node = match event {
-            Event::Node(node) => Some(*node),
-            Event::Task { node, .. } => *node,
-            Event::Service(_)
-            | Event::Network(_)
-            | Event::Data(_)
-            | Event::Guest(_)
-            | Event::Images
-            | Event::Volume(_)
-            | Event::Cluster => None,
+            StateEvent::Node(node) => Some(*node),
+            StateEvent::Task { node, .. } => *node,
+            StateEvent::Service(_)
+            | StateEvent::Network(_)
+            | StateEvent::SecretOrConfig(_)
+            | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Images
+            | StateEvent::Volume(_)
+            | StateEvent::Cluster => None,
         };
-        dirty.extend(node.filter(|node| is_silent(view, *node)));
+        dirty.extend(node.filter(|node| is_absent(view, *node)));
     }
 
-    fn decide(ctx: &mut Ctx<'_>, key: NodeId) -> Plan {
+    fn decide(ctx: &mut DecisionContext<'_>, key: NodeId) -> Plan {
         let mut plan = Plan::default();
-        let error: Arc<str> = match silence(ctx.view, key) {
-            Silence::None => return plan,
-            Silence::Removed => REMOVED.into(),
-            Silence::Down(since) => {
+        let error: Arc<str> = match absence(ctx.view, key) {
+            NodeAbsence::None => return plan,
+            NodeAbsence::Removed => REMOVED.into(),
+            NodeAbsence::Down(since) => {
                 let due = since + NODE_ORPHAN_PERIOD;
                 if due > ctx.now {
                     if ctx.view.tasks_on_node(key).any(|task| !task.status.state.is_terminal()) {
@@ -78,50 +80,51 @@ impl Decider for Orphans {
         plan.more = reports.len() > TASKS_PER_PLAN_MAX;
         reports.truncate(TASKS_PER_PLAN_MAX);
         if !reports.is_empty() {
-            plan.atoms.push(ChangeSet::one(Author::Dispatch, Change::ReportTasks(reports)));
+            plan.change_sets
+                .push(ChangeSet::one(ChangeAuthor::Dispatch, Change::ReportTasks(reports)));
         }
         plan
     }
 }
 
 /// Why a node can't report on its tasks.
-enum Silence {
+enum NodeAbsence {
     None,
     Down(Timestamp),
     Removed,
 }
 
-fn silence(view: &Snapshot, node: NodeId) -> Silence {
+fn absence(view: &Snapshot, node: NodeId) -> NodeAbsence {
     match view.node(node).map(|node| &node.status) {
-        None => Silence::Removed,
-        Some(status) if status.state == NodeState::Down => Silence::Down(status.since),
-        Some(_) => Silence::None,
+        None => NodeAbsence::Removed,
+        Some(status) if status.state == NodeState::Down => NodeAbsence::Down(status.since),
+        Some(_) => NodeAbsence::None,
     }
 }
 
-fn is_silent(view: &Snapshot, node: NodeId) -> bool {
-    !matches!(silence(view, node), Silence::None)
+fn is_absent(view: &Snapshot, node: NodeId) -> bool {
+    !matches!(absence(view, node), NodeAbsence::None)
 }
 
 #[cfg(test)]
 mod tests {
-    use base::IdSource;
+    use base::IdGenerator;
     use testkit::{assert_text, fixture, print_plan};
 
     use super::*;
 
     fn check(text: &str, want: &str) {
         let fixture = fixture(text);
-        let (mut dirty, mut ids, mut out) = (BTreeSet::new(), IdSource::new(1), String::new());
-        Orphans::mark_all(&fixture.view, &mut dirty);
+        let (mut dirty, mut ids, mut out) = (BTreeSet::new(), IdGenerator::new(1), String::new());
+        OrphanDecider::mark_all(&fixture.view, &mut dirty);
         for key in dirty {
-            let mut ctx = Ctx {
+            let mut ctx = DecisionContext {
                 view: &fixture.view,
                 now: fixture.now,
                 silent: &Default::default(),
                 ids: &mut ids,
             };
-            out += &print_plan(&fixture.view, &Orphans::decide(&mut ctx, key));
+            out += &print_plan(&fixture.view, &OrphanDecider::decide(&mut ctx, key));
             out.push('\n');
         }
         assert_text(&out, want);
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_living_tasks_is_not_asked_about_again() {
+    fn a_node_without_live_tasks_is_not_revisited() {
         check(
             "now 12:00:00
              node a down since=10s

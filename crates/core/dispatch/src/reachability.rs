@@ -9,19 +9,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{Author, Snapshot};
+use state::{ChangeAuthor, Snapshot};
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Reason, Service, Task,
+    PublishMode, Service, ServiceReason, Task,
 };
 
-use crate::paths::{concerns, members, trouble_words};
+use crate::network_check::{affects, describe_problem, members};
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
 
 /// The port conflicts and broken paths that are known in the cluster.
-pub struct Hindrances<'a> {
+pub struct ReachabilityProblems<'a> {
     view: &'a Snapshot,
     /// Ports that host processes have bound, and on which nodes.
     taken: BTreeMap<(PortProtocol, u16), Vec<NodePort<'a>>>,
@@ -29,13 +29,13 @@ pub struct Hindrances<'a> {
     bad: BTreeMap<NodeId, Vec<BadPath>>,
 }
 
-impl<'a> Hindrances<'a> {
+impl<'a> ReachabilityProblems<'a> {
     #[must_use]
     pub fn new(view: &'a Snapshot, bad: BTreeMap<NodeId, Vec<BadPath>>) -> Self {
         let mut taken: BTreeMap<_, Vec<NodePort<'_>>> = BTreeMap::new();
         for node in view.nodes().filter(|node| !node.is_lost()) {
             let conditions = node.status.conditions.iter();
-            for condition in conditions.filter(|one| one.code == ConditionCode::PortTaken) {
+            for condition in conditions.filter(|item| item.code == ConditionCode::PortTaken) {
                 for binding in &condition.ports {
                     let key = (binding.protocol, binding.port);
                     taken.entry(key).or_default().push((node, binding));
@@ -47,16 +47,16 @@ impl<'a> Hindrances<'a> {
 
     /// The reasons to show in addition to those stored on the service.
     #[must_use]
-    pub fn reasons(&self, service: &Service) -> Vec<Reason> {
+    pub fn reasons(&self, service: &Service) -> Vec<ServiceReason> {
         self.ports(service).into_iter().chain(self.paths(service)).collect()
     }
 
-    fn ports(&self, service: &Service) -> Option<Reason> {
+    fn ports(&self, service: &Service) -> Option<ServiceReason> {
         let given = service.endpoint.as_deref();
         let ports = given.map_or_else(|| service.spec.ports(), |given| &given.ports);
         let (mut texts, mut all) = (Vec::new(), BTreeSet::new());
         for port in ports {
-            let nodes = self.holders(service, port);
+            let nodes = self.conflicting_nodes(service, port);
             if nodes.is_empty() {
                 continue;
             }
@@ -73,7 +73,7 @@ impl<'a> Hindrances<'a> {
     }
 
     /// The nodes where a host process has bound this port. For a mesh port, every node counts.
-    fn holders(&self, service: &Service, port: &PortSpec) -> Vec<&'a Arc<Node>> {
+    fn conflicting_nodes(&self, service: &Service, port: &PortSpec) -> Vec<&'a Arc<Node>> {
         let found = self.taken.get(&(port.protocol, port.published));
         let mut nodes: Vec<&Arc<Node>> = Vec::new();
         for (node, binding) in found.into_iter().flatten() {
@@ -95,14 +95,14 @@ impl<'a> Hindrances<'a> {
     }
 
     /// Bad paths from or to its tasks.
-    fn paths(&self, service: &Service) -> Option<Reason> {
+    fn paths(&self, service: &Service) -> Option<ServiceReason> {
         if self.bad.is_empty() {
             return None;
         }
         let mut places: BTreeMap<(NetworkId, NodeId), usize> = BTreeMap::new();
         for task in self.active(service) {
             let Some(node) = task.node else { continue };
-            for attached in task.held() {
+            for attached in task.held_network() {
                 *places.entry((attached.network, node)).or_default() += 1;
             }
         }
@@ -111,11 +111,11 @@ impl<'a> Hindrances<'a> {
         for network in networks.into_iter().filter_map(|id| self.view.network(id)) {
             let members = members(self.view, network);
             for (node, bad) in self.bad.iter().filter(|(node, _)| members.contains(node)) {
-                for bad in bad.iter().filter(|bad| concerns(bad, network.id, &members)) {
+                for bad in bad.iter().filter(|bad| affects(bad, network.id, &members)) {
                     let mut both = vec![(network.id, *node), (network.id, bad.node)];
                     both.retain(|place| places.contains_key(place));
                     if !both.is_empty() {
-                        texts.extend(self.path_words(network, *node, bad));
+                        texts.extend(self.describe_path(network, *node, bad));
                         ends.extend(both);
                     }
                 }
@@ -128,18 +128,18 @@ impl<'a> Hindrances<'a> {
     }
 
     /// Gives the same text from both ends of the path.
-    fn path_words(&self, network: &Network, node: NodeId, bad: &BadPath) -> Option<String> {
+    fn describe_path(&self, network: &Network, node: NodeId, bad: &BadPath) -> Option<String> {
         let mut names = [node, bad.node].map(|id| Some(self.view.node(id)?.hostname()));
         names.sort_unstable();
-        let [Some(one), Some(other)] = names else { return None };
+        let [Some(item), Some(other)] = names else { return None };
         let network = &network.spec.name;
-        Some(format!("{one} - {other} ({network}): {}", trouble_words(bad.trouble)))
+        Some(format!("{item} - {other} ({network}): {}", describe_problem(bad.problem)))
     }
 }
 
-fn reason(code: &str, message: String, count: usize) -> Reason {
-    Reason {
-        decider: Author::Dispatch.name().into(),
+fn reason(code: &str, message: String, count: usize) -> ServiceReason {
+    ServiceReason {
+        decider: ChangeAuthor::Dispatch.name().into(),
         code: code.into(),
         message,
         count: count as u64,
@@ -153,12 +153,12 @@ fn is_bound_to(port: &PortSpec, binding: &PortBinding) -> bool {
     let wanted = wanted.filter(|address| !address.is_unspecified());
     match (wanted, binding.address) {
         (Some(wanted), bound) => bound == Some(wanted),
-        (None, bound) => bound.is_some() == is_link(&port.host),
+        (None, bound) => bound.is_some() == is_interface(&port.host),
     }
 }
 
 /// `true` if `host` is neither empty nor an address.
-fn is_link(host: &str) -> bool {
+fn is_interface(host: &str) -> bool {
     !host.is_empty() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 

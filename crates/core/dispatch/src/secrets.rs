@@ -5,41 +5,41 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
-use types::{DataId, NodeId, ServiceId, TaskState};
+use types::{NodeId, SecretOrConfigId, ServiceId, TaskState};
 
 /// The secrets, configs and registry credentials that a session has been sent, each with its
 /// version.
 #[derive(Debug, Default)]
-pub struct SentDataFiles(BTreeMap<DataId, u64>);
+pub struct SentSecrets(BTreeMap<SecretOrConfigId, u64>);
 
 /// The secrets, configs and registry credentials that a session must be sent now, and those it must
 /// delete.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct DataFileChanges {
-    pub given: Vec<DataId>,
-    pub removed: Vec<DataId>,
+pub struct SecretChanges {
+    pub added: Vec<SecretOrConfigId>,
+    pub removed: Vec<SecretOrConfigId>,
 }
 
-impl SentDataFiles {
+impl SentSecrets {
     /// Computes the difference and counts it as sent.
-    pub fn update(&mut self, view: &Snapshot, node: NodeId) -> DataFileChanges {
+    pub fn update(&mut self, view: &Snapshot, node: NodeId) -> SecretChanges {
         let needed = needed(view, node);
-        let removed: Vec<DataId> =
+        let removed: Vec<SecretOrConfigId> =
             self.0.keys().filter(|id| !needed.contains(id)).copied().collect();
         self.0.retain(|id, _| !removed.contains(id));
         let versions = needed.into_iter().filter_map(|id| Some((id, version(view, id)?)));
         let given = versions.filter(|(id, version)| self.0.insert(*id, *version) != Some(*version));
-        DataFileChanges { given: given.map(|(id, _)| id).collect(), removed }
+        SecretChanges { added: given.map(|(id, _)| id).collect(), removed }
     }
 }
 
 /// A service's registry credentials use the service's ID, and change with its spec.
-fn version(view: &Snapshot, id: DataId) -> Option<u64> {
+fn version(view: &Snapshot, id: SecretOrConfigId) -> Option<u64> {
     let login = || Some(view.service(ServiceId(id.0))?.meta.spec_version);
     view.data(id).map(|data| data.meta.version).or_else(login)
 }
 
-fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<DataId> {
+fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<SecretOrConfigId> {
     let may_run = view.tasks_on_node(node).filter(|task| {
         let state = task.status.state;
         state >= TaskState::Assigned && !state.is_terminal() && task.desired <= TaskState::Running
@@ -50,7 +50,8 @@ fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<DataId> {
         let Some(revision) = view.revision(service, number) else { continue };
         needed.extend(revision.spec.container.files().map(|file| file.id));
         let known = view.service(service).map(|known| &known.spec.task.container.registry_auth);
-        needed.extend(known.filter(|login| !login.0.is_empty()).map(|_| DataId(service.0)));
+        needed
+            .extend(known.filter(|login| !login.0.is_empty()).map(|_| SecretOrConfigId(service.0)));
     }
     needed
 }
@@ -59,22 +60,30 @@ fn needed(view: &Snapshot, node: NodeId) -> BTreeSet<DataId> {
 mod tests {
     use std::sync::Arc;
 
-    use state::{Author, Change};
+    use state::{Change, ChangeAuthor};
     use testkit::{apply, fixture, node_id, service_id};
-    use types::{DataContent, DataKind, DataSpec, FileReference};
+    use types::{FileReference, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes};
 
     use super::*;
 
     #[test]
-    fn only_nodes_that_run_its_users_are_given_a_secret() {
+    fn a_secret_is_sent_only_to_nodes_that_use_it() {
         let mut view = fixture("node a ready\nnode b ready\nservice web replicas=1").view;
-        let id = DataId::MAX;
+        let id = SecretOrConfigId::MAX;
         let spec = |text: &str| {
-            let content = DataContent(text.as_bytes().to_vec());
-            Arc::new(DataSpec { name: "key".into(), content, ..DataSpec::default() })
+            let content = SensitiveBytes(text.as_bytes().to_vec());
+            Arc::new(SecretOrConfigSpec {
+                name: "key".into(),
+                content,
+                ..SecretOrConfigSpec::default()
+            })
         };
-        let create = Change::CreateData { id, kind: DataKind::Secret, spec: spec("one") };
-        apply(&mut view, Author::Api, create);
+        let create = Change::CreateSecretOrConfig {
+            id,
+            kind: SecretOrConfigKind::Secret,
+            spec: spec("one"),
+        };
+        apply(&mut view, ChangeAuthor::Api, create);
         let service = view.service(service_id("web")).unwrap().clone();
         let mut changed = (*service.spec).clone();
         changed.task.container.secrets = vec![FileReference {
@@ -88,10 +97,10 @@ mod tests {
         }];
         let (service, expect) = (service.id, service.meta.spec_version);
         let change = Change::UpdateService { id: service, expect, spec: changed.into() };
-        apply(&mut view, Author::Api, change);
+        apply(&mut view, ChangeAuthor::Api, change);
         let revision = view.service(service).unwrap().revision;
-        let (mut on_a, mut on_b) = (SentDataFiles::default(), SentDataFiles::default());
-        assert_eq!(on_a.update(&view, node_id("a")), DataFileChanges::default());
+        let (mut on_a, mut on_b) = (SentSecrets::default(), SentSecrets::default());
+        assert_eq!(on_a.update(&view, node_id("a")), SecretChanges::default());
         let create = Change::CreateTasks {
             service,
             revision,
@@ -100,20 +109,20 @@ mod tests {
             slots: vec![(1, 1)],
             nodes: Vec::new(),
         };
-        apply(&mut view, Author::Orchestrator, create);
+        apply(&mut view, ChangeAuthor::Orchestrator, create);
         let task = view.tasks().next().unwrap().id;
-        apply(&mut view, Author::Allocator, Change::AdmitTasks(vec![task]));
-        apply(&mut view, Author::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
-        assert_eq!(on_a.update(&view, node_id("a")).given, [id]);
-        assert_eq!(on_a.update(&view, node_id("a")), DataFileChanges::default());
-        assert_eq!(on_b.update(&view, node_id("b")), DataFileChanges::default());
+        apply(&mut view, ChangeAuthor::Allocator, Change::AdmitTasks(vec![task]));
+        apply(&mut view, ChangeAuthor::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
+        assert_eq!(on_a.update(&view, node_id("a")).added, [id]);
+        assert_eq!(on_a.update(&view, node_id("a")), SecretChanges::default());
+        assert_eq!(on_b.update(&view, node_id("b")), SecretChanges::default());
         let expect = view.data(id).unwrap().meta.spec_version;
-        let update = Change::UpdateData { id, expect, spec: spec("two") };
-        apply(&mut view, Author::Api, update);
-        assert_eq!(on_a.update(&view, node_id("a")).given, [id], "it has new content");
+        let update = Change::UpdateSecretOrConfig { id, expect, spec: spec("two") };
+        apply(&mut view, ChangeAuthor::Api, update);
+        assert_eq!(on_a.update(&view, node_id("a")).added, [id], "it has new content");
         let desired = TaskState::Shutdown;
-        let stop = Change::DesireTasks { desired, tasks: vec![task] };
-        apply(&mut view, Author::Orchestrator, stop);
+        let stop = Change::SetDesiredState { desired, tasks: vec![task] };
+        apply(&mut view, ChangeAuthor::Orchestrator, stop);
         assert_eq!(on_a.update(&view, node_id("a")).removed, [id]);
     }
 }

@@ -7,19 +7,19 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{Author, Change, ChangeSet, Snapshot, Stamp};
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
 use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
 
 /// A task that the backup doesn't contain, as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Survivor {
+pub struct UnknownTask {
     pub task: Task,
     pub service_name: Arc<str>,
     pub service_labels: Arc<Labels>,
     pub spec: Arc<TaskSpec>,
 }
 
-impl Survivor {
+impl UnknownTask {
     #[must_use]
     pub fn adoption(&self) -> Change {
         Change::AdoptTask { task: Box::new(self.task.clone()), spec: Arc::clone(&self.spec) }
@@ -33,8 +33,8 @@ impl Survivor {
     }
 
     /// Adopts the task in `view`, a working copy, or explains why it stays unknown.
-    pub fn try_adoption(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
-        let restored = view.restoration().ok_or("the swarm was not restored")?;
+    pub fn try_adopt(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
+        let restored = view.restore_info().ok_or("the swarm was not restored")?;
         let service = view.service(self.task.service).ok_or("its service is not in the file")?;
         if service.spec.mode.is_job() {
             return Err("it is of a later run of its job".into());
@@ -70,9 +70,9 @@ impl Survivor {
         if view.tasks_of_service(service.id).any(is_rival) {
             return Err("another task runs in its place".into());
         }
-        let stamp = Stamp { index: view.index() + 1, time: view.time() };
-        let atom = ChangeSet::one(Author::Dispatch, self.adoption());
-        view.apply(stamp, &atom, &mut Vec::new()).map_err(|refusal| refusal.to_string())
+        let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
+        let atom = ChangeSet::one(ChangeAuthor::Dispatch, self.adoption());
+        view.apply(stamp, &atom, &mut Vec::new()).map_err(|rejection| rejection.to_string())
     }
 }
 
@@ -94,13 +94,13 @@ mod tests {
         let view = file.view.restored(9, file.now);
         let known = (**view.tasks().next().unwrap()).clone();
         let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
-        let honest = Survivor {
+        let honest = UnknownTask {
             spec: Arc::clone(&view.revision(known.service, known.revision).unwrap().spec),
             task: Task { id: TaskId::MAX, slot: Slot::Replica(2), status, ..known },
             service_name: "web".into(),
             service_labels: Arc::default(),
         };
-        assert_eq!(honest.try_adoption(&mut view.clone(), file.now), Ok(()));
+        assert_eq!(honest.try_adopt(&mut view.clone(), file.now), Ok(()));
 
         let mut other_image = honest.clone();
         Arc::make_mut(&mut other_image.spec).container.image = "other".into();
@@ -114,8 +114,8 @@ mod tests {
             (misplaced, file.now, "may not run on this node"),
             (honest, file.now + limits::RESTORE_WINDOW, "more than 6 hours ago"),
         ] {
-            let refusal = survivor.try_adoption(&mut view.clone(), now).unwrap_err();
-            assert!(refusal.contains(reason), "{refusal}");
+            let rejection = survivor.try_adopt(&mut view.clone(), now).unwrap_err();
+            assert!(rejection.contains(reason), "{rejection}");
         }
     }
 }

@@ -11,15 +11,15 @@ use serde_json::Value;
 
 /// The steps that a build may still spend on planning. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Budget(Arc<AtomicUsize>);
+pub struct PlanningBudget(Arc<AtomicUsize>);
 
-impl Default for Budget {
+impl Default for PlanningBudget {
     fn default() -> Self {
         Self::new(STEPS_MAX)
     }
 }
 
-impl Budget {
+impl PlanningBudget {
     #[must_use]
     pub fn new(steps: usize) -> Self {
         Self(Arc::new(AtomicUsize::new(steps)))

@@ -3,12 +3,12 @@
 use serde::Serialize;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Mode {
+pub enum Chmod {
     Octal(u32),
     Symbolic(String),
 }
 
-impl Mode {
+impl Chmod {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match u32::from_str_radix(text, 8) {
             Ok(bits @ 0..=0o7777) => Ok(Self::Octal(bits)),

@@ -4,53 +4,53 @@ use std::fmt;
 
 /// First and last line of an instruction, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Lines {
+pub struct LineRange {
     pub first: u32,
     pub last: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Error {
+pub struct DockerfileError {
     pub message: String,
-    pub lines: Option<Lines>,
+    pub lines: Option<LineRange>,
 }
 
-impl Lines {
+impl LineRange {
     pub(crate) fn one(line: u32) -> Self {
         Self { first: line, last: line }
     }
 
-    pub(crate) fn error(self, message: impl Into<String>) -> Error {
-        Error { message: message.into(), lines: (self.first > 0).then_some(self) }
+    pub(crate) fn error(self, message: impl Into<String>) -> DockerfileError {
+        DockerfileError { message: message.into(), lines: (self.first > 0).then_some(self) }
     }
 }
 
-impl Error {
+impl DockerfileError {
     /// Sets the lines, unless the error already has them.
-    pub(crate) fn at(self, lines: Lines) -> Self {
+    pub(crate) fn at(self, lines: LineRange) -> Self {
         Self { lines: self.lines.or(Some(lines)), ..self }
     }
 }
 
-impl From<String> for Error {
+impl From<String> for DockerfileError {
     fn from(message: String) -> Self {
         Self { message, lines: None }
     }
 }
 
-impl From<&str> for Error {
+impl From<&str> for DockerfileError {
     fn from(message: &str) -> Self {
         message.to_owned().into()
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for DockerfileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for DockerfileError {}
 
 /// ` (did you mean X?)` for the nearest known word, or nothing. `sign` goes before the word.
 pub(crate) fn suggestion<'a>(

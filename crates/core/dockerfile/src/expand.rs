@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::str::Chars;
 
-use crate::budget::{BYTES_PER_STEP, Budget, ITEM_STEPS};
+use crate::budget::{BYTES_PER_STEP, ITEM_STEPS, PlanningBudget};
 use crate::glob::Glob;
 
 /// Variables in the order of their first definition.
 #[derive(Clone, Debug)]
 pub(crate) struct Variables {
     pairs: Vec<(String, String)>,
-    budget: Budget,
+    budget: PlanningBudget,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Style {
+pub(crate) enum ExpandStyle {
     Word,
     /// Quotes are text.
     Heredoc,
@@ -27,7 +27,7 @@ pub(crate) enum Style {
 }
 
 impl Variables {
-    pub(crate) fn of(entries: &[String], budget: &Budget) -> Self {
+    pub(crate) fn from_entries(entries: &[String], budget: &PlanningBudget) -> Self {
         let pairs = entries.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
         let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Self { pairs, budget: budget.clone() }
@@ -70,13 +70,13 @@ impl Variables {
     pub(crate) fn expand(
         &self,
         text: &str,
-        (style, escape): (Style, char),
+        (style, escape): (ExpandStyle, char),
         used: &mut BTreeSet<String>,
     ) -> Result<String, String> {
         self.budget.record(text.len());
         let mut lexer =
             Lexer { rest: text.chars().peekable(), variables: self, style, escape, used, depth: 0 };
-        let keeps_escapes = style == Style::Display;
+        let keeps_escapes = style == ExpandStyle::Display;
         lexer
             .until(None, keeps_escapes)
             .map_err(|problem| format!("failed to process {text:?}: {problem}"))
@@ -104,7 +104,7 @@ pub(crate) fn split_words(text: &str, escape: char) -> Vec<&str> {
 struct Lexer<'a> {
     rest: Peekable<Chars<'a>>,
     variables: &'a Variables,
-    style: Style,
+    style: ExpandStyle,
     escape: char,
     used: &'a mut BTreeSet<String>,
     depth: u32,
@@ -119,7 +119,7 @@ impl Lexer<'_> {
         }
         let (mut out, escape) = (String::new(), self.escape);
         let bytes_max =
-            if self.style == Style::Heredoc { crate::FILE_BYTES_MAX } else { BYTES_MAX };
+            if self.style == ExpandStyle::Heredoc { crate::FILE_BYTES_MAX } else { BYTES_MAX };
         while let Some(c) = self.rest.next() {
             match (c, end) {
                 _ if Some(c) == end => {
@@ -135,7 +135,7 @@ impl Lexer<'_> {
                 _ if c == escape => {
                     out.extend(keeps_escapes.then_some(c).into_iter().chain(self.rest.next()));
                 }
-                ('"' | '\'', _) if self.style == Style::Word => {
+                ('"' | '\'', _) if self.style == ExpandStyle::Word => {
                     out.push_str(&self.until(Some(c), keeps_escapes)?);
                 }
                 _ => out.push(c),
@@ -168,11 +168,11 @@ impl Lexer<'_> {
         let value = self.variables.get(&name);
         self.variables.budget.spend(ITEM_STEPS)?;
         if is_braced && self.rest.next_if_eq(&'}').is_none() {
-            return self.modified(&name, value);
+            return self.apply_modifier(&name, value);
         }
         Ok(match (value, self.style) {
-            (None, Style::Display) if is_braced => format!("${{{name}}}"),
-            (None, Style::Display) => format!("${name}"),
+            (None, ExpandStyle::Display) if is_braced => format!("${{{name}}}"),
+            (None, ExpandStyle::Display) => format!("${name}"),
             _ => value.unwrap_or_default().to_owned(),
         })
     }
@@ -187,11 +187,11 @@ impl Lexer<'_> {
         std::iter::from_fn(|| self.rest.next_if(fits)).collect()
     }
 
-    fn modified(&mut self, name: &str, value: Option<&str>) -> Result<String, String> {
+    fn apply_modifier(&mut self, name: &str, value: Option<&str>) -> Result<String, String> {
         let colon = if self.rest.next_if_eq(&':').is_some() { ":" } else { "" };
         let modifier = self.rest.next().unwrap_or(char::REPLACEMENT_CHARACTER);
         if colon.is_empty() && "#%/".contains(modifier) {
-            return self.edited(modifier, value.unwrap_or_default());
+            return self.apply_pattern(modifier, value.unwrap_or_default());
         }
         if !"-+?".contains(modifier) {
             return Err(format!("unsupported modifier ({colon}{modifier}) in substitution"));
@@ -207,7 +207,7 @@ impl Lexer<'_> {
     }
 
     /// Cuts or replaces a part of the value.
-    fn edited(&mut self, modifier: char, value: &str) -> Result<String, String> {
+    fn apply_pattern(&mut self, modifier: char, value: &str) -> Result<String, String> {
         let is_doubled = self.rest.next_if_eq(&modifier).is_some();
         let pattern = self.until(Some(if modifier == '/' { '/' } else { '}' }), true)?;
         let starts = if modifier == '/' && pattern.contains('*') { value.len() } else { 1 };
@@ -217,7 +217,7 @@ impl Lexer<'_> {
         }
         // A replacement starts a new scan at every character.
         self.variables.budget.spend(steps + pattern.len() + value.len() * ITEM_STEPS)?;
-        let glob = Glob::of_value(&pattern);
+        let glob = Glob::for_value(&pattern);
         let pick =
             |ends: Vec<usize>| *if is_doubled { ends.last() } else { ends.first() }.unwrap_or(&0);
         Ok(match modifier {

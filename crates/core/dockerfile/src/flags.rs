@@ -49,7 +49,7 @@ impl Flags {
         Ok(self.list(name)?.pop().unwrap_or_default())
     }
 
-    pub(crate) fn switch(&self, name: &str) -> Result<Option<bool>, String> {
+    pub(crate) fn get_bool(&self, name: &str) -> Result<Option<bool>, String> {
         self.check_once(name)?;
         let read = |value: &Option<String>| {
             let value = value.as_deref().unwrap_or("true");

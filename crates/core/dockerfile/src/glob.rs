@@ -34,7 +34,7 @@ impl Glob {
     ///
     /// # Errors
     /// A bracket is not closed.
-    pub fn of_path(pattern: &str) -> Result<Self, String> {
+    pub fn for_path(pattern: &str) -> Result<Self, String> {
         let (mut chars, mut tokens) = (pattern.chars().peekable(), Vec::new());
         let wrong = || format!("syntax error in pattern {pattern:?}");
         while let Some(c) = chars.next() {
@@ -56,7 +56,7 @@ impl Glob {
     }
 
     /// `*` and `?`, which match slashes too.
-    pub(crate) fn of_value(pattern: &str) -> Self {
+    pub(crate) fn for_value(pattern: &str) -> Self {
         let mut chars = pattern.chars();
         let token = || {
             Some(match chars.next()? {
@@ -93,14 +93,14 @@ impl Glob {
 
     /// `true` if it matches the path or a directory above it.
     #[must_use]
-    pub fn covers(&self, path: &str) -> bool {
+    pub fn matches_path_or_parent(&self, path: &str) -> bool {
         let is_boundary = |end: &usize| matches!(path.as_bytes().get(*end), None | Some(b'/'));
         self.scan(path.chars()).ends.iter().any(is_boundary)
     }
 
     /// `true` if it could match something inside the directory.
     #[must_use]
-    pub fn reaches_below(&self, dir: &str) -> bool {
+    pub fn may_match_below(&self, dir: &str) -> bool {
         self.scan(dir.chars().chain(['/'])).read_bytes > dir.len()
     }
 

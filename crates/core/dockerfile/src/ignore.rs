@@ -9,7 +9,7 @@ use crate::glob::Glob;
 
 /// Patterns, each with `true` for an exception.
 #[derive(Clone, Debug, Default)]
-pub struct Patterns(Vec<(Glob, bool)>);
+pub struct IgnorePatterns(Vec<(Glob, bool)>);
 
 /// The patterns of a `.dockerignore`.
 #[must_use]
@@ -24,15 +24,15 @@ pub fn parse_ignore_file(bytes: &[u8]) -> Vec<String> {
     lines.filter(|line| !line.is_empty()).map(pattern).collect()
 }
 
-impl Patterns {
+impl IgnorePatterns {
     /// # Errors
     /// A pattern is malformed.
     pub fn new(patterns: &[String]) -> Result<Self, String> {
-        let one = |pattern: &String| {
+        let item = |pattern: &String| {
             let path = pattern.strip_prefix('!');
-            Ok((Glob::of_path(&clean(path.unwrap_or(pattern)))?, path.is_some()))
+            Ok((Glob::for_path(&clean(path.unwrap_or(pattern)))?, path.is_some()))
         };
-        patterns.iter().map(one).collect::<Result<_, _>>().map(Self)
+        patterns.iter().map(item).collect::<Result<_, _>>().map(Self)
     }
 
     /// The most steps that matching a path of this length takes.
@@ -45,7 +45,7 @@ impl Patterns {
     pub fn excludes(&self, path: &str) -> bool {
         self.0
             .iter()
-            .rfind(|(glob, _)| glob.covers(path))
+            .rfind(|(glob, _)| glob.matches_path_or_parent(path))
             .is_some_and(|(_, is_exception)| !is_exception)
     }
 
@@ -53,6 +53,9 @@ impl Patterns {
     #[must_use]
     pub fn excludes_tree(&self, path: &str) -> bool {
         self.excludes(path)
-            && !self.0.iter().any(|(glob, is_exception)| *is_exception && glob.reaches_below(path))
+            && !self
+                .0
+                .iter()
+                .any(|(glob, is_exception)| *is_exception && glob.may_match_below(path))
     }
 }

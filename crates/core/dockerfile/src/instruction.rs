@@ -3,10 +3,10 @@
 //! Every error that doesn't depend on a variable is reported here, even in a stage that is never
 //! built.
 
-use crate::error::{Error, suggestion};
+use crate::error::{DockerfileError, suggestion};
 use crate::expand::split_words;
 use crate::flags::Flags;
-use crate::lines::{self, Directives, Heredoc, Line, first_word, join_heredoc_words};
+use crate::lines::{self, Directives, Heredoc, LogicalLine, first_word, join_heredoc_words};
 use crate::mount::MountSpec;
 use crate::setting::{CommandLine, Pairs, Setting, one_argument};
 
@@ -14,12 +14,12 @@ use crate::setting::{CommandLine, Pairs, Setting, one_argument};
 pub(crate) struct Instruction {
     /// In upper case.
     pub(crate) keyword: String,
-    pub(crate) command: Command,
-    pub(crate) line: Line,
+    pub(crate) command: InstructionKind,
+    pub(crate) line: LogicalLine,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Command {
+pub(crate) enum InstructionKind {
     From(FromArgs),
     Arg(Vec<(String, Option<String>)>),
     Maintainer(String),
@@ -63,15 +63,15 @@ pub(crate) struct RunArgs {
 }
 
 impl Instruction {
-    pub(crate) fn parse(line: Line, escape: char) -> Result<Self, Error> {
+    pub(crate) fn parse(line: LogicalLine, escape: char) -> Result<Self, DockerfileError> {
         let (written, rest) = first_word(&line.text);
         let (keyword, (flags, rest)) = (written.to_uppercase(), Flags::split(rest, escape));
         let command = match keyword.as_str() {
-            "FROM" => FromArgs::parse(&flags, rest).map(Command::From),
-            "COPY" | "ADD" => CopyArgs::parse(&keyword, &flags, rest).map(Command::Copy),
-            "RUN" => RunArgs::parse(&flags, rest).map(Command::Run),
+            "FROM" => FromArgs::parse(&flags, rest).map(InstructionKind::From),
+            "COPY" | "ADD" => CopyArgs::parse(&keyword, &flags, rest).map(InstructionKind::Copy),
+            "RUN" => RunArgs::parse(&flags, rest).map(InstructionKind::Run),
             "MAINTAINER" => {
-                flags.allow(&[]).and(one_argument(&keyword, rest)).map(Command::Maintainer)
+                flags.allow(&[]).and(one_argument(&keyword, rest)).map(InstructionKind::Maintainer)
             }
             "ARG" => {
                 let arg = |word: &str| match word.split_once('=') {
@@ -79,18 +79,19 @@ impl Instruction {
                     None => (word.to_owned(), None),
                 };
                 let args: Vec<_> = split_words(rest, escape).into_iter().map(arg).collect();
-                check_names(&keyword, &flags, &args).map(|()| Command::Arg(args))
+                check_names(&keyword, &flags, &args).map(|()| InstructionKind::Arg(args))
             }
             "ENV" | "LABEL" => {
                 let all = Pairs::parse(&keyword, rest, escape)
                     .map_err(|problem| line.lines.error(problem))?;
                 let setting = if keyword == "ENV" { Setting::Env } else { Setting::Label };
-                check_names(&keyword, &flags, &all.pairs).map(|()| Command::Setting(setting(all)))
+                check_names(&keyword, &flags, &all.pairs)
+                    .map(|()| InstructionKind::Setting(setting(all)))
             }
             _ => Setting::parse(&keyword, &flags, rest, &line).and_then(|setting| {
                 let hint = || suggestion(&keyword, "", KEYWORDS.split(' '));
                 setting
-                    .map(Command::Setting)
+                    .map(InstructionKind::Setting)
                     .ok_or_else(|| format!("unknown instruction: {written}{}", hint()))
             }),
         };
@@ -102,7 +103,7 @@ impl Instruction {
     }
 
     /// Instructions outside a Dockerfile: ONBUILD triggers.
-    pub(crate) fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
+    pub(crate) fn parse_all(text: &str) -> Result<Vec<Self>, DockerfileError> {
         let lines = lines::split(text, &Directives::default())?;
         lines.into_iter().map(|line| Self::parse(line, '\\')).collect()
     }
@@ -167,10 +168,10 @@ impl CopyArgs {
             chmod: flags.text("chmod")?,
             checksum: flags.text("checksum")?,
             exclude: flags.list("exclude")?,
-            link: flags.switch("link")?.unwrap_or_default(),
-            parents: flags.switch("parents")?.unwrap_or_default(),
-            keep_git_dir: flags.switch("keep-git-dir")?.unwrap_or_default(),
-            unpack: flags.switch("unpack")?,
+            link: flags.get_bool("link")?.unwrap_or_default(),
+            parents: flags.get_bool("parents")?.unwrap_or_default(),
+            keep_git_dir: flags.get_bool("keep-git-dir")?.unwrap_or_default(),
+            unpack: flags.get_bool("unpack")?,
         })
     }
 }

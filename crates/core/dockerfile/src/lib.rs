@@ -5,17 +5,17 @@
 //! messages match BuildKit's, as recorded in `tests/builds/dockerfiles`.
 
 mod budget;
-mod check;
+mod chmod;
 mod error;
 mod expand;
-mod file;
 mod flags;
 mod glob;
 mod ignore;
 mod instruction;
 mod lines;
-mod mode;
+mod lint;
 mod mount;
+mod parser;
 pub mod plan;
 mod planner;
 mod platform;
@@ -24,14 +24,16 @@ pub mod report;
 mod scope;
 mod setting;
 
-pub use budget::Budget;
-pub use check::{Checks, Rule, Warning};
-pub use error::{Error, Lines};
-pub use file::{Dockerfile, FILE_BYTES_MAX};
+pub use budget::PlanningBudget;
+pub use chmod::Chmod;
+pub use error::{DockerfileError, LineRange};
 pub use glob::{Glob, has_wildcard};
-pub use ignore::{Patterns, parse_ignore_file};
-pub use mode::Mode;
-pub use planner::{BaseImage, Decision, Facts, ImageRequest, Options, Stages, decide};
-pub use platform::Platform;
+pub use ignore::{IgnorePatterns, parse_ignore_file};
+pub use lint::{LintRule, LintWarning, Linter};
+pub use parser::{Dockerfile, FILE_BYTES_MAX};
+pub use planner::{
+    BaseImage, ImageRequest, PlanInputs, PlanOutcome, PlannerOptions, StageSelection, plan_build,
+};
+pub use platform::ImagePlatform;
 pub use remote::{GitSource, is_url, redacted, split_login};
 pub use scope::apply_changes;

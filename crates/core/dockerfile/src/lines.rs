@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::str::SplitInclusive;
 
-use crate::error::{Error, Lines};
+use crate::error::{DockerfileError, LineRange};
 use crate::expand::split_words;
 use crate::flags::Flags;
 
 /// One instruction with its continuations joined.
 #[derive(Clone, Debug)]
-pub(crate) struct Line {
+pub(crate) struct LogicalLine {
     pub(crate) text: String,
     pub(crate) heredocs: Vec<Heredoc>,
-    pub(crate) lines: Lines,
+    pub(crate) lines: LineRange,
     /// Comments directly above it, without their `#`.
     pub(crate) comments: Vec<String>,
     pub(crate) has_empty_continuation: bool,
@@ -32,10 +32,10 @@ pub(crate) struct Heredoc {
 
 /// The comments at the top of a file that steer the parser.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Directives(BTreeMap<String, (String, Lines)>);
+pub(crate) struct Directives(BTreeMap<String, (String, LineRange)>);
 
 impl Directives {
-    pub(crate) fn parse(text: &str) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &str) -> Result<Self, DockerfileError> {
         let mut found = BTreeMap::new();
         for (before, line) in (0..).zip(text.lines()) {
             let pair = line.trim().strip_prefix('#').and_then(|rest| rest.split_once('='));
@@ -44,19 +44,19 @@ impl Directives {
             if value.is_empty() || !["syntax", "escape", "check"].contains(&name.as_str()) {
                 break;
             }
-            let wrong = |message: String| Err(Lines::one(before).error(message));
+            let wrong = |message: String| Err(LineRange::one(before).error(message));
             if found.contains_key(&name) {
                 return wrong(format!("only one {name} parser directive can be used"));
             }
             if name == "escape" && value != "`" && value != "\\" {
                 return wrong(format!("invalid escape token '{value}' does not match ` or \\"));
             }
-            found.insert(name, (value.to_owned(), Lines::one(before + 1)));
+            found.insert(name, (value.to_owned(), LineRange::one(before + 1)));
         }
         Ok(Self(found))
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<(&str, Lines)> {
+    pub(crate) fn get(&self, name: &str) -> Option<(&str, LineRange)> {
         self.0.get(name).map(|(value, lines)| (value.as_str(), *lines))
     }
 
@@ -88,7 +88,7 @@ impl Heredoc {
 
 /// A command with its heredocs, as it was written.
 pub(crate) fn with_heredocs(command: &str, heredocs: &[Heredoc]) -> String {
-    let bodies = heredocs.iter().map(|one| format!("\n{}{}", one.content, one.name));
+    let bodies = heredocs.iter().map(|item| format!("\n{}{}", item.content, item.name));
     std::iter::once(command.to_owned()).chain(bodies).collect()
 }
 
@@ -109,7 +109,10 @@ pub(crate) fn first_word(text: &str) -> (&str, &str) {
     (word, rest.trim())
 }
 
-pub(crate) fn split(text: &str, directives: &Directives) -> Result<Vec<Line>, Error> {
+pub(crate) fn split(
+    text: &str,
+    directives: &Directives,
+) -> Result<Vec<LogicalLine>, DockerfileError> {
     let mut reader =
         Reader { rest: text.split_inclusive('\n'), number: 0, escape: directives.escape() };
     let (mut all, mut comments) = (Vec::new(), Vec::new());
@@ -140,18 +143,22 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<Option<&'a str>, Error> {
+    fn next(&mut self) -> Result<Option<&'a str>, DockerfileError> {
         let line = self.rest.next();
         if line.is_some_and(|line| line.len() > LINE_BYTES_MAX) {
             let message =
                 format!("dockerfile line greater than max allowed size of {LINE_BYTES_MAX}");
-            return Err(Lines::one(self.number).error(message));
+            return Err(LineRange::one(self.number).error(message));
         }
         self.number += u32::from(line.is_some());
         Ok(line)
     }
 
-    fn instruction(&mut self, line: &str, comments: Vec<String>) -> Result<Line, Error> {
+    fn instruction(
+        &mut self,
+        line: &str,
+        comments: Vec<String>,
+    ) -> Result<LogicalLine, DockerfileError> {
         let (first, mut text, mut has_empty_continuation) = (self.number, String::new(), false);
         let mut goes_on = self.append(&mut text, line);
         while goes_on && let Some(line) = self.next()? {
@@ -165,7 +172,7 @@ impl<'a> Reader<'a> {
         let mut heredocs = opened_heredocs(&text, self.escape);
         for heredoc in &mut heredocs {
             loop {
-                let open = Lines { first, last: self.number };
+                let open = LineRange { first, last: self.number };
                 let line = self.next()?.ok_or_else(|| open.error("unterminated heredoc"))?;
                 if heredoc.unindented(line).trim_end_matches(['\r', '\n']) == heredoc.name {
                     break;
@@ -173,8 +180,8 @@ impl<'a> Reader<'a> {
                 heredoc.content.push_str(line);
             }
         }
-        let lines = Lines { first, last: self.number };
-        Ok(Line { text, heredocs, lines, comments, has_empty_continuation })
+        let lines = LineRange { first, last: self.number };
+        Ok(LogicalLine { text, heredocs, lines, comments, has_empty_continuation })
     }
 
     /// Returns `true` if the next line continues this one.

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::error::{Error, Lines};
+use crate::error::{DockerfileError, LineRange};
 use crate::flags::parse_bool;
 
 /// Named as in Docker's documentation, because users write these names in `# check=skip=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rule {
+pub enum LintRule {
     ConsistentInstructionCasing,
     CopyIgnoredFile,
     DuplicateStageName,
@@ -36,29 +36,29 @@ pub enum Rule {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Warning {
-    pub lines: Lines,
-    pub rule: Rule,
+pub struct LintWarning {
+    pub lines: LineRange,
+    pub rule: LintRule,
     pub message: String,
 }
 
 /// Collects the warnings for one Dockerfile.
 #[derive(Clone, Debug, Default)]
-pub struct Checks {
-    config: Config,
+pub struct Linter {
+    config: LintConfig,
     /// From a `# check=` above one instruction, by its first line.
-    local: BTreeMap<u32, Config>,
-    warnings: BTreeSet<Warning>,
+    local: BTreeMap<u32, LintConfig>,
+    warnings: BTreeSet<LintWarning>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Config {
+struct LintConfig {
     skipped: BTreeSet<String>,
     experimental: BTreeSet<String>,
     is_error: bool,
 }
 
-impl Rule {
+impl LintRule {
     #[must_use]
     pub fn name(self) -> String {
         format!("{self:?}")
@@ -74,20 +74,20 @@ impl Rule {
     }
 }
 
-impl std::fmt::Display for Warning {
+impl std::fmt::Display for LintWarning {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {} (line {})", self.rule.name(), self.message, self.lines.first)
     }
 }
 
-impl Checks {
+impl Linter {
     /// In the order of their lines.
-    pub fn warnings(&self) -> impl Iterator<Item = &Warning> {
+    pub fn warnings(&self) -> impl Iterator<Item = &LintWarning> {
         self.warnings.iter()
     }
 
     /// Fails if there are warnings and the file sets `error=true`.
-    pub fn verdict(&self) -> Result<(), Error> {
+    pub fn verdict(&self) -> Result<(), DockerfileError> {
         let rules: BTreeSet<String> = self.warnings().map(|warning| warning.rule.name()).collect();
         if !self.config.is_error || rules.is_empty() {
             return Ok(());
@@ -96,24 +96,26 @@ impl Checks {
     }
 
     pub(crate) fn configure(&mut self, text: &str) -> Result<(), String> {
-        self.config = Config::parse(text)?;
+        self.config = LintConfig::parse(text)?;
         Ok(())
     }
 
-    pub(crate) fn configure_line(&mut self, lines: Lines, text: &str) {
+    pub(crate) fn configure_line(&mut self, lines: LineRange, text: &str) {
         // A comment that only looks like one is no reason to fail.
-        self.local.extend(Config::parse(text).map(|config| (lines.first, config)));
+        self.local.extend(LintConfig::parse(text).map(|config| (lines.first, config)));
     }
 
-    pub(crate) fn warn(&mut self, rule: Rule, lines: Lines, message: impl Into<String>) {
+    pub(crate) fn warn(&mut self, rule: LintRule, lines: LineRange, message: impl Into<String>) {
         let names = |list: &BTreeSet<String>| list.contains("all") || list.contains(&rule.name());
         let mut configs = self.local.get(&lines.first).into_iter().chain([&self.config]);
         let is_on = match rule {
-            Rule::InvalidDefinitionDescription => configs.any(|config| names(&config.experimental)),
+            LintRule::InvalidDefinitionDescription => {
+                configs.any(|config| names(&config.experimental))
+            }
             _ => !configs.any(|config| names(&config.skipped)),
         };
         if is_on && !self.is_full() {
-            self.warnings.insert(Warning { lines, rule, message: message.into() });
+            self.warnings.insert(LintWarning { lines, rule, message: message.into() });
         }
     }
 
@@ -121,7 +123,7 @@ impl Checks {
         self.warnings.len() >= WARNINGS_MAX
     }
 
-    pub(crate) fn check_secret_name(&mut self, keyword: &str, name: &str, lines: Lines) {
+    pub(crate) fn check_secret_name(&mut self, keyword: &str, name: &str, lines: LineRange) {
         let lower = name.to_lowercase();
         let has =
             |words: &str| lower.split('_').any(|part| words.split(' ').any(|word| word == part));
@@ -129,12 +131,12 @@ impl Checks {
             let message = format!(
                 "Do not use ARG or ENV instructions for sensitive data ({keyword} {name:?})"
             );
-            self.warn(Rule::SecretsUsedInArgOrEnv, lines, message);
+            self.warn(LintRule::SecretsUsedInArgOrEnv, lines, message);
         }
     }
 }
 
-impl Config {
+impl LintConfig {
     fn parse(text: &str) -> Result<Self, String> {
         let mut config = Self::default();
         for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::error::suggestion;
 use crate::flags::parse_bool;
-use crate::plan::{Mount, MountKind, Ownership, Selection, Sharing};
+use crate::plan::{CacheSharing, Mount, MountKind, Ownership, Selection};
 use crate::scope::Scope;
 
 /// A mount as it is written.
@@ -93,7 +93,7 @@ impl MountOptions {
         };
         let name_of = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
         let (mut target, id) = (self.get("target").to_owned(), self.get("id"));
-        let required = self.switch("required")?.unwrap_or_default();
+        let required = self.get_bool("required")?.unwrap_or_default();
         let kind = match (self.kind().as_str(), source) {
             ("bind", Some(source)) => MountKind::Bind(source),
             ("cache", seed) => MountKind::Cache {
@@ -136,7 +136,7 @@ impl MountOptions {
             return Err("invalid mount target \"/\"".into());
         }
         let read_only =
-            self.switch("readonly")?.or(self.switch("readwrite")?.map(|writable| !writable));
+            self.get_bool("readonly")?.or(self.get_bool("readwrite")?.map(|writable| !writable));
         Ok(Mount {
             target,
             read_only: read_only.unwrap_or(matches!(kind, MountKind::Bind(_))),
@@ -144,11 +144,11 @@ impl MountOptions {
         })
     }
 
-    fn sharing(&self) -> Result<Sharing, String> {
+    fn sharing(&self) -> Result<CacheSharing, String> {
         match self.get("sharing").to_lowercase().as_str() {
-            "" | "shared" => Ok(Sharing::Shared),
-            "locked" => Ok(Sharing::Locked),
-            "private" => Ok(Sharing::Private),
+            "" | "shared" => Ok(CacheSharing::Shared),
+            "locked" => Ok(CacheSharing::Locked),
+            "private" => Ok(CacheSharing::Private),
             other => {
                 Err(format!("unsupported sharing value {other:?}: write shared, locked or private"))
             }
@@ -164,7 +164,7 @@ impl MountOptions {
         })
     }
 
-    fn switch(&self, key: &str) -> Result<Option<bool>, String> {
+    fn get_bool(&self, key: &str) -> Result<Option<bool>, String> {
         self.value(key, parse_bool)
     }
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::{Checks, Rule};
-use crate::error::{Error, Lines};
-use crate::instruction::{Command, FromArgs, Instruction};
-use crate::lines::{self, Directives, Line, first_word};
+use crate::error::{DockerfileError, LineRange};
+use crate::instruction::{FromArgs, Instruction, InstructionKind};
+use crate::lines::{self, Directives, LogicalLine, first_word};
+use crate::lint::{LintRule, Linter};
 use crate::setting::Setting;
 
 pub const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -24,7 +24,7 @@ pub(crate) struct Stage {
     /// In lower case; empty without `AS`.
     pub(crate) name: String,
     pub(crate) from: FromArgs,
-    pub(crate) line: Line,
+    pub(crate) line: LogicalLine,
     pub(crate) instructions: Vec<Instruction>,
 }
 
@@ -36,8 +36,8 @@ impl Dockerfile {
     pub fn parse(
         text: &str,
         args: &BTreeMap<String, String>,
-        checks: &mut Checks,
-    ) -> Result<Self, Error> {
+        checks: &mut Linter,
+    ) -> Result<Self, DockerfileError> {
         if text.is_empty() {
             return Err("the Dockerfile cannot be empty".into());
         }
@@ -46,7 +46,7 @@ impl Dockerfile {
         }
         let directives = Directives::parse(text)?;
         let chosen = |arg: &str, name| {
-            args.get(arg).map(|value| (value.as_str(), Lines::one(0))).or(directives.get(name))
+            args.get(arg).map(|value| (value.as_str(), LineRange::one(0))).or(directives.get(name))
         };
         if let Some((frontend, lines)) = chosen("BUILDKIT_SYNTAX", "syntax") {
             check_frontend(frontend).map_err(|problem| lines.error(problem))?;
@@ -56,7 +56,9 @@ impl Dockerfile {
         }
         let lines = lines::split(text, &directives)?;
         if lines.is_empty() {
-            return Err(Lines::one(text.lines().count() as u32).error("file with no instructions"));
+            return Err(
+                LineRange::one(text.lines().count() as u32).error("file with no instructions")
+            );
         }
         let escape = directives.escape();
         let all = lines.into_iter().map(|line| Instruction::parse(line, escape));
@@ -68,11 +70,11 @@ impl Dockerfile {
         Ok(file)
     }
 
-    fn assemble(all: Vec<Instruction>, escape: char) -> Result<Self, Error> {
+    fn assemble(all: Vec<Instruction>, escape: char) -> Result<Self, DockerfileError> {
         let (mut globals, mut stages) = (Vec::new(), Vec::<Stage>::new());
         for instruction in all {
             match (&instruction.command, stages.last_mut()) {
-                (Command::From(from), _) => stages.push(Stage {
+                (InstructionKind::From(from), _) => stages.push(Stage {
                     name: from
                         .alias
                         .as_ref()
@@ -83,7 +85,7 @@ impl Dockerfile {
                     instructions: Vec::new(),
                 }),
                 (_, Some(stage)) => stage.instructions.push(instruction),
-                (Command::Arg(_), None) => globals.push(instruction),
+                (InstructionKind::Arg(_), None) => globals.push(instruction),
                 _ => return Err(instruction.line.lines.error("no build stage in current context")),
             }
         }
@@ -91,7 +93,7 @@ impl Dockerfile {
             return Err("dockerfile contains no stages to build".into());
         }
         for instruction in stages.iter().flat_map(|stage| &stage.instructions) {
-            let Command::Copy(copy) = &instruction.command else { continue };
+            let InstructionKind::Copy(copy) = &instruction.command else { continue };
             if copy.from.contains('$') {
                 return Err(
                     "variable expansion is not supported for --from, define a new stage with \
@@ -106,18 +108,18 @@ impl Dockerfile {
         Ok(Self { escape, globals, stages })
     }
 
-    fn check_names(&self, checks: &mut Checks) {
+    fn check_names(&self, checks: &mut Linter) {
         let mut seen = BTreeSet::new();
         for Stage { name, line, .. } in self.stages.iter().filter(|stage| !stage.name.is_empty()) {
             if name == "context" || name == "scratch" {
                 let message =
                     format!("Stage name should not use the same name as reserved stage {name:?}");
-                checks.warn(Rule::ReservedStageName, line.lines, message);
+                checks.warn(LintRule::ReservedStageName, line.lines, message);
             }
             if !seen.insert(name) {
                 let message =
                     format!("Duplicate stage name {name:?}, stage names should be unique");
-                checks.warn(Rule::DuplicateStageName, line.lines, message);
+                checks.warn(LintRule::DuplicateStageName, line.lines, message);
             }
         }
     }
@@ -135,50 +137,50 @@ fn check_frontend(name: &str) -> Result<(), String> {
 }
 
 /// The comment above an instruction that begins with `name`, without it.
-pub(crate) fn description<'a>(line: &'a Line, name: &str) -> &'a str {
+pub(crate) fn description<'a>(line: &'a LogicalLine, name: &str) -> &'a str {
     let mut all = line.comments.iter().map(|comment| first_word(comment));
     all.find(|(first, _)| *first == name).map_or("", |(_, rest)| rest)
 }
 
 /// The most steps that [`description`] takes.
-pub(crate) fn description_steps(line: &Line) -> usize {
+pub(crate) fn description_steps(line: &LogicalLine) -> usize {
     line.comments.iter().map(|comment| 1 + comment.len()).sum()
 }
 
-fn check_instruction(Instruction { keyword, command, line }: &Instruction, checks: &mut Checks) {
+fn check_instruction(Instruction { keyword, command, line }: &Instruction, checks: &mut Linter) {
     for config in line.comments.iter().filter_map(|comment| comment.strip_prefix("check=")) {
         checks.configure_line(line.lines, config);
     }
     if line.has_empty_continuation {
         checks.warn(
-            Rule::NoEmptyContinuation,
-            Lines::one(line.lines.last),
+            LintRule::NoEmptyContinuation,
+            LineRange::one(line.lines.last),
             "Empty continuation line",
         );
     }
     let mut warn = |rule, message: String| checks.warn(rule, line.lines, message);
     let mut defined = Vec::new();
     match command {
-        Command::From(FromArgs { alias: Some((word, name)), .. }) => {
+        InstructionKind::From(FromArgs { alias: Some((word, name)), .. }) => {
             defined.push(name);
             if *name != name.to_lowercase() {
-                warn(Rule::StageNameCasing, format!("Stage name '{name}' should be lowercase"));
+                warn(LintRule::StageNameCasing, format!("Stage name '{name}' should be lowercase"));
             }
             let from = first_word(&line.text).0;
             if from == "FROM" && word != "AS" || from == "from" && word != "as" {
                 warn(
-                    Rule::FromAsCasing,
+                    LintRule::FromAsCasing,
                     format!("'{word}' and '{from}' keywords' casing do not match"),
                 );
             }
         }
-        Command::Arg(args) => defined.extend(args.iter().map(|(name, _)| name)),
-        Command::Maintainer(_) => warn(
-            Rule::MaintainerDeprecated,
+        InstructionKind::Arg(args) => defined.extend(args.iter().map(|(name, _)| name)),
+        InstructionKind::Maintainer(_) => warn(
+            LintRule::MaintainerDeprecated,
             "Maintainer instruction is deprecated in favor of using label".into(),
         ),
-        Command::Setting(Setting::Env(all) | Setting::Label(all)) if all.is_legacy => warn(
-            Rule::LegacyKeyValueFormat,
+        InstructionKind::Setting(Setting::Env(all) | Setting::Label(all)) if all.is_legacy => warn(
+            LintRule::LegacyKeyValueFormat,
             format!(
                 "\"{keyword} key=value\" should be used instead of legacy \"{keyword} key \
                  value\" format"
@@ -192,12 +194,12 @@ fn check_instruction(Instruction { keyword, command, line }: &Instruction, check
     {
         let message =
             format!("Comment for {keyword} should follow the format: `# {name} <description>`");
-        warn(Rule::InvalidDefinitionDescription, message);
+        warn(LintRule::InvalidDefinitionDescription, message);
     }
 }
 
-fn check_casing(all: &[Instruction], checks: &mut Checks) {
-    let words = all.iter().map(|one| (first_word(&one.line.text).0, one.line.lines));
+fn check_casing(all: &[Instruction], checks: &mut Linter) {
+    let words = all.iter().map(|item| (first_word(&item.line.text).0, item.line.lines));
     let count =
         |cased: fn(&str) -> String| words.clone().filter(|(word, _)| cased(word) == *word).count();
     let (case, cased): (_, fn(&str) -> String) =
@@ -208,6 +210,6 @@ fn check_casing(all: &[Instruction], checks: &mut Checks) {
     for (word, lines) in words.filter(|(word, _)| cased(word) != *word) {
         let message =
             format!("Command '{word}' should match the case of the command majority ({case})");
-        checks.warn(Rule::ConsistentInstructionCasing, lines, message);
+        checks.warn(LintRule::ConsistentInstructionCasing, lines, message);
     }
 }

@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{GitSource, Lines, Mode};
+use crate::{Chmod, GitSource, LineRange};
 
-/// Index into [`Plan::steps`].
+/// Index into [`BuildPlan::steps`].
 pub type StepNumber = usize;
 
 /// The name of the main context.
 pub const CONTEXT: &str = "context";
 
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
-    pub steps: Vec<Step>,
+pub struct BuildPlan {
+    pub steps: Vec<BuildStep>,
     pub target: StepNumber,
     /// The image's configuration, with the history and the layers of its base.
     pub image: Value,
@@ -27,16 +27,16 @@ pub struct Plan {
     /// Every planned instruction with its step, for the old builder's output.
     pub instructions: Vec<(String, Option<StepNumber>)>,
     /// Build arguments that the planned stages name.
-    pub arguments: BTreeMap<String, Argument>,
+    pub arguments: BTreeMap<String, BuildArg>,
     /// Index of the target among the stages.
     pub stage: usize,
 }
 
 #[derive(Clone, Debug)]
-pub struct Argument {
+pub struct BuildArg {
     pub value: String,
     pub description: String,
-    pub lines: Lines,
+    pub lines: LineRange,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,10 +46,10 @@ pub struct HistoryEntry {
 }
 
 #[derive(Clone, Debug)]
-pub struct Step {
+pub struct BuildStep {
     /// Shown in the progress; empty for none.
     pub name: String,
-    pub lines: Option<Lines>,
+    pub lines: Option<LineRange>,
     pub no_cache: bool,
     pub work: Work,
 }
@@ -101,7 +101,7 @@ pub struct Copy {
     /// Absolute. With a slash at its end it is a directory.
     pub destination: String,
     pub chown: String,
-    pub chmod: Option<Mode>,
+    pub chmod: Option<Chmod>,
     /// The layer does not depend on those below it.
     pub link: bool,
 }
@@ -153,7 +153,7 @@ pub enum MountKind {
         #[serde(skip)]
         id: String,
         #[serde(skip)]
-        sharing: Sharing,
+        sharing: CacheSharing,
         ownership: Ownership,
         /// Its first content.
         seed: Option<Selection>,
@@ -175,7 +175,7 @@ pub enum MountKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sharing {
+pub enum CacheSharing {
     Shared,
     /// One user at a time; the others wait.
     Locked,
@@ -220,9 +220,9 @@ impl Work {
     }
 }
 
-impl Plan {
+impl BuildPlan {
     /// All RUN steps.
-    pub fn runs(&self) -> impl Iterator<Item = (&Step, &Run)> {
+    pub fn runs(&self) -> impl Iterator<Item = (&BuildStep, &Run)> {
         self.steps.iter().filter_map(|step| match &step.work {
             Work::Layer { change: Change::Run(run), .. } => Some((step, run)),
             _ => None,

@@ -15,23 +15,23 @@ use types::ImageName;
 
 use self::globals::Globals;
 use self::stage::StageState;
-use crate::budget::{Budget, ITEM_STEPS, copy_steps};
-use crate::check::{Checks, Rule};
-use crate::error::{Error, Lines, suggestion};
-use crate::plan::{CONTEXT, Plan, Selection, Step, StepNumber, Work};
-use crate::{Dockerfile, Patterns, Platform};
+use crate::budget::{ITEM_STEPS, PlanningBudget, copy_steps};
+use crate::error::{DockerfileError, LineRange, suggestion};
+use crate::lint::{LintRule, Linter};
+use crate::plan::{BuildPlan, BuildStep, CONTEXT, Selection, StepNumber, Work};
+use crate::{Dockerfile, IgnorePatterns, ImagePlatform};
 
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct PlannerOptions {
     /// Empty: the last stage.
     pub target: String,
     pub args: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
     /// Named contexts. `docker-image://NAME` and `input:KEY` are images, all others are files.
     pub contexts: BTreeMap<String, String>,
-    pub build_platform: Platform,
-    pub target_platform: Platform,
-    pub no_cache: Stages,
+    pub build_platform: ImagePlatform,
+    pub target_platform: ImagePlatform,
+    pub no_cache: StageSelection,
     /// Network of RUN steps that name none.
     pub network: String,
     /// Stages that the target does not reach are planned too, for their warnings.
@@ -39,7 +39,7 @@ pub struct Options {
 }
 
 #[derive(Clone, Debug, Default)]
-pub enum Stages {
+pub enum StageSelection {
     #[default]
     None,
     Named(Vec<String>),
@@ -47,17 +47,17 @@ pub enum Stages {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct PlanInputs {
     pub images: BTreeMap<ImageRequest, BaseImage>,
     /// The ignore file of the main context.
-    pub ignored: Patterns,
+    pub ignored: IgnorePatterns,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageRequest {
     /// A whole name, an id, or `input:KEY` for the result of another build.
     pub reference: String,
-    pub platform: Platform,
+    pub platform: ImagePlatform,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,21 +68,21 @@ pub struct BaseImage {
 }
 
 #[derive(Clone, Debug)]
-pub enum Decision {
+pub enum PlanOutcome {
     /// The missing images, each with the lines that name it.
-    Need(BTreeMap<ImageRequest, Lines>),
-    Plan(Box<Plan>),
+    NeedImages(BTreeMap<ImageRequest, LineRange>),
+    Plan(Box<BuildPlan>),
 }
 
 /// Plans a build. All calls for one build share one `budget`. Fails with the first error in a
 /// planned stage.
-pub fn decide(
+pub fn plan_build(
     file: &Dockerfile,
-    options: &Options,
-    facts: &Facts,
-    checks: &mut Checks,
-    budget: &Budget,
-) -> Result<Decision, Error> {
+    options: &PlannerOptions,
+    facts: &PlanInputs,
+    checks: &mut Linter,
+    budget: &PlanningBudget,
+) -> Result<PlanOutcome, DockerfileError> {
     let target = find_target(file, &options.target)?;
     let globals = Globals::new(file, options, target, checks, budget)?;
     let (plan, needed, done, open, sources) = Default::default();
@@ -108,7 +108,7 @@ pub fn decide(
         .and_then(|()| planner.stage(target));
     // Errors and warnings may come from the empty configuration that stood in for an image.
     if !planner.needed.is_empty() && !budget.is_spent() {
-        return Ok(Decision::Need(planner.needed));
+        return Ok(PlanOutcome::NeedImages(planner.needed));
     }
     *checks = planner.checks;
     let StageState { mut scope, mut image, history, step, .. } = last?;
@@ -116,7 +116,7 @@ pub fn decide(
     budget.spend(0)?;
     scope.extend("Labels", options.labels.iter().map(|(name, value)| (name, json!(value))));
     image["config"] = scope.config.into();
-    Ok(Decision::Plan(Box::new(Plan {
+    Ok(PlanOutcome::Plan(Box::new(BuildPlan {
         target: step,
         image,
         history,
@@ -137,32 +137,32 @@ fn find_target(file: &Dockerfile, name: &str) -> Result<usize, String> {
 
 struct Planner<'a> {
     file: &'a Dockerfile,
-    options: &'a Options,
-    facts: &'a Facts,
+    options: &'a PlannerOptions,
+    facts: &'a PlanInputs,
     globals: Globals,
-    budget: &'a Budget,
+    budget: &'a PlanningBudget,
     /// The check for ignored sources only warns, so it stops when it gets too expensive.
     ignore_steps_left: usize,
-    checks: Checks,
-    plan: Plan,
-    needed: BTreeMap<ImageRequest, Lines>,
+    checks: Linter,
+    plan: BuildPlan,
+    needed: BTreeMap<ImageRequest, LineRange>,
     done: BTreeMap<usize, StageState>,
     /// Stages that are being planned, each with the instruction that it has reached.
-    open: BTreeMap<usize, Lines>,
+    open: BTreeMap<usize, LineRange>,
     /// Steps of images and contexts, which all their users share.
     sources: BTreeMap<String, StepNumber>,
 }
 
 /// What a name that is not a stage refers to.
-struct Origin {
+struct ResolvedSource {
     step: StepNumber,
     /// `None` for plain files.
     image: Option<Value>,
 }
 
 impl Planner<'_> {
-    fn add(&mut self, name: String, lines: Option<Lines>, work: Work) -> StepNumber {
-        self.plan.steps.push(Step { name, lines, no_cache: false, work });
+    fn add(&mut self, name: String, lines: Option<LineRange>, work: Work) -> StepNumber {
+        self.plan.steps.push(BuildStep { name, lines, no_cache: false, work });
         self.plan.steps.len() - 1
     }
 
@@ -170,7 +170,7 @@ impl Planner<'_> {
         &mut self,
         key: String,
         name: String,
-        lines: Option<Lines>,
+        lines: Option<LineRange>,
         work: Work,
     ) -> StepNumber {
         let step = self.sources.get(&key).copied().unwrap_or_else(|| self.add(name, lines, work));
@@ -185,7 +185,12 @@ impl Planner<'_> {
     }
 
     /// The step behind `--from`, or the main context without one.
-    fn source(&mut self, from: &str, user: &StageState, lines: Lines) -> Result<StepNumber, Error> {
+    fn source(
+        &mut self,
+        from: &str,
+        user: &StageState,
+        lines: LineRange,
+    ) -> Result<StepNumber, DockerfileError> {
         if from.is_empty() {
             return Ok(self.context(CONTEXT));
         }
@@ -222,36 +227,41 @@ impl Planner<'_> {
         self.options.contexts.keys().find(fits).filter(|key| *key != CONTEXT).cloned()
     }
 
-    fn origin(&mut self, name: &str, platform: &Platform, lines: Lines) -> Result<Origin, Error> {
+    fn origin(
+        &mut self,
+        name: &str,
+        platform: &ImagePlatform,
+        lines: LineRange,
+    ) -> Result<ResolvedSource, DockerfileError> {
         let named = self.named_context(name).map(|key| (self.options.contexts[&key].as_str(), key));
         let reference = match named {
             Some((value, _)) if value.starts_with("input:") => value.to_owned(),
             Some((value, key)) => match value.strip_prefix("docker-image://") {
-                Some(image) => whole_name(image)?,
-                None => return Ok(Origin { step: self.context(&key), image: None }),
+                Some(image) => fully_qualified_name(image)?,
+                None => return Ok(ResolvedSource { step: self.context(&key), image: None }),
             },
-            None => whole_name(name)?,
+            None => fully_qualified_name(name)?,
         };
         if reference == "docker.io/library/scratch:latest" {
-            return Ok(Origin { step: SCRATCH, image: None });
+            return Ok(ResolvedSource { step: SCRATCH, image: None });
         }
         let request = ImageRequest { reference: reference.clone(), platform: platform.clone() };
         let Some(BaseImage { id, document }) = self.facts.images.get(&request).cloned() else {
             self.needed.entry(request).or_insert(lines);
-            return Ok(Origin { step: SCRATCH, image: None });
+            return Ok(ResolvedSource { step: SCRATCH, image: None });
         };
         self.budget.spend(copy_steps(&document, 1))?;
-        let actual = Platform::of_image(&document);
-        if !actual.is_like(platform) {
+        let actual = ImagePlatform::from_image_config(&document);
+        if !actual.matches_ignoring_variant(platform) {
             let message = format!(
                 "Base image {name} was pulled with platform \"{actual}\", expected \
                  \"{platform}\" for current build"
             );
-            self.checks.warn(Rule::InvalidBaseImagePlatform, lines, message);
+            self.checks.warn(LintRule::InvalidBaseImagePlatform, lines, message);
         }
         let shown = format!("FROM {reference}");
         let step = self.add_once(id.clone(), shown, Some(lines), Work::Image { reference, id });
-        Ok(Origin { step, image: Some(document).filter(Value::is_object) })
+        Ok(ResolvedSource { step, image: Some(document).filter(Value::is_object) })
     }
 
     fn context(&mut self, name: &str) -> StepNumber {
@@ -277,7 +287,7 @@ impl Planner<'_> {
     }
 }
 
-fn whole_name(name: &str) -> Result<String, String> {
+fn fully_qualified_name(name: &str) -> Result<String, String> {
     let digits = name.strip_prefix("sha256:").unwrap_or(name);
     if [12, 64].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(name.to_owned());

@@ -3,13 +3,13 @@
 use std::fmt;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Platform {
+pub struct ImagePlatform {
     pub os: String,
     pub architecture: String,
     pub variant: String,
 }
 
-impl Platform {
+impl ImagePlatform {
     /// Missing parts are those of `host`.
     ///
     /// # Errors
@@ -20,8 +20,8 @@ impl Platform {
         let (os, architecture, variant) = match parts[..] {
             _ if parts.contains(&"") => return Err(malformed(text)),
             [os @ ("linux" | "windows")] => (os, host.architecture.as_str(), ""),
-            [one] if ARCHITECTURES.split(' ').any(|known| known == one) => {
-                (host.os.as_str(), one, "")
+            [item] if ARCHITECTURES.split(' ').any(|known| known == item) => {
+                (host.os.as_str(), item, "")
             }
             [_] => return Err(format!("{text:?}: unknown operating system or architecture")),
             [os, architecture] => (os, architecture, ""),
@@ -40,19 +40,19 @@ impl Platform {
 
     /// Variants of one architecture count as the same.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn matches_ignoring_variant(&self, other: &Self) -> bool {
         self.os == other.os && self.architecture == other.architecture
     }
 
     /// The platform in an image's configuration.
     #[must_use]
-    pub fn of_image(document: &serde_json::Value) -> Self {
+    pub fn from_image_config(document: &serde_json::Value) -> Self {
         let text = |key| document[key].as_str().unwrap_or_default().to_owned();
         Self { os: text("os"), architecture: text("architecture"), variant: text("variant") }
     }
 }
 
-impl fmt::Display for Platform {
+impl fmt::Display for ImagePlatform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.variant.is_empty() { "" } else { "/" };
         write!(f, "{}/{}{slash}{}", self.os, self.architecture, self.variant)

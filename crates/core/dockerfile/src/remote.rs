@@ -29,8 +29,8 @@ pub fn redacted(text: &str) -> String {
     for part in parts {
         let is_ssh = result.ends_with("ssh");
         result.push_str("://");
-        let authority = part.split(|c: char| c == '/' || c.is_whitespace()).next();
-        match authority.and_then(|authority| authority.rsplit_once('@')) {
+        let ca = part.split(|c: char| c == '/' || c.is_whitespace()).next();
+        match ca.and_then(|ca| ca.rsplit_once('@')) {
             // Over HTTP the user name alone can be a token. Over SSH it is no secret.
             Some((login, _)) if !is_ssh || login.contains(':') => {
                 result.push_str("xxxxx");

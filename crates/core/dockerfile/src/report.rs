@@ -6,29 +6,29 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::file::{Stage, description};
-use crate::plan::{MountKind, Plan};
-use crate::{Checks, Dockerfile, Error, Lines};
+use crate::parser::{Stage, description};
+use crate::plan::{BuildPlan, MountKind};
+use crate::{Dockerfile, DockerfileError, LineRange, Linter};
 
 /// A Dockerfile as it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Source {
+pub struct DockerfileSource {
     pub name: String,
     pub text: String,
 }
 
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct CallReport {
     pub json: Value,
     pub text: String,
     /// The client's exit code.
     pub status: u8,
 }
 
-impl Source {
+impl DockerfileSource {
     /// The marked lines between their neighbours, as buildx shows them.
     #[must_use]
-    pub fn excerpt(&self, lines: Lines) -> String {
+    pub fn excerpt(&self, lines: LineRange) -> String {
         let rule = "-".repeat(20);
         let mut out = format!("{}:{}\n{rule}\n", self.name, lines.first);
         let near = lines.first.saturating_sub(2)..=lines.last.saturating_add(2);
@@ -51,13 +51,17 @@ impl Source {
 
 /// BuildKit's `Location`.
 #[must_use]
-pub fn location(lines: Lines) -> Value {
+pub fn location(lines: LineRange) -> Value {
     let range = |line| json!({ "start": { "line": line }, "end": { "line": line } });
     json!({ "ranges": (lines.first..=lines.last).map(range).collect::<Vec<_>>() })
 }
 
 #[must_use]
-pub fn lint(source: &Source, checks: &Checks, error: Option<&Error>) -> Report {
+pub fn lint(
+    source: &DockerfileSource,
+    checks: &Linter,
+    error: Option<&DockerfileError>,
+) -> CallReport {
     let (mut warnings, mut text) = (Vec::new(), String::new());
     for warning in checks.warnings() {
         let (name, url, message) = (warning.rule.name(), warning.rule.url(), &warning.message);
@@ -67,7 +71,7 @@ pub fn lint(source: &Source, checks: &Checks, error: Option<&Error>) -> Report {
     }
     let status = u8::from(!warnings.is_empty() || error.is_some());
     let mut json = json!({ "warnings": warnings, "sources": [source.info()] });
-    if let Some(Error { message, lines }) = error {
+    if let Some(DockerfileError { message, lines }) = error {
         json["buildError"] =
             json!({ "message": message, "location": lines.map_or(json!({}), location) });
         text += &format!(
@@ -75,11 +79,11 @@ pub fn lint(source: &Source, checks: &Checks, error: Option<&Error>) -> Report {
             lines.map(|lines| source.excerpt(lines)).unwrap_or_default()
         );
     }
-    Report { json, text, status }
+    CallReport { json, text, status }
 }
 
 #[must_use]
-pub fn targets(source: &Source, file: &Dockerfile) -> Report {
+pub fn targets(source: &DockerfileSource, file: &Dockerfile) -> CallReport {
     let (mut all, mut rows) = (Vec::new(), Vec::new());
     for (count, Stage { name, from, line, .. }) in (1..).zip(&file.stages) {
         let (is_default, description) = (count == file.stages.len(), description(line, name));
@@ -91,12 +95,12 @@ pub fn targets(source: &Source, file: &Dockerfile) -> Report {
         }));
     }
     let json = json!({ "targets": all, "sources": [STANDARD.encode(&source.text)] });
-    Report { json, text: table(["TARGET", "DESCRIPTION"], rows), status: 0 }
+    CallReport { json, text: table(["TARGET", "DESCRIPTION"], rows), status: 0 }
 }
 
 /// The arguments, secrets and ssh agents that the target takes.
 #[must_use]
-pub fn outline(source: &Source, file: &Dockerfile, plan: &Plan) -> Report {
+pub fn outline(source: &DockerfileSource, file: &Dockerfile, plan: &BuildPlan) -> CallReport {
     let Stage { name, line, .. } = &file.stages[plan.stage];
     let (about, mut args) = (description(line, name), Vec::from_iter(&plan.arguments));
     args.sort_by_key(|(_, arg)| arg.lines);
@@ -129,7 +133,7 @@ pub fn outline(source: &Source, file: &Dockerfile, plan: &Plan) -> Report {
             all.into_iter().map(|(id, required)| [id.clone(), required.to_string()]).collect(),
         );
     }
-    Report { json, text, status: 0 }
+    CallReport { json, text, status: 0 }
 }
 
 /// Empty if there are no rows.

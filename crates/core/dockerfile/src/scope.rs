@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use crate::budget::{BYTES_PER_STEP, Budget, copy_steps};
-use crate::check::Rule;
-use crate::expand::{Style, Variables};
-use crate::instruction::{Command, Instruction};
+use crate::budget::{BYTES_PER_STEP, PlanningBudget, copy_steps};
+use crate::expand::{ExpandStyle, Variables};
+use crate::instruction::{Instruction, InstructionKind};
 use crate::lines::{self, Directives, first_word};
+use crate::lint::LintRule;
 use crate::setting::{CommandLine, EMPTY_VOLUME, Healthcheck, Pairs, Setting};
 
 /// The instructions that `--change` takes.
@@ -27,10 +27,10 @@ pub(crate) struct Scope {
     pub(crate) has_own_command: bool,
     /// Variables that were asked for and not set, and broken rules, until the planner takes them.
     pub(crate) undefined: BTreeSet<String>,
-    pub(crate) findings: Vec<(Rule, String)>,
+    pub(crate) findings: Vec<(LintRule, String)>,
     escape: char,
     expanded_bytes: usize,
-    budget: Budget,
+    budget: PlanningBudget,
 }
 
 /// Applies the `--change` instructions of `commit` and `import` to an image's `config` object.
@@ -38,20 +38,20 @@ pub(crate) struct Scope {
 /// # Errors
 /// One is malformed, or would need a build.
 pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Result<(), String> {
-    let mut scope = Scope::new(config.clone(), '\\', &Budget::default());
+    let mut scope = Scope::new(config.clone(), '\\', &PlanningBudget::default());
     let lines = lines::split(&changes.join("\n"), &Directives::default());
     for line in lines.map_err(|error| error.message)? {
         let word = first_word(&line.text).0;
-        let refusal = format!("{word} is not a valid change command");
+        let rejection = format!("{word} is not a valid change command");
         if !CHANGES.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word)) {
-            return Err(refusal);
+            return Err(rejection);
         }
         match Instruction::parse(line, '\\').map_err(|error| error.message)?.command {
-            Command::Setting(setting) => {
+            InstructionKind::Setting(setting) => {
                 scope.pay_for_instruction()?;
                 scope.apply(&setting)?
             }
-            _ => return Err(refusal),
+            _ => return Err(rejection),
         };
     }
     *config = scope.config;
@@ -59,10 +59,10 @@ pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Res
 }
 
 impl Scope {
-    pub(crate) fn new(config: Map<String, Value>, escape: char, budget: &Budget) -> Self {
+    pub(crate) fn new(config: Map<String, Value>, escape: char, budget: &PlanningBudget) -> Self {
         let mut scope = Self {
             config,
-            variables: Variables::of(&[], budget),
+            variables: Variables::from_entries(&[], budget),
             has_own_command: false,
             undefined: BTreeSet::new(),
             findings: Vec::new(),
@@ -70,19 +70,19 @@ impl Scope {
             expanded_bytes: 0,
             budget: budget.clone(),
         };
-        scope.variables = Variables::of(&scope.list("Env"), budget);
+        scope.variables = Variables::from_entries(&scope.list("Env"), budget);
         scope
     }
 
     pub(crate) fn expand(&mut self, text: &str) -> Result<String, String> {
-        self.expand_as(text, Style::Word)
+        self.expand_as(text, ExpandStyle::Word)
     }
 
-    pub(crate) fn expand_as(&mut self, text: &str, style: Style) -> Result<String, String> {
+    pub(crate) fn expand_as(&mut self, text: &str, style: ExpandStyle) -> Result<String, String> {
         let (mut used, escape) =
-            (BTreeSet::new(), if style == Style::Heredoc { '\\' } else { self.escape });
+            (BTreeSet::new(), if style == ExpandStyle::Heredoc { '\\' } else { self.escape });
         let expanded = self.variables.expand(text, (style, escape), &mut used);
-        used.retain(|name| style != Style::Display && self.variables.get(name).is_none());
+        used.retain(|name| style != ExpandStyle::Display && self.variables.get(name).is_none());
         self.undefined.extend(used);
         self.charge(expanded.as_ref().map_or(0, String::len))?;
         expanded
@@ -135,7 +135,7 @@ impl Scope {
     }
 
     pub(crate) fn set_env(&mut self, pairs: &[(String, String)]) -> Result<(), String> {
-        let mut env = Variables::of(&self.list("Env"), &self.budget);
+        let mut env = Variables::from_entries(&self.list("Env"), &self.budget);
         for (name, value) in pairs {
             env.set(name, value)?;
             self.variables.set(name, value)?;
@@ -252,7 +252,7 @@ impl Scope {
                  OS signals",
                 key.to_uppercase()
             );
-            self.findings.push((Rule::JSONArgsRecommended, message));
+            self.findings.push((LintRule::JSONArgsRecommended, message));
         }
         let words = match command {
             CommandLine::Shell(text) if text.is_empty() => Vec::new(),
@@ -268,7 +268,7 @@ impl Scope {
         for (key, period) in
             ["Interval", "Timeout", "StartPeriod", "StartInterval"].iter().zip(periods)
         {
-            shown += &format!(" {key}:{}", types::go_duration(*period));
+            shown += &format!(" {key}:{}", types::format_go_duration(*period));
             if period.0 > 0 {
                 check[key] = json!(period.0.saturating_mul(1_000_000));
             }
@@ -287,7 +287,7 @@ impl Scope {
                 "EXPOSE instruction should not define an IP address or host-port mapping, \
                  found '{word}'"
             );
-            self.findings.push((Rule::ExposeInvalidFormat, message));
+            self.findings.push((LintRule::ExposeInvalidFormat, message));
         }
         let (range, written) =
             own.trim_end_matches('/').split_once('/').unwrap_or((own.trim_end_matches('/'), "tcp"));
@@ -298,7 +298,7 @@ impl Scope {
         if protocol != written {
             let message =
                 format!("Defined protocol '{word}' in EXPOSE instruction should be lowercase");
-            self.findings.push((Rule::ExposeProtoCasing, message));
+            self.findings.push((LintRule::ExposeProtoCasing, message));
         }
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         match (first.parse::<u16>(), last.parse::<u16>()) {

@@ -4,7 +4,7 @@ use base::Millis;
 
 use crate::expand::split_words;
 use crate::flags::Flags;
-use crate::lines::{Line, first_word, with_heredocs};
+use crate::lines::{LogicalLine, first_word, with_heredocs};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Setting {
@@ -49,9 +49,9 @@ impl Setting {
         keyword: &str,
         flags: &Flags,
         rest: &str,
-        line: &Line,
+        line: &LogicalLine,
     ) -> Result<Option<Self>, String> {
-        let one = || one_argument(keyword, rest);
+        let item = || one_argument(keyword, rest);
         let some = |words: Vec<String>| match words.is_empty() {
             true => Err(format!("{keyword} requires at least one argument")),
             false => Ok(words),
@@ -64,9 +64,9 @@ impl Setting {
                 paths if paths.iter().all(|path| !path.trim().is_empty()) => Self::Volume(paths),
                 _ => return Err(EMPTY_VOLUME.into()),
             },
-            "USER" => Self::User(one()?),
-            "WORKDIR" => Self::Workdir(one()?),
-            "STOPSIGNAL" => Self::StopSignal(one()?),
+            "USER" => Self::User(item()?),
+            "WORKDIR" => Self::Workdir(item()?),
+            "STOPSIGNAL" => Self::StopSignal(item()?),
             "SHELL" => match CommandLine::parse(rest)? {
                 CommandLine::Exec(words) => Self::Shell(some(words)?),
                 CommandLine::Shell(_) => {

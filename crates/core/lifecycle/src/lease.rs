@@ -5,26 +5,26 @@
 //! out.
 
 use base::Millis;
-use types::volume_policy::WORD;
+use types::volume_policy::LEASE_PROMISE;
 
 /// The standby's promise not to promote its copy. Times are from `Clock::monotonic`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Word {
+pub struct LeasePromise {
     until: Millis,
     is_closed: bool,
 }
 
-impl Word {
+impl LeasePromise {
     /// Starts with a full promise, because the previous daemon may have made one just before it
     /// exited.
     #[must_use]
     pub fn new(now: Millis) -> Self {
-        Self { until: Millis(now.0 + WORD.0), is_closed: false }
+        Self { until: Millis(now.0 + LEASE_PROMISE.0), is_closed: false }
     }
 
     /// Renews the promise before a reply to the primary. Returns `false` if no reply may be sent.
     #[must_use]
-    pub fn give(&mut self, now: Millis) -> bool {
+    pub fn renew(&mut self, now: Millis) -> bool {
         if !self.is_closed {
             *self = Self::new(now);
         }
@@ -44,11 +44,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_opens_a_whole_word_after_the_last_answer() {
-        let mut word = Word::new(Millis(1_000));
-        assert!(word.give(Millis(4_000)));
+    fn promotion_waits_a_full_promise_after_the_last_reply() {
+        let mut word = LeasePromise::new(Millis(1_000));
+        assert!(word.renew(Millis(4_000)));
         assert_eq!(word.close(), Millis(19_750));
-        assert!(!word.give(Millis(5_000)));
+        assert!(!word.renew(Millis(5_000)));
         assert_eq!(word.close(), Millis(19_750));
     }
 }

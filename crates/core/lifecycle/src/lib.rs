@@ -4,9 +4,9 @@
 //! The agent calls it again after every operation, observation or new assignment. Each call returns
 //! exactly one step, and the reported state never moves backwards.
 
-pub mod directory;
-pub mod keep;
-pub mod word;
+pub mod lease;
+pub mod standalone;
+pub mod volume_dir;
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use types::{TaskState, TaskStatus};
 
 /// State of a task's container, as far as the node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Observation {
+pub enum TaskObservation {
     /// Nothing of it exists.
     Absent,
     /// Prepared, not started.
@@ -37,7 +37,7 @@ pub enum Observation {
 pub enum Health {
     /// It has no health check, or the checks pass.
     #[default]
-    Good,
+    Healthy,
     /// No check has succeeded yet, and not enough have failed.
     Starting,
     Unhealthy,
@@ -45,17 +45,17 @@ pub enum Health {
 
 /// Derives a container's health from the results of its checks.
 #[must_use]
-pub fn judge_health(failures_in_row: u32, ever_succeeded: bool, retries: u32) -> Health {
+pub fn health_from_checks(failures_in_row: u32, ever_succeeded: bool, retries: u32) -> Health {
     match (failures_in_row >= retries.max(1), ever_succeeded) {
         (true, _) => Health::Unhealthy,
-        (false, true) => Health::Good,
+        (false, true) => Health::Healthy,
         (false, false) => Health::Starting,
     }
 }
 
 /// Next action of a node for one of its tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum TaskStep {
     /// Store and report this status, then ask again.
     Report(TaskStatus),
     /// Make image, network and container ready.
@@ -76,7 +76,7 @@ pub enum Step {
 pub enum DesiredTask {
     Desired(TaskState),
     /// The manager has deleted the task.
-    Gone,
+    Deleted,
 }
 
 /// The next step of a task.
@@ -84,99 +84,102 @@ pub enum DesiredTask {
 pub fn decide_step(
     wanted: DesiredTask,
     status: &TaskStatus,
-    observed: &Observation,
+    observed: &TaskObservation,
     now: Timestamp,
-) -> Step {
+) -> TaskStep {
     let desired = match wanted {
-        DesiredTask::Gone if *observed == Observation::Absent => return Step::Forget,
-        DesiredTask::Gone => return Step::Remove,
+        DesiredTask::Deleted if *observed == TaskObservation::Absent => return TaskStep::Forget,
+        DesiredTask::Deleted => return TaskStep::Remove,
         DesiredTask::Desired(desired) => desired,
     };
     if status.state.is_terminal() {
         // The container stays for its logs until the manager deletes the task.
         return match observed {
-            Observation::Running { .. } => Step::Stop,
-            _ => Step::Wait,
+            TaskObservation::Running { .. } => TaskStep::Stop,
+            _ => TaskStep::Wait,
         };
     }
     if desired > TaskState::Running {
         return match observed {
-            Observation::Running { .. } => Step::Stop,
-            Observation::Exited { code, oom } => {
+            TaskObservation::Running { .. } => TaskStep::Stop,
+            TaskObservation::Exited { code, oom } => {
                 let ended = TaskStatus {
                     exit_code: Some(*code),
                     oom: *oom,
                     ..at(TaskState::Shutdown, now, "shutdown")
                 };
-                Step::Report(ended)
+                TaskStep::Report(ended)
             }
-            Observation::Absent | Observation::Created | Observation::Lost => {
-                Step::Report(at(TaskState::Shutdown, now, "shutdown"))
+            TaskObservation::Absent | TaskObservation::Created | TaskObservation::Lost => {
+                TaskStep::Report(at(TaskState::Shutdown, now, "shutdown"))
             }
         };
     }
-    forward(desired, status, observed, now)
+    step_towards_running(desired, status, observed, now)
 }
 
 /// One step towards running.
-fn forward(
+fn step_towards_running(
     desired: TaskState,
     status: &TaskStatus,
-    observed: &Observation,
+    observed: &TaskObservation,
     now: Timestamp,
-) -> Step {
+) -> TaskStep {
     if status.state >= TaskState::Starting || started(observed) {
         return run(status, observed, now);
     }
     match (status.state, observed) {
         (TaskState::New | TaskState::Pending | TaskState::Assigned, _) => {
-            Step::Report(at(TaskState::Accepted, now, "accepted"))
+            TaskStep::Report(at(TaskState::Accepted, now, "accepted"))
         }
-        (TaskState::Accepted, _) => Step::Report(at(TaskState::Preparing, now, "preparing")),
-        (TaskState::Preparing, Observation::Created) => {
-            Step::Report(at(TaskState::Ready, now, "prepared"))
+        (TaskState::Accepted, _) => TaskStep::Report(at(TaskState::Preparing, now, "preparing")),
+        (TaskState::Preparing, TaskObservation::Created) => {
+            TaskStep::Report(at(TaskState::Ready, now, "prepared"))
         }
-        (TaskState::Preparing, _) => Step::Prepare,
-        (_, Observation::Absent) => Step::Prepare,
+        (TaskState::Preparing, _) => TaskStep::Prepare,
+        (_, TaskObservation::Absent) => TaskStep::Prepare,
         _ if desired == TaskState::Running => {
-            Step::Report(at(TaskState::Starting, now, "starting"))
+            TaskStep::Report(at(TaskState::Starting, now, "starting"))
         }
-        _ => Step::Wait,
+        _ => TaskStep::Wait,
     }
 }
 
-fn started(observed: &Observation) -> bool {
-    matches!(observed, Observation::Running { .. } | Observation::Exited { .. } | Observation::Lost)
+fn started(observed: &TaskObservation) -> bool {
+    matches!(
+        observed,
+        TaskObservation::Running { .. } | TaskObservation::Exited { .. } | TaskObservation::Lost
+    )
 }
 
-fn run(status: &TaskStatus, observed: &Observation, now: Timestamp) -> Step {
+fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskStep {
     match observed {
-        Observation::Absent if status.state == TaskState::Starting => Step::Prepare,
+        TaskObservation::Absent if status.state == TaskState::Starting => TaskStep::Prepare,
         // The record that it was started doesn't survive a reboot.
-        Observation::Created if status.state >= TaskState::Running => {
-            Step::Report(failed(TaskState::Failed, "the node restarted", None, now))
+        TaskObservation::Created if status.state >= TaskState::Running => {
+            TaskStep::Report(failed(TaskState::Failed, "the node restarted", None, now))
         }
-        Observation::Created => Step::Start,
+        TaskObservation::Created => TaskStep::Start,
         // Docker's message. The next step stops it.
-        Observation::Running { health: Health::Unhealthy, .. } => {
+        TaskObservation::Running { health: Health::Unhealthy, .. } => {
             let error = "task: non-zero exit (137): dockerexec: unhealthy container";
-            Step::Report(failed(TaskState::Failed, error, Some(137), now))
+            TaskStep::Report(failed(TaskState::Failed, error, Some(137), now))
         }
-        Observation::Running { health: Health::Starting, .. } => Step::Wait,
-        Observation::Running { pid, .. } if status.state < TaskState::Running => {
-            Step::Report(TaskStatus { pid: *pid, ..at(TaskState::Running, now, "started") })
+        TaskObservation::Running { health: Health::Starting, .. } => TaskStep::Wait,
+        TaskObservation::Running { pid, .. } if status.state < TaskState::Running => {
+            TaskStep::Report(TaskStatus { pid: *pid, ..at(TaskState::Running, now, "started") })
         }
-        Observation::Running { .. } => Step::Wait,
-        Observation::Exited { code, oom } => Step::Report(ended(*code, *oom, now)),
-        Observation::Absent | Observation::Lost => {
+        TaskObservation::Running { .. } => TaskStep::Wait,
+        TaskObservation::Exited { code, oom } => TaskStep::Report(exit_status(*code, *oom, now)),
+        TaskObservation::Absent | TaskObservation::Lost => {
             let error = "the container is lost: its end was not seen";
-            Step::Report(failed(TaskState::Failed, error, None, now))
+            TaskStep::Report(failed(TaskState::Failed, error, None, now))
         }
     }
 }
 
 /// The status of a container that exited by itself.
-fn ended(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
+fn exit_status(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
     if code == 0 && !oom {
         return TaskStatus { exit_code: Some(0), ..at(TaskState::Complete, now, "finished") };
     }
@@ -219,10 +222,10 @@ fn at(state: TaskState, at: Timestamp, message: &str) -> TaskStatus {
 mod tests {
     use super::*;
 
-    fn step(desired: TaskState, state: TaskState, observed: Observation) -> String {
+    fn step(desired: TaskState, state: TaskState, observed: TaskObservation) -> String {
         let status = TaskStatus { state, ..TaskStatus::default() };
         match decide_step(DesiredTask::Desired(desired), &status, &observed, Timestamp(9)) {
-            Step::Report(status) => match &status.error {
+            TaskStep::Report(status) => match &status.error {
                 Some(error) => format!("{}: {error}", status.state.name()),
                 None => status.state.name().to_owned(),
             },
@@ -231,21 +234,21 @@ mod tests {
     }
 
     #[test]
-    fn one_step_after_the_other() {
+    fn steps_follow_in_order() {
         use TaskState::*;
-        let exited = |code, oom| Observation::Exited { code, oom };
-        let health = Health::Good;
-        let running = Observation::Running { pid: 7, health };
-        let with = |health| Observation::Running { pid: 7, health };
+        let exited = |code, oom| TaskObservation::Exited { code, oom };
+        let health = Health::Healthy;
+        let running = TaskObservation::Running { pid: 7, health };
+        let with = |health| TaskObservation::Running { pid: 7, health };
         for (desired, state, observed, want) in [
-            (Running, Assigned, Observation::Absent, "accepted"),
-            (Running, Accepted, Observation::Absent, "preparing"),
-            (Running, Preparing, Observation::Absent, "Prepare"),
-            (Running, Preparing, Observation::Created, "ready"),
-            (Ready, Ready, Observation::Created, "Wait"),
-            (Running, Ready, Observation::Created, "starting"),
-            (Running, Ready, Observation::Absent, "Prepare"),
-            (Running, Starting, Observation::Created, "Start"),
+            (Running, Assigned, TaskObservation::Absent, "accepted"),
+            (Running, Accepted, TaskObservation::Absent, "preparing"),
+            (Running, Preparing, TaskObservation::Absent, "Prepare"),
+            (Running, Preparing, TaskObservation::Created, "ready"),
+            (Ready, Ready, TaskObservation::Created, "Wait"),
+            (Running, Ready, TaskObservation::Created, "starting"),
+            (Running, Ready, TaskObservation::Absent, "Prepare"),
+            (Running, Starting, TaskObservation::Created, "Start"),
             (Running, Starting, running.clone(), "running"),
             (Running, Preparing, running.clone(), "running"),
             (Running, Running, running.clone(), "Wait"),
@@ -268,20 +271,20 @@ mod tests {
             (
                 Running,
                 Running,
-                Observation::Lost,
+                TaskObservation::Lost,
                 "failed: the container is lost: its end was not seen",
             ),
             (
                 Running,
                 Running,
-                Observation::Absent,
+                TaskObservation::Absent,
                 "failed: the container is lost: its end was not seen",
             ),
-            (Running, Running, Observation::Created, "failed: the node restarted"),
+            (Running, Running, TaskObservation::Created, "failed: the node restarted"),
             (Shutdown, Running, running.clone(), "Stop"),
             (Shutdown, Running, exited(143, false), "shutdown"),
-            (Shutdown, Assigned, Observation::Absent, "shutdown"),
-            (Remove, Starting, Observation::Created, "shutdown"),
+            (Shutdown, Assigned, TaskObservation::Absent, "shutdown"),
+            (Remove, Starting, TaskObservation::Created, "shutdown"),
             (Running, Failed, exited(1, false), "Wait"),
             (Running, Failed, running, "Stop"),
         ] {
@@ -296,9 +299,12 @@ mod tests {
     #[test]
     fn a_deleted_task_leaves_nothing() {
         let status = TaskStatus::default();
-        let step = |observed| decide_step(DesiredTask::Gone, &status, &observed, Timestamp(9));
-        assert_eq!(step(Observation::Running { pid: 1, health: Health::Good }), Step::Remove);
-        assert_eq!(step(Observation::Absent), Step::Forget);
+        let step = |observed| decide_step(DesiredTask::Deleted, &status, &observed, Timestamp(9));
+        assert_eq!(
+            step(TaskObservation::Running { pid: 1, health: Health::Healthy }),
+            TaskStep::Remove
+        );
+        assert_eq!(step(TaskObservation::Absent), TaskStep::Forget);
     }
 
     #[test]
@@ -306,12 +312,12 @@ mod tests {
         for (failures, ever, health) in [
             (0, false, Health::Starting),
             (2, false, Health::Starting),
-            (0, true, Health::Good),
-            (2, true, Health::Good),
+            (0, true, Health::Healthy),
+            (2, true, Health::Healthy),
             (3, true, Health::Unhealthy),
             (3, false, Health::Unhealthy),
         ] {
-            assert_eq!(judge_health(failures, ever, 3), health, "{failures} {ever}");
+            assert_eq!(health_from_checks(failures, ever, 3), health, "{failures} {ever}");
         }
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The desired state of a standalone container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Goal {
+pub enum ContainerGoal {
     #[default]
     Stopped,
     Running,
@@ -20,7 +20,7 @@ pub enum Goal {
     RemovedWithVolumes,
 }
 
-impl Goal {
+impl ContainerGoal {
     #[must_use]
     pub const fn is_removal(self) -> bool {
         matches!(self, Self::Removed | Self::RemovedWithVolumes)
@@ -29,7 +29,7 @@ impl Goal {
 
 /// What to do when a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub enum ExitPolicy {
     No,
     /// `--rm`.
     Remove,
@@ -43,7 +43,7 @@ pub enum Policy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunRecord {
-    pub goal: Goal,
+    pub goal: ContainerGoal,
     /// The newest run that was asked for, from 1.
     pub run: u64,
     /// The newest run whose exit is recorded in `exit`.
@@ -80,7 +80,7 @@ pub enum RunObservation {
 
 /// The state of the node that a decision depends on.
 #[derive(Clone, Copy, Debug)]
-pub struct Surroundings<'a> {
+pub struct HostContext<'a> {
     pub now: Timestamp,
     pub boot: &'a str,
     /// The host is shutting down. Nothing runs, and goals are kept for the next boot.
@@ -91,7 +91,7 @@ pub struct Surroundings<'a> {
 
 /// The next action. Decide again after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeepStep {
+pub enum StandaloneStep {
     Wait,
     Sleep(Millis),
     Start,
@@ -107,24 +107,30 @@ impl RunRecord {
     #[must_use]
     pub fn started(&self) -> Self {
         let run = self.run + 1;
-        Self { goal: Goal::Running, run, restarts: 0, backoff: Millis::ZERO, ..self.clone() }
+        Self {
+            goal: ContainerGoal::Running,
+            run,
+            restarts: 0,
+            backoff: Millis::ZERO,
+            ..self.clone()
+        }
     }
 
     /// The record after the end of a run, or after a start that failed.
     #[must_use]
-    pub fn finished(&self, run: u64, exit: &RunExit, policy: Policy) -> Self {
+    pub fn finished(&self, run: u64, exit: &RunExit, policy: ExitPolicy) -> Self {
         let span = exit.span.or(self.exit.span);
         let mut next = Self { ended: run, exit: RunExit { span, ..exit.clone() }, ..self.clone() };
-        if run < self.run || !matches!(self.goal, Goal::Running | Goal::LastRun) {
+        if run < self.run || !matches!(self.goal, ContainerGoal::Running | ContainerGoal::LastRun) {
             return next;
         }
         let is_due = match policy {
-            Policy::No | Policy::Remove => false,
-            Policy::OnFailure(max) => exit.code != 0 && (max == 0 || self.restarts < max),
-            Policy::UnlessStopped | Policy::Always => true,
+            ExitPolicy::No | ExitPolicy::Remove => false,
+            ExitPolicy::OnFailure(max) => exit.code != 0 && (max == 0 || self.restarts < max),
+            ExitPolicy::UnlessStopped | ExitPolicy::Always => true,
         };
-        if !is_due || self.goal == Goal::LastRun {
-            return Self { goal: Goal::Stopped, ..next };
+        if !is_due || self.goal == ContainerGoal::LastRun {
+            return Self { goal: ContainerGoal::Stopped, ..next };
         }
         let was_steady = exit.span.is_some_and(|(start, end)| end.since(start) >= STEADY_RUN);
         let doubled = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
@@ -136,44 +142,49 @@ impl RunRecord {
 
 /// Decides the next step for one container.
 #[must_use]
-pub fn decide_keep(
+pub fn decide_standalone(
     record: &RunRecord,
-    policy: Policy,
+    policy: ExitPolicy,
     seen: &RunObservation,
-    around: Surroundings<'_>,
-) -> KeepStep {
+    around: HostContext<'_>,
+) -> StandaloneStep {
     match seen {
         RunObservation::Running(run) => {
-            let may_run = matches!(record.goal, Goal::Running | Goal::LastRun) && !around.halted;
-            return if may_run && *run == record.run { KeepStep::Wait } else { KeepStep::Stop };
+            let may_run = matches!(record.goal, ContainerGoal::Running | ContainerGoal::LastRun)
+                && !around.halted;
+            return if may_run && *run == record.run {
+                StandaloneStep::Wait
+            } else {
+                StandaloneStep::Stop
+            };
         }
         RunObservation::Ended(run, exit) if *run > record.ended => {
-            return KeepStep::Finish(record.finished(*run, exit, policy));
+            return StandaloneStep::Finish(record.finished(*run, exit, policy));
         }
         RunObservation::Ended(..) | RunObservation::NotBegun => {}
     }
     let is_new_boot = record.boot != around.boot && record.exit.span.is_some();
     match (record.goal, policy) {
-        (Goal::Removed | Goal::RemovedWithVolumes, _) => KeepStep::Remove,
-        (Goal::Running, _) => decide_start(record, around),
-        (_, Policy::Remove) if record.run > 0 => KeepStep::Remove,
-        (_, Policy::Always) if is_new_boot => KeepStep::Store(record.started()),
-        _ => KeepStep::Wait,
+        (ContainerGoal::Removed | ContainerGoal::RemovedWithVolumes, _) => StandaloneStep::Remove,
+        (ContainerGoal::Running, _) => decide_start(record, around),
+        (_, ExitPolicy::Remove) if record.run > 0 => StandaloneStep::Remove,
+        (_, ExitPolicy::Always) if is_new_boot => StandaloneStep::Store(record.started()),
+        _ => StandaloneStep::Wait,
     }
 }
 
-fn decide_start(record: &RunRecord, around: Surroundings<'_>) -> KeepStep {
-    let Surroundings { now, halted, blocked_since, .. } = around;
+fn decide_start(record: &RunRecord, around: HostContext<'_>) -> StandaloneStep {
+    let HostContext { now, halted, blocked_since, .. } = around;
     // A future time means that the clock was set back, and must not delay anything.
     let is_within = |from: Timestamp, length: Millis| (from..from + length).contains(&now);
     if halted {
-        KeepStep::Wait
+        StandaloneStep::Wait
     } else if is_within(record.exit.at, record.backoff) {
-        KeepStep::Sleep((record.exit.at + record.backoff).since(now))
+        StandaloneStep::Sleep((record.exit.at + record.backoff).since(now))
     } else if blocked_since.is_some_and(|since| is_within(since, BLOCKED_MAX)) {
-        KeepStep::Sleep(BLOCKED_PERIOD)
+        StandaloneStep::Sleep(BLOCKED_PERIOD)
     } else {
-        KeepStep::Start
+        StandaloneStep::Start
     }
 }
 

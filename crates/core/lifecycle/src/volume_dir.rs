@@ -2,7 +2,7 @@
 
 /// What is at the path of a volume's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Directory {
+pub enum VolumeDirState {
     /// The directory that the volume's record names.
     Own,
     /// Nothing.
@@ -17,7 +17,7 @@ pub enum Directory {
     Failing,
 }
 
-impl Directory {
+impl VolumeDirState {
     /// `true` if no task may use the directory and nothing may be synced from it.
     ///
     /// Until a volume has a copy or a backup (`expects_data`), it may be deleted or replaced by

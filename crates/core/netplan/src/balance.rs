@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The slot counts that a service may have, in ascending order.
 pub const CLASSES: &[u32] = &{
-    let mut all = [0; 64 + LARGE.len()];
+    let mut all = [0; 64 + LARGE_CLASSES.len()];
     let mut index = 0;
     while index < 64 {
         all[index] = index as u32 + 1;
         index += 1;
     }
     while index < all.len() {
-        all[index] = LARGE[index - 64];
+        all[index] = LARGE_CLASSES[index - 64];
         index += 1;
     }
     all
@@ -23,7 +23,7 @@ pub const CLASSES: &[u32] = &{
 
 /// Each is at most 1.5 times the previous one, so no backend gets more than twice the share of
 /// another.
-const LARGE: [u32; 11] = [96, 128, 192, 256, 384, 512, 768, 1024, 1536, 2048, 3072];
+const LARGE_CLASSES: [u32; 11] = [96, 128, 192, 256, 384, 512, 768, 1024, 1536, 2048, 3072];
 
 /// Returns the smallest class with a slot for every backend, or zero if there are none. Backends
 /// beyond the largest class get no new connections.
@@ -38,7 +38,7 @@ pub fn class_of(backends: usize) -> u32 {
 
 /// One change to a load balancer's slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<B> {
+pub enum SlotChange<B> {
     /// The slot now leads to this backend.
     Set(usize, B),
     /// The slot is no longer used.
@@ -46,12 +46,17 @@ pub enum Step<B> {
 }
 
 /// Assigns slots to the backends, moving as few as possible, and returns the changes.
-pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> Vec<Step<B>> {
+pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> Vec<SlotChange<B>> {
     let before = std::mem::take(slots);
     let class = class_of(backends.len()) as usize;
     if before.is_empty() && class == backends.len() {
         slots.extend(backends.iter().cloned());
-        return slots.iter().cloned().enumerate().map(|(slot, b)| Step::Set(slot, b)).collect();
+        return slots
+            .iter()
+            .cloned()
+            .enumerate()
+            .map(|(slot, b)| SlotChange::Set(slot, b))
+            .collect();
     }
     let mut load: BTreeMap<&B, usize> =
         backends.iter().take(class).map(|backend| (backend, 0)).collect();
@@ -77,21 +82,21 @@ pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> 
         }
     }
     // A new backend may still be short if too few slots were free.
-    level(&mut now, waiting);
+    even_out(&mut now, waiting);
     *slots = now.into_iter().flatten().cloned().collect();
-    let mut steps: Vec<Step<B>> = slots
+    let mut steps: Vec<SlotChange<B>> = slots
         .iter()
         .enumerate()
         .filter(|(slot, backend)| before.get(*slot) != Some(backend))
-        .map(|(slot, backend)| Step::Set(slot, backend.clone()))
+        .map(|(slot, backend)| SlotChange::Set(slot, backend.clone()))
         .collect();
-    steps.extend((class..before.len()).map(Step::Clear));
+    steps.extend((class..before.len()).map(SlotChange::Clear));
     steps
 }
 
 /// Moves slots from the backends with the most to those with the fewest, until they differ by at
 /// most one.
-fn level<'a, B: Ord>(slots: &mut [Option<&'a B>], mut load: BTreeSet<(usize, &'a B)>) {
+fn even_out<'a, B: Ord>(slots: &mut [Option<&'a B>], mut load: BTreeSet<(usize, &'a B)>) {
     while let (Some(fewest), Some(most)) = (load.first().copied(), load.last().copied()) {
         if most.0 <= fewest.0 + 1 {
             return;
@@ -116,22 +121,25 @@ mod tests {
     }
 
     #[test]
-    fn one_backend_replaced_is_one_slot_changed() {
+    fn replacing_one_backend_changes_one_slot() {
         let mut slots = Vec::new();
         assert_eq!(rearrange(&mut slots, &set(1..=3)).len(), 3);
         let steps = rearrange(&mut slots, &set([1, 3, 9]));
-        assert_eq!(steps, [Step::Set(1, 9)]);
+        assert_eq!(steps, [SlotChange::Set(1, 9)]);
         assert_eq!(rearrange(&mut slots, &set([1, 3, 9])), []);
     }
 
     #[test]
     fn growing_adds_a_slot_and_shrinking_moves_the_last_one() {
         let mut slots = vec![1, 2, 3];
-        assert_eq!(rearrange(&mut slots, &set(1..=4)), [Step::Set(3, 4)]);
-        assert_eq!(rearrange(&mut slots, &set(2..=4)), [Step::Set(0, 4), Step::Clear(3)]);
+        assert_eq!(rearrange(&mut slots, &set(1..=4)), [SlotChange::Set(3, 4)]);
+        assert_eq!(
+            rearrange(&mut slots, &set(2..=4)),
+            [SlotChange::Set(0, 4), SlotChange::Clear(3)]
+        );
         assert_eq!(slots, [4, 2, 3]);
         let none = rearrange(&mut slots, &set([]));
-        assert_eq!(none, [Step::Clear(0), Step::Clear(1), Step::Clear(2)]);
+        assert_eq!(none, [SlotChange::Clear(0), SlotChange::Clear(1), SlotChange::Clear(2)]);
     }
 
     #[test]
@@ -154,12 +162,12 @@ mod tests {
                 let mut mirror = slots.clone();
                 for step in rearrange(&mut slots, &backends) {
                     match step {
-                        Step::Set(slot, backend) if slot < mirror.len() => mirror[slot] = backend,
-                        Step::Set(slot, backend) => {
+                        SlotChange::Set(slot, backend) if slot < mirror.len() => mirror[slot] = backend,
+                        SlotChange::Set(slot, backend) => {
                             prop_assert_eq!(slot, mirror.len());
                             mirror.push(backend);
                         }
-                        Step::Clear(slot) => mirror[slot] = u32::MAX,
+                        SlotChange::Clear(slot) => mirror[slot] = u32::MAX,
                     }
                 }
                 mirror.retain(|backend| *backend != u32::MAX);

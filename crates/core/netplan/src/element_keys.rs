@@ -12,13 +12,13 @@ use types::PortProtocol;
 /// A key or a value, stored inline because there can be hundreds of thousands. The longest are
 /// pairs of IPv6 addresses or interface names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Bytes {
+pub struct ElementBytes {
     /// The bytes after `length` are zero.
     bytes: [u8; BYTES_MAX],
     length: u8,
 }
 
-impl Bytes {
+impl ElementBytes {
     /// Returns `None` if the bytes are longer than any of Shoal's keys or values.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Option<Self> {
@@ -28,7 +28,7 @@ impl Bytes {
     }
 }
 
-impl Deref for Bytes {
+impl Deref for ElementBytes {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -36,7 +36,7 @@ impl Deref for Bytes {
     }
 }
 
-impl fmt::Debug for Bytes {
+impl fmt::Debug for ElementBytes {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&**self, formatter)
     }
@@ -44,11 +44,11 @@ impl fmt::Debug for Bytes {
 
 /// Builds a concatenated key.
 #[derive(Debug)]
-pub(crate) struct Key(Bytes);
+pub(crate) struct KeyBuilder(ElementBytes);
 
-impl Key {
+impl KeyBuilder {
     pub(crate) fn new() -> Self {
-        Self(Bytes { bytes: [0; BYTES_MAX], length: 0 })
+        Self(ElementBytes { bytes: [0; BYTES_MAX], length: 0 })
     }
 
     fn push(mut self, part: &[u8]) -> Self {
@@ -96,7 +96,7 @@ impl Key {
         self.push(&bytes)
     }
 
-    pub(crate) fn done(self) -> Bytes {
+    pub(crate) fn finish(self) -> ElementBytes {
         self.0
     }
 }

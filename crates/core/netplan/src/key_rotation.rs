@@ -11,7 +11,7 @@ use base::Millis;
 
 /// What a peer has reported about its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerReport {
+pub struct PeerKeyReport {
     /// Generations of its keys.
     pub keys: BTreeSet<u32>,
     /// The newest generation that it uses for all peers, or zero.
@@ -31,18 +31,18 @@ pub struct KeyDecision {
 
 /// The key generations of this node and its peers.
 #[derive(Clone, Debug, Default)]
-pub struct Rotation {
+pub struct KeyRotation {
     /// This node's generations, with when each was first seen.
     own: BTreeMap<u32, Millis>,
-    peers: BTreeMap<u32, PeerReport>,
+    peers: BTreeMap<u32, PeerKeyReport>,
     /// The generations and peer numbers for which a handshake was seen.
-    shaken: BTreeSet<(u32, u32)>,
+    handshakes: BTreeSet<(u32, u32)>,
     uses: BTreeMap<u32, u32>,
     /// The newest generation, and since when nobody sends with an older one.
     unused_since: Option<(u32, Millis)>,
 }
 
-impl Rotation {
+impl KeyRotation {
     /// Sets the generations for which this node has keys.
     pub fn set_own(&mut self, generations: &BTreeSet<u32>, now: Millis) {
         self.own.retain(|generation, _| generations.contains(generation));
@@ -50,31 +50,31 @@ impl Rotation {
             self.own.entry(*generation).or_insert(now);
         }
         let own = &self.own;
-        self.shaken.retain(|(generation, _)| own.contains_key(generation));
+        self.handshakes.retain(|(generation, _)| own.contains_key(generation));
     }
 
     /// Replaces the peers, by number.
-    pub fn set_peers(&mut self, peers: BTreeMap<u32, PeerReport>) {
+    pub fn set_peers(&mut self, peers: BTreeMap<u32, PeerKeyReport>) {
         self.peers = peers;
         let peers = &self.peers;
-        self.shaken.retain(|(generation, number)| {
-            peers.get(number).is_some_and(|said| said.keys.contains(generation))
+        self.handshakes.retain(|(generation, number)| {
+            peers.get(number).is_some_and(|output| output.keys.contains(generation))
         });
         self.uses.retain(|number, _| peers.contains_key(number));
     }
 
     /// Records a handshake with the peer's current key of this generation.
     pub fn saw_handshake(&mut self, generation: u32, number: u32) {
-        let known = self.peers.get(&number).is_some_and(|said| said.keys.contains(&generation));
+        let known = self.peers.get(&number).is_some_and(|output| output.keys.contains(&generation));
         if known && self.own.contains_key(&generation) {
-            self.shaken.insert((generation, number));
+            self.handshakes.insert((generation, number));
         }
     }
 
     /// Called when the peer's key of this generation has changed, which makes an earlier handshake
     /// meaningless.
     pub fn forget_handshake(&mut self, generation: u32, number: u32) {
-        self.shaken.remove(&(generation, number));
+        self.handshakes.remove(&(generation, number));
     }
 
     /// Peers with whom there should be a session soon.
@@ -82,12 +82,12 @@ impl Rotation {
     pub fn awaits_any(&self) -> bool {
         let own = self.own.keys();
         own.into_iter().any(|generation| {
-            let with = self.peers.iter().filter(|(_, said)| said.keys.contains(generation));
-            with.into_iter().any(|(number, _)| !self.shaken.contains(&(*generation, *number)))
+            let with = self.peers.iter().filter(|(_, output)| output.keys.contains(generation));
+            with.into_iter().any(|(number, _)| !self.handshakes.contains(&(*generation, *number)))
         })
     }
 
-    pub fn judge(&mut self, now: Millis) -> KeyDecision {
+    pub fn decide(&mut self, now: Millis) -> KeyDecision {
         self.choose();
         let sends_with = self.sends_with();
         let droppable = self.droppable(sends_with, now);
@@ -95,10 +95,10 @@ impl Rotation {
     }
 
     fn choose(&mut self) {
-        for (number, said) in &self.peers {
-            let common = || said.keys.iter().filter(|key| self.own.contains_key(key)).copied();
+        for (number, output) in &self.peers {
+            let common = || output.keys.iter().filter(|key| self.own.contains_key(key)).copied();
             let before = self.uses.get(number).copied().filter(|used| common().any(|g| g == *used));
-            let shaken = common().filter(|key| self.shaken.contains(&(*key, *number))).max();
+            let shaken = common().filter(|key| self.handshakes.contains(&(*key, *number))).max();
             // Keep the current key, or start with the oldest common one. Only a handshake moves a
             // peer to a newer key, and nothing moves it back.
             let chosen = before.or_else(|| common().min()).max(shaken);
@@ -117,10 +117,10 @@ impl Rotation {
     }
 
     fn droppable(&mut self, sends_with: u32, now: Millis) -> BTreeSet<u32> {
-        let Some((&newest, &made)) = self.own.last_key_value() else { return BTreeSet::new() };
+        let Some((&newest, &created)) = self.own.last_key_value() else { return BTreeSet::new() };
         // A peer without any keys sends nothing, so it cannot hold up the rotation.
-        let using = || self.peers.values().filter(|said| !said.keys.is_empty());
-        let unused = sends_with >= newest && using().all(|said| said.sends_with >= newest);
+        let using = || self.peers.values().filter(|output| !output.keys.is_empty());
+        let unused = sends_with >= newest && using().all(|output| output.sends_with >= newest);
         // The waiting time starts again if a newer key appears or a peer falls back.
         let known = self.unused_since.filter(|(generation, _)| *generation == newest);
         self.unused_since = unused.then(|| known.unwrap_or((newest, now)));
@@ -128,7 +128,7 @@ impl Rotation {
         let passed = |since: Millis, time: Millis| now.0.saturating_sub(since.0) >= time.0;
         let over = self.unused_since.is_some_and(|(_, since)| passed(since, linger));
         let older = self.own.range(..newest).map(|(generation, _)| *generation);
-        older.filter(|_| over || passed(made, DEADLINE)).collect()
+        older.filter(|_| over || passed(created, DEADLINE)).collect()
     }
 }
 
@@ -144,11 +144,11 @@ mod tests {
 
     use super::*;
 
-    fn said(keys: &[u32], sends_with: u32) -> PeerReport {
-        PeerReport { keys: keys.iter().copied().collect(), sends_with }
+    fn report(keys: &[u32], sends_with: u32) -> PeerKeyReport {
+        PeerKeyReport { keys: keys.iter().copied().collect(), sends_with }
     }
 
-    fn peers<const N: usize>(all: [(u32, PeerReport); N]) -> BTreeMap<u32, PeerReport> {
+    fn peers<const N: usize>(all: [(u32, PeerKeyReport); N]) -> BTreeMap<u32, PeerKeyReport> {
         all.into_iter().collect()
     }
 
@@ -156,93 +156,93 @@ mod tests {
         generations.iter().copied().collect()
     }
 
-    fn uses(judged: &KeyDecision) -> Vec<(u32, u32)> {
-        judged.uses.iter().map(|(number, generation)| (*number, *generation)).collect()
+    fn uses(decision: &KeyDecision) -> Vec<(u32, u32)> {
+        decision.uses.iter().map(|(number, generation)| (*number, *generation)).collect()
     }
 
     #[test]
-    fn peers_are_switched_one_by_one_and_the_old_key_goes_when_all_have_said_so() {
-        let mut rotation = Rotation::default();
-        assert_eq!(rotation.judge(Millis(0)), KeyDecision::default());
+    fn peers_switch_one_by_one_and_the_old_key_is_dropped_after_the_last() {
+        let mut rotation = KeyRotation::default();
+        assert_eq!(rotation.decide(Millis(0)), KeyDecision::default());
         rotation.set_own(&own(&[1]), Millis(0));
-        rotation.set_peers(peers([(2, said(&[1], 1)), (3, said(&[1], 1))]));
-        let judged = rotation.judge(Millis(0));
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 1), (3, 1)], 1));
-        assert!(judged.droppable.is_empty() && rotation.awaits_any());
+        rotation.set_peers(peers([(2, report(&[1], 1)), (3, report(&[1], 1))]));
+        let decision = rotation.decide(Millis(0));
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 1), (3, 1)], 1));
+        assert!(decision.droppable.is_empty() && rotation.awaits_any());
 
         rotation.set_own(&own(&[1, 2]), Millis(1_000));
         rotation.saw_handshake(2, 2);
-        assert_eq!(uses(&rotation.judge(Millis(1_000))), [(2, 1), (3, 1)], "it has no such key");
-        rotation.set_peers(peers([(2, said(&[1, 2], 1)), (3, said(&[1, 2], 1))]));
+        assert_eq!(uses(&rotation.decide(Millis(1_000))), [(2, 1), (3, 1)], "it has no such key");
+        rotation.set_peers(peers([(2, report(&[1, 2], 1)), (3, report(&[1, 2], 1))]));
         rotation.saw_handshake(2, 2);
-        let judged = rotation.judge(Millis(2_000));
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 2), (3, 1)], 1));
+        let decision = rotation.decide(Millis(2_000));
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2), (3, 1)], 1));
         rotation.saw_handshake(2, 3);
-        let judged = rotation.judge(Millis(2_000));
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 2), (3, 2)], 2));
-        assert!(judged.droppable.is_empty(), "they still send with the old one");
-        rotation.set_peers(peers([(2, said(&[1, 2], 2)), (3, said(&[1, 2], 1))]));
-        assert!(rotation.judge(Millis(3_000)).droppable.is_empty());
-        rotation.set_peers(peers([(2, said(&[2], 2)), (3, said(&[1, 2], 2))]));
+        let decision = rotation.decide(Millis(2_000));
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2), (3, 2)], 2));
+        assert!(decision.droppable.is_empty(), "they still send with the old one");
+        rotation.set_peers(peers([(2, report(&[1, 2], 2)), (3, report(&[1, 2], 1))]));
+        assert!(rotation.decide(Millis(3_000)).droppable.is_empty());
+        rotation.set_peers(peers([(2, report(&[2], 2)), (3, report(&[1, 2], 2))]));
         let since = Millis(3_000);
-        assert!(rotation.judge(since).droppable.is_empty(), "something may be on its way");
-        assert!(rotation.judge(Millis(since.0 + LINGER.0 - 1)).droppable.is_empty());
+        assert!(rotation.decide(since).droppable.is_empty(), "something may be on its way");
+        assert!(rotation.decide(Millis(since.0 + LINGER.0 - 1)).droppable.is_empty());
         let now = Millis(since.0 + LINGER.0);
-        assert_eq!(rotation.judge(now).droppable, own(&[1]));
+        assert_eq!(rotation.decide(now).droppable, own(&[1]));
         rotation.set_own(&own(&[2]), now);
-        let judged = rotation.judge(now);
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 2), (3, 2)], 2));
-        assert!(judged.droppable.is_empty());
+        let decision = rotation.decide(now);
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2), (3, 2)], 2));
+        assert!(decision.droppable.is_empty());
     }
 
     #[test]
     fn a_peer_that_is_down_holds_the_old_key_until_the_deadline_and_is_reached_until_then() {
-        let mut rotation = Rotation::default();
+        let mut rotation = KeyRotation::default();
         rotation.set_own(&own(&[1]), Millis(0));
-        rotation.set_peers(peers([(2, said(&[1], 1)), (3, said(&[1], 1))]));
-        rotation.judge(Millis(0));
+        rotation.set_peers(peers([(2, report(&[1], 1)), (3, report(&[1], 1))]));
+        rotation.decide(Millis(0));
         rotation.set_own(&own(&[1, 2]), Millis(5_000));
-        rotation.set_peers(peers([(2, said(&[1, 2], 2)), (3, said(&[1], 1))]));
+        rotation.set_peers(peers([(2, report(&[1, 2], 2)), (3, report(&[1], 1))]));
         rotation.saw_handshake(2, 2);
         let just_before = Millis(5_000 + DEADLINE.0 - 1);
-        let judged = rotation.judge(just_before);
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 2), (3, 1)], 1));
-        assert!(judged.droppable.is_empty());
-        assert_eq!(rotation.judge(Millis(just_before.0 + 1)).droppable, own(&[1]));
+        let decision = rotation.decide(just_before);
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2), (3, 1)], 1));
+        assert!(decision.droppable.is_empty());
+        assert_eq!(rotation.decide(Millis(just_before.0 + 1)).droppable, own(&[1]));
         rotation.set_own(&own(&[2]), just_before);
-        let judged = rotation.judge(just_before);
-        assert_eq!((uses(&judged), judged.sends_with), (vec![(2, 2)], 2));
+        let decision = rotation.decide(just_before);
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2)], 2));
         // It comes back, and needs no handshake to be led to: there is only one way.
-        rotation.set_peers(peers([(2, said(&[2], 2)), (3, said(&[1, 2], 1))]));
-        assert_eq!(uses(&rotation.judge(just_before)), [(2, 2), (3, 2)]);
+        rotation.set_peers(peers([(2, report(&[2], 2)), (3, report(&[1, 2], 1))]));
+        assert_eq!(uses(&rotation.decide(just_before)), [(2, 2), (3, 2)]);
     }
 
     #[test]
-    fn a_node_without_peers_drops_at_once_and_one_without_keys_says_so() {
-        let mut rotation = Rotation::default();
+    fn a_node_without_peers_drops_old_keys_at_once_and_one_without_keys_reports_none() {
+        let mut rotation = KeyRotation::default();
         rotation.set_own(&own(&[4, 5]), Millis(0));
-        let judged = rotation.judge(Millis(0));
-        assert_eq!((judged.sends_with, judged.droppable), (5, own(&[4])));
+        let decision = rotation.decide(Millis(0));
+        assert_eq!((decision.sends_with, decision.droppable), (5, own(&[4])));
         // A peer that has published no key holds nothing.
-        rotation.set_peers(peers([(2, PeerReport::default())]));
-        let judged = rotation.judge(Millis(0));
-        assert_eq!((judged.sends_with, judged.droppable), (5, own(&[4])));
+        rotation.set_peers(peers([(2, PeerKeyReport::default())]));
+        let decision = rotation.decide(Millis(0));
+        assert_eq!((decision.sends_with, decision.droppable), (5, own(&[4])));
         rotation.set_own(&own(&[]), Millis(0));
-        assert_eq!(rotation.judge(Millis(0)).sends_with, 0);
+        assert_eq!(rotation.decide(Millis(0)).sends_with, 0);
     }
 
     #[test]
     fn a_handshake_with_a_key_that_was_replaced_does_not_count() {
-        let mut rotation = Rotation::default();
+        let mut rotation = KeyRotation::default();
         rotation.set_own(&own(&[1, 2]), Millis(0));
-        rotation.set_peers(peers([(2, said(&[1, 2], 1))]));
+        rotation.set_peers(peers([(2, report(&[1, 2], 1))]));
         rotation.saw_handshake(2, 2);
         rotation.forget_handshake(2, 2);
-        assert_eq!(uses(&rotation.judge(Millis(0))), [(2, 1)]);
+        assert_eq!(uses(&rotation.decide(Millis(0))), [(2, 1)]);
         rotation.saw_handshake(2, 2);
-        rotation.judge(Millis(0));
+        rotation.decide(Millis(0));
         rotation.forget_handshake(2, 2);
-        assert_eq!(uses(&rotation.judge(Millis(0))), [(2, 2)], "there is no way back");
+        assert_eq!(uses(&rotation.decide(Millis(0))), [(2, 2)], "there is no way back");
     }
 
     #[derive(Clone, Debug)]
@@ -250,7 +250,7 @@ mod tests {
         Own(BTreeSet<u32>),
         Peer(u32, BTreeSet<u32>, u32),
         Gone(u32),
-        Shake(u32, u32),
+        Handshake(u32, u32),
         Wait(u64),
     }
 
@@ -260,56 +260,56 @@ mod tests {
             generations().prop_map(Event::Own),
             (2u32..6, generations(), 0u32..4).prop_map(|(n, keys, s)| Event::Peer(n, keys, s)),
             (2u32..6).prop_map(Event::Gone),
-            (1u32..4, 2u32..6).prop_map(|(g, n)| Event::Shake(g, n)),
+            (1u32..4, 2u32..6).prop_map(|(g, n)| Event::Handshake(g, n)),
             (0u64..100_000).prop_map(Event::Wait),
         ]
     }
 
     proptest! {
         #[test]
-        fn what_is_used_both_have_and_nothing_in_use_is_dropped_early(
+        fn a_used_key_is_shared_and_never_dropped_early(
             events in prop::collection::vec(event(), 1..60)
         ) {
-            let (mut rotation, mut now, mut known) = (Rotation::default(), 0, BTreeMap::new());
-            let (mut mine, mut made) = (BTreeSet::new(), BTreeMap::new());
+            let (mut rotation, mut now, mut known) = (KeyRotation::default(), 0, BTreeMap::new());
+            let (mut mine, mut created) = (BTreeSet::new(), BTreeMap::new());
             for event in events {
                 match event {
                     Event::Own(generations) => {
                         mine = generations;
-                        made.retain(|generation, _| mine.contains(generation));
+                        created.retain(|generation, _| mine.contains(generation));
                         for generation in &mine {
-                            made.entry(*generation).or_insert(now);
+                            created.entry(*generation).or_insert(now);
                         }
                         rotation.set_own(&mine, Millis(now));
                     }
                     Event::Peer(number, keys, sends_with) => {
-                        known.insert(number, PeerReport { keys, sends_with });
+                        known.insert(number, PeerKeyReport { keys, sends_with });
                         rotation.set_peers(known.clone());
                     }
                     Event::Gone(number) => {
                         known.remove(&number);
                         rotation.set_peers(known.clone());
                     }
-                    Event::Shake(generation, number) => rotation.saw_handshake(generation, number),
+                    Event::Handshake(generation, number) => rotation.saw_handshake(generation, number),
                     Event::Wait(time) => now += time,
                 }
-                let judged = rotation.judge(Millis(now));
-                for (number, said) in &known {
-                    let used = judged.uses.get(number);
-                    let common = said.keys.intersection(&mine).count();
+                let decision = rotation.decide(Millis(now));
+                for (number, output) in &known {
+                    let used = decision.uses.get(number);
+                    let common = output.keys.intersection(&mine).count();
                     prop_assert_eq!(used.is_some(), common > 0);
-                    prop_assert!(used.is_none_or(|g| said.keys.contains(g) && mine.contains(g)));
-                    prop_assert!(used.is_none_or(|g| *g >= judged.sends_with));
+                    prop_assert!(used.is_none_or(|g| output.keys.contains(g) && mine.contains(g)));
+                    prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
                 }
                 let newest = mine.iter().next_back();
-                prop_assert!(newest.is_none_or(|newest| !judged.droppable.contains(newest)));
-                let since = newest.map_or(now, |newest| made[newest]);
+                prop_assert!(newest.is_none_or(|newest| !decision.droppable.contains(newest)));
+                let since = newest.map_or(now, |newest| created[newest]);
                 let late = now - since >= DEADLINE.0;
-                for dropped in &judged.droppable {
-                    let used = judged.uses.values().any(|used| used == dropped);
+                for dropped in &decision.droppable {
+                    let used = decision.uses.values().any(|used| used == dropped);
                     prop_assert!(late || !used);
                 }
-                prop_assert_eq!(rotation.judge(Millis(now)), judged, "asking changes nothing");
+                prop_assert_eq!(rotation.decide(Millis(now)), decision, "asking changes nothing");
             }
         }
     }

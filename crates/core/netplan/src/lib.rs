@@ -1,6 +1,6 @@
 //! Computes the network state that one node's kernel should have.
 //!
-//! From the managers' network map and the node's containers, the [`Planner`] derives the routes,
+//! From the managers' network map and the node's containers, the [`NetworkPlanner`] derives the routes,
 //! neighbours, VXLAN forwarding entries and nftables set elements of each network namespace, and
 //! the smallest change from one state to the next. The `datapath` crate applies those changes.
 //!
@@ -8,36 +8,39 @@
 //! they were learned. The one exception is which load balancer slot a backend has.
 
 mod balance;
-mod keys;
-mod local;
+mod element_keys;
+pub mod key_rotation;
+mod local_networks;
 mod mesh;
 mod network_map;
-mod numbers;
+mod node_addresses;
 mod overlay;
-pub mod paths;
-mod plan;
+mod planner;
 mod ports;
-pub mod rotation;
+pub mod probes;
 mod state;
 mod suspicion;
 mod tunnel;
 mod update;
 
-pub use balance::{CLASSES, Step, class_of, rearrange};
-pub use keys::Bytes;
-pub use local::{Bridge, Surroundings, choose_subnets};
-pub use mesh::{MeshLinks, RETURN_TABLE};
-pub use numbers::{
-    GATEWAY_HARDWARE, HOST_HARDWARE, MARK, MARK_MASK, MESH_HARDWARE, RETURN_HARDWARE, RETURN_HOP,
-    link_v4, link_v6, mark_of, node_hardware, number_of, task_hardware, tunnel_v4,
+pub use balance::{CLASSES, SlotChange, class_of, rearrange};
+pub use element_keys::ElementBytes;
+pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
+pub use mesh::{MeshSubnets, RETURN_TABLE};
+pub use node_addresses::{
+    GATEWAY_MAC, HOST_MAC, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC, link_v4, link_v6,
+    mark_of, node_mac, number_of, task_mac, tunnel_v4,
 };
-pub use overlay::MAIN as MAIN_TABLE;
-pub use plan::{AskedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, Planner, Scope};
+pub use overlay::MAIN_TABLE;
+pub use planner::{
+    AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, NamespaceId, NetworkPlanner,
+};
 pub use state::{
-    Changes, DesiredState, Edit, Elements, Hardware, LinkName, RouteKey, RouteTo, Surplus, Value,
+    DesiredState, ElementEdit, ElementValue, Elements, LinkName, MacAddress, RouteKey, RouteTarget,
+    StateChanges, SurplusPolicy,
 };
 pub use tunnel::TunnelNode;
-pub use update::{Begun, ROUTES_AT_ONCE};
+pub use update::{PendingUpdate, ROUTES_AT_ONCE};
 
 /// Names of links inside our namespaces.
 pub mod link {

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use ipnet::{IpNet, Ipv6Net};
 use types::{
-    ErrorCode, Family, Fault, LocalNetwork, NetworkDriver, NetworkSpec, Subnet, nets_overlap,
+    ErrorCode, Fault, IpFamily, LocalNetwork, NetworkDriver, NetworkSpec, Subnet, nets_overlap,
 };
 
-use crate::keys::Key;
-use crate::plan::{All, Planner, Scope};
+use crate::element_keys::KeyBuilder;
+use crate::planner::{NamespaceChanges, NamespaceId, NetworkPlanner};
 use crate::set;
-use crate::state::{Changes, DesiredState, Elements, Value};
+use crate::state::{DesiredState, ElementValue, Elements, StateChanges};
 
 /// How the host's firewall treats a bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bridge {
+pub struct BridgePolicy {
     /// Outbound traffic is masqueraded with the host's address.
     pub masquerades: bool,
     /// No traffic leaves or enters the network.
@@ -26,7 +26,7 @@ pub struct Bridge {
 
 /// The networks and routes that a new network must not overlap.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings<'a> {
+pub struct UsedSubnets<'a> {
     pub networks: Vec<&'a LocalNetwork>,
     /// The routes of the host and of overlay networks, each with a name for error messages.
     pub routes: Vec<(IpNet, String)>,
@@ -36,17 +36,17 @@ pub struct Surroundings<'a> {
 
 /// Returns the subnets of a new network, and allocates those that the user did not specify. Fails
 /// if one overlaps another network or a route, or if none is free.
-pub fn choose_subnets(spec: &NetworkSpec, around: &Surroundings<'_>) -> Result<Vec<Subnet>, Fault> {
+pub fn choose_subnets(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<Subnet>, Fault> {
     let mut all = Vec::new();
-    for family in Family::ALL.into_iter().filter(|family| spec.wants(*family)) {
+    for family in IpFamily::ALL.into_iter().filter(|family| spec.has_family(*family)) {
         let pool = spec.pools_of(family).next();
         let subnet = match pool.and_then(|pool| Some((pool, pool.subnet?))) {
             Some((pool, net)) => {
-                check_asked(spec, net, around)?;
+                check_requested(spec, net, used)?;
                 Subnet::new(net, pool.range, pool.gateway)
             }
             None => {
-                let free = candidates(spec, family, around.v6).find(|net| is_free(*net, around));
+                let free = candidates(spec, family, used.v6).find(|net| is_free(*net, used));
                 let net = free.ok_or_else(|| {
                     let message = format!("no {} subnet is free on this node", family.name());
                     Fault::new(ErrorCode::FailedPrecondition, message).hint("name one: --subnet")
@@ -59,10 +59,10 @@ pub fn choose_subnets(spec: &NetworkSpec, around: &Surroundings<'_>) -> Result<V
     Ok(all)
 }
 
-fn check_asked(spec: &NetworkSpec, net: IpNet, around: &Surroundings<'_>) -> Result<(), Fault> {
+fn check_requested(spec: &NetworkSpec, net: IpNet, used: &UsedSubnets<'_>) -> Result<(), Fault> {
     let bad =
         |message| Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid("--subnet", message) });
-    for other in &around.networks {
+    for other in &used.networks {
         if let Some(theirs) = other.nets().find(|theirs| nets_overlap(*theirs, net)) {
             let name = &other.spec.name;
             return bad(format!("subnet {net} overlaps with subnet {theirs} of network {name}"));
@@ -72,88 +72,93 @@ fn check_asked(spec: &NetworkSpec, net: IpNet, around: &Surroundings<'_>) -> Res
     if spec.driver != NetworkDriver::Bridge {
         return Ok(());
     }
-    match around.routes.iter().find(|(route, _)| nets_overlap(*route, net)) {
+    match used.routes.iter().find(|(route, _)| nets_overlap(*route, net)) {
         Some((route, what)) => bad(format!("subnet {net} overlaps with {what} {route}")),
         None => Ok(()),
     }
 }
 
-fn is_free(net: IpNet, around: &Surroundings<'_>) -> bool {
-    !around.networks.iter().flat_map(|other| other.nets()).any(|other| nets_overlap(other, net))
-        && !around.routes.iter().any(|(route, _)| nets_overlap(*route, net))
+fn is_free(net: IpNet, used: &UsedSubnets<'_>) -> bool {
+    !used.networks.iter().flat_map(|other| other.nets()).any(|other| nets_overlap(other, net))
+        && !used.routes.iter().any(|(route, _)| nets_overlap(*route, net))
 }
 
 /// Returns Docker's default pools and one small extra pool, split into 304 subnets of /20, since a
 /// bridge has at most 1,023 ports. The `bridge` network gets Docker's subnet, which people have in
 /// their configurations.
-fn candidates(spec: &NetworkSpec, family: Family, v6: Ipv6Net) -> Box<dyn Iterator<Item = IpNet>> {
+fn candidates(
+    spec: &NetworkSpec,
+    family: IpFamily,
+    v6: Ipv6Net,
+) -> Box<dyn Iterator<Item = IpNet>> {
     let v4 = |a, b, c, length| {
         let net = ipnet::Ipv4Net::new([a, b, c, 0].into(), length);
         net.ok().map(IpNet::V4)
     };
     match family {
-        Family::V4 => {
+        IpFamily::V4 => {
             let usual = v4(172, 17, 0, 16).filter(|_| spec.name == "bridge");
             let pools = (18..32).map(|b| (172, b)).chain([(192, 168)]);
             let pools = pools.chain((208..212).map(|b| (10, b)));
             let cut = move |(a, b)| (0..16).filter_map(move |part| v4(a, b, part * 16, 20));
             Box::new(usual.into_iter().chain(pools.flat_map(cut)))
         }
-        Family::V6 => Box::new(v6.subnets(64).into_iter().flatten().take(V6_MAX).map(IpNet::V6)),
+        IpFamily::V6 => Box::new(v6.subnets(64).into_iter().flatten().take(V6_MAX).map(IpNet::V6)),
     }
 }
 
 /// More than the number of networks that a node can have.
 const V6_MAX: usize = 4_096;
 
-impl Planner {
+impl NetworkPlanner {
     /// Blocks containers on bridges from everything that containers on the mesh must not reach.
-    pub(crate) fn guard_bridges(&mut self, all: &mut All) {
-        let changes = all.entry(Scope::Host).or_default();
-        for set in GUARDING {
+    pub(crate) fn guard_bridges(&mut self, all: &mut NamespaceChanges) {
+        let changes = all.entry(NamespaceId::Host).or_default();
+        for set in GUARD_SETS {
             let elements = match self.bridges.is_empty() {
                 true => Elements::new(),
-                false => self.mesh.fabric.wanted.elements.get(set).cloned().unwrap_or_default(),
+                false => self.mesh.fabric.desired.elements.get(set).cloned().unwrap_or_default(),
             };
             self.host.wanted.sync(set, elements, &mut changes.edits);
         }
     }
 
     #[must_use]
-    pub fn bridges(&self) -> &BTreeMap<String, Bridge> {
+    pub fn bridges(&self) -> &BTreeMap<String, BridgePolicy> {
         &self.bridges
     }
 
     /// Sets the bridges of the node's local networks.
-    pub fn set_bridges(&mut self, bridges: BTreeMap<String, Bridge>) -> All {
-        let mut all = All::new();
+    pub fn set_bridges(&mut self, bridges: BTreeMap<String, BridgePolicy>) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         if self.bridges != bridges {
-            let changes = all.entry(Scope::Host).or_default();
+            let changes = all.entry(NamespaceId::Host).or_default();
             sync_bridges(&bridges, &mut self.host.wanted, changes);
             self.bridges = bridges;
             self.guard_bridges(&mut all);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 }
 
 /// The sets that list what containers must not reach.
-const GUARDING: [&str; 5] =
+const GUARD_SETS: [&str; 5] =
     [set::GUARDED, set::MANAGERS4, set::MANAGERS6, set::NODES4, set::NODES6];
 
 /// Updates the sets in the host's table that describe the bridges.
 fn sync_bridges(
-    bridges: &BTreeMap<String, Bridge>,
+    bridges: &BTreeMap<String, BridgePolicy>,
     wanted: &mut DesiredState,
-    changes: &mut Changes,
+    changes: &mut StateChanges,
 ) {
-    let members = |keep: &dyn Fn(&Bridge) -> bool| -> Elements {
+    let members = |keep: &dyn Fn(&BridgePolicy) -> bool| -> Elements {
         let kept = bridges.iter().filter(|(_, bridge)| keep(bridge));
-        kept.map(|(link, _)| (Key::new().link(link).done(), Value::Member)).collect()
+        kept.map(|(link, _)| (KeyBuilder::new().link(link).finish(), ElementValue::Member))
+            .collect()
     };
     let within: Elements = bridges
         .keys()
-        .map(|link| (Key::new().link(link).link(link).done(), Value::Member))
+        .map(|link| (KeyBuilder::new().link(link).link(link).finish(), ElementValue::Member))
         .collect();
     for (set, elements) in [
         (set::BRIDGES, members(&|_| true)),
@@ -171,9 +176,9 @@ mod tests {
 
     use super::*;
 
-    fn around<'a>(networks: &[&'a LocalNetwork], routes: &[&str]) -> Surroundings<'a> {
+    fn around<'a>(networks: &[&'a LocalNetwork], routes: &[&str]) -> UsedSubnets<'a> {
         let route = |text: &&str| (text.parse().unwrap(), "route".to_owned());
-        Surroundings {
+        UsedSubnets {
             networks: networks.to_vec(),
             routes: routes.iter().map(route).collect(),
             v6: "fd00:1:2::/48".parse().unwrap(),
@@ -188,13 +193,13 @@ mod tests {
         NetworkSpec { ipam, ..spec }
     }
 
-    fn chosen(spec: &NetworkSpec, around: &Surroundings<'_>) -> Result<Vec<String>, String> {
-        let subnets = choose_subnets(spec, around).map_err(|fault| fault.message)?;
+    fn chosen(spec: &NetworkSpec, used: &UsedSubnets<'_>) -> Result<Vec<String>, String> {
+        let subnets = choose_subnets(spec, used).map_err(|fault| fault.message)?;
         Ok(subnets.iter().map(|s| format!("{} {}", s.net, s.gateway)).collect())
     }
 
     #[test]
-    fn subnets_keep_clear_of_what_there_is() {
+    fn subnets_avoid_existing_networks_and_routes() {
         let mut first = LocalNetwork::predefined_bridge();
         assert_eq!(
             chosen(&bridge(""), &around(&[], &["172.16.0.0/15"])).unwrap(),
@@ -214,33 +219,33 @@ mod tests {
     #[test]
     fn more_than_256_networks_fit_and_leave_the_default_bridge_its_subnet() {
         let spec = NetworkSpec { name: "own".into(), ..bridge("") };
-        let mut around = around(&[], &["172.30.240.0/20", "192.168.1.0/24", "172.31.0.0/16"]);
+        let mut used = around(&[], &["172.30.240.0/20", "192.168.1.0/24", "172.31.0.0/16"]);
         for _ in 0..=256 {
-            let subnets = choose_subnets(&spec, &around).unwrap();
-            around.routes.push((subnets[0].net, String::new()));
+            let subnets = choose_subnets(&spec, &used).unwrap();
+            used.routes.push((subnets[0].net, String::new()));
         }
-        assert_eq!(chosen(&bridge(""), &around).unwrap(), ["172.17.0.0/16 172.17.0.1"]);
+        assert_eq!(chosen(&bridge(""), &used).unwrap(), ["172.17.0.0/16 172.17.0.1"]);
     }
 
     #[test]
-    fn a_subnet_asked_for_is_refused_with_what_is_in_its_way() {
+    fn an_overlapping_subnet_is_rejected_with_the_conflict() {
         let mut other = LocalNetwork::predefined_bridge();
         other.subnets = vec![Subnet::new("10.1.0.0/16".parse().unwrap(), None, None)];
-        let around = around(&[&other], &["10.9.0.0/16"]);
-        let refused = |spec: &NetworkSpec| chosen(spec, &around).unwrap_err();
+        let used = around(&[&other], &["10.9.0.0/16"]);
+        let rejected = |spec: &NetworkSpec| chosen(spec, &used).unwrap_err();
         assert_eq!(
-            refused(&bridge("10.1.2.0/24")),
+            rejected(&bridge("10.1.2.0/24")),
             "subnet 10.1.2.0/24 overlaps with subnet 10.1.0.0/16 of network bridge"
         );
         assert_eq!(
-            refused(&bridge("10.0.0.0/8")),
+            rejected(&bridge("10.0.0.0/8")),
             "subnet 10.0.0.0/8 overlaps with subnet 10.1.0.0/16 of network bridge"
         );
         assert_eq!(
-            refused(&bridge("10.9.1.0/24")),
+            rejected(&bridge("10.9.1.0/24")),
             "subnet 10.9.1.0/24 overlaps with route 10.9.0.0/16"
         );
         let lan = NetworkSpec { driver: NetworkDriver::Macvlan, ..bridge("10.9.1.0/24") };
-        assert_eq!(chosen(&lan, &around).unwrap(), ["10.9.1.0/24 10.9.1.1"]);
+        assert_eq!(chosen(&lan, &used).unwrap(), ["10.9.1.0/24 10.9.1.1"]);
     }
 }

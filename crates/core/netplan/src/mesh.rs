@@ -12,23 +12,23 @@ use types::{
     EndpointPart, PeerPart, PortBinding, PortPart, PortProtocol, PublishMode, ServiceId, TaskId,
 };
 
-use crate::keys::{Bytes, Key};
-use crate::network_map::Table;
-use crate::numbers::{HOST_HARDWARE, MESH_HARDWARE, RETURN_HARDWARE, RETURN_HOP};
-use crate::overlay::{Fabric, Front, MAIN, addresses, host_net, serving};
-use crate::plan::{LocalContainer, LocalLink};
-use crate::state::{Changes, DesiredState, Elements, RouteKey, RouteTo, Value};
+use crate::element_keys::{ElementBytes, KeyBuilder};
+use crate::network_map::NetworkTable;
+use crate::node_addresses::{HOST_MAC, MESH_MAC, RETURN_HOP, RETURN_MAC};
+use crate::overlay::{Frontend, MAIN_TABLE, NetworkPlan, addresses, host_net, serving};
+use crate::planner::{LocalContainer, LocalLink};
+use crate::state::{DesiredState, ElementValue, Elements, RouteKey, RouteTarget, StateChanges};
 use crate::{link, set};
 
 /// The subnets for the link between the mesh and the host, and for containers that have no address
 /// on the ingress network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MeshLinks {
+pub struct MeshSubnets {
     pub v4: Ipv4Net,
     pub v6: Ipv6Net,
 }
 
-impl MeshLinks {
+impl MeshSubnets {
     #[must_use]
     pub fn host_v4(&self) -> Ipv4Addr {
         offset_v4(self.v4, 1)
@@ -62,16 +62,16 @@ impl MeshLinks {
 
     /// Returns the IPv6 address of the container with this IPv4 address.
     #[must_use]
-    pub fn companion(&self, v4: Ipv4Addr) -> Ipv6Addr {
+    pub fn paired_v6(&self, v4: Ipv4Addr) -> Ipv6Addr {
         offset_v6(self.v6, v4.to_bits().wrapping_sub(self.v4.network().to_bits()))
     }
 
     /// Returns the lowest address that is not taken.
     #[must_use]
-    pub fn free(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub fn first_free(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         let mut hosts = self.v4.hosts().skip(7);
         let is_alias =
-            |v4: Ipv4Addr| self.is_alias(v4.into()) || self.is_alias(self.companion(v4).into());
+            |v4: Ipv4Addr| self.is_alias(v4.into()) || self.is_alias(self.paired_v6(v4).into());
         hosts.find(|address| !taken.contains(address) && !is_alias(*address))
     }
 
@@ -121,69 +121,74 @@ type Port = (PortProtocol, u16);
 
 /// The desired state of the mesh namespace.
 #[derive(Clone, Debug)]
-pub(crate) struct Mesh {
-    pub(crate) fabric: Fabric,
+pub(crate) struct MeshPlan {
+    pub(crate) fabric: NetworkPlan,
     /// Ports published by each service.
     published: BTreeMap<ServiceId, BTreeSet<Port>>,
     /// The node's ports that each lead to a single container.
-    single: BTreeSet<Port>,
+    host_ports: BTreeSet<Port>,
     /// Addresses and ports that other nodes may reach at each task of this node.
     targets: BTreeMap<TaskId, BTreeSet<(IpAddr, PortProtocol, u16)>>,
 }
 
-impl Mesh {
-    pub(crate) fn new(links: MeshLinks) -> Self {
+impl MeshPlan {
+    pub(crate) fn new(links: MeshSubnets) -> Self {
         let mut mesh = Self {
-            fabric: Fabric::balancing(),
+            fabric: NetworkPlan::with_balancing(),
             published: BTreeMap::new(),
-            single: BTreeSet::new(),
+            host_ports: BTreeSet::new(),
             targets: BTreeMap::new(),
         };
-        let (wanted, none) = (&mut mesh.fabric.wanted, &mut Changes::default());
+        let (wanted, none) = (&mut mesh.fabric.desired, &mut StateChanges::default());
         let pairs: [(IpAddr, IpAddr, IpNet); 2] = [
             (links.mesh_v4().into(), links.host_v4().into(), links.v4.into()),
             (links.mesh_v6().into(), links.host_v6().into(), links.v6.into()),
         ];
         for (own, host, net) in pairs {
-            wanted.address(link::UP, up_net(own), true, none);
-            wanted.neighbour(link::UP, host, Some(HOST_HARDWARE), none);
+            wanted.set_address(link::UP, up_net(own), true, none);
+            wanted.set_neighbour(link::UP, host, Some(HOST_MAC), none);
             let everything = if own.is_ipv4() { DEFAULT_V4 } else { DEFAULT_V6 };
-            let key = RouteKey { table: MAIN, net: everything };
-            wanted.route(key, Some(RouteTo::via(link::UP, host)), none);
-            let key = RouteKey { table: MAIN, net: net.trunc() };
-            wanted.route(key, Some(RouteTo::UNREACHABLE), none);
+            let key = RouteKey { table: MAIN_TABLE, net: everything };
+            wanted.set_route(key, Some(RouteTarget::via(link::UP, host)), none);
+            let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
+            wanted.set_route(key, Some(RouteTarget::UNREACHABLE), none);
         }
         // With it the host sends from its loopback to the aliases of its addresses.
         for v6 in [false, true] {
             let host = pairs[usize::from(v6)].1;
             if let Some(own) = links.alias(0, v6) {
-                let key = RouteKey { table: MAIN, net: host_net(own) };
-                wanted.route(key, Some(RouteTo::via(link::UP, host)), none);
+                let key = RouteKey { table: MAIN_TABLE, net: host_net(own) };
+                wanted.set_route(key, Some(RouteTarget::via(link::UP, host)), none);
             }
         }
         for gateway in [links.gateway_v4().into(), links.gateway_v6().into()] {
-            wanted.address(link::LOOPBACK, host_net(gateway), true, none);
+            wanted.set_address(link::LOOPBACK, host_net(gateway), true, none);
         }
         mesh
     }
 
     /// Sets the route for replies to traffic from other nodes, once there is an ingress network.
-    pub(crate) fn set_return(&mut self, present: bool, changes: &mut Changes) {
-        let wanted = &mut self.fabric.wanted;
+    pub(crate) fn set_return_route(&mut self, present: bool, changes: &mut StateChanges) {
+        let wanted = &mut self.fabric.desired;
         for net in [DEFAULT_V4, DEFAULT_V6] {
-            let to = present.then(|| RouteTo::via(link::VXLAN, RETURN_HOP));
-            wanted.route(RouteKey { table: RETURN_TABLE, net }, to, changes);
+            let to = present.then(|| RouteTarget::via(link::VXLAN, RETURN_HOP));
+            wanted.set_route(RouteKey { table: RETURN_TABLE, net }, to, changes);
         }
-        let hardware = present.then_some(RETURN_HARDWARE);
-        wanted.neighbour(link::VXLAN, RETURN_HOP.into(), hardware, changes);
+        let hardware = present.then_some(RETURN_MAC);
+        wanted.set_neighbour(link::VXLAN, RETURN_HOP.into(), hardware, changes);
     }
 
     /// Removes the ports that a service no longer publishes.
-    pub(crate) fn withdraw(&mut self, table: &Table, service: ServiceId, changes: &mut Changes) {
+    pub(crate) fn withdraw(
+        &mut self,
+        table: &NetworkTable,
+        service: ServiceId,
+        changes: &mut StateChanges,
+    ) {
         let Some(before) = self.published.remove(&service) else { return };
         let now: BTreeSet<Port> = published_by(table, service).map(number_of_port).collect();
         for port in before.difference(&now) {
-            self.lead_if_free(*port, |_| BTreeSet::new(), changes);
+            self.forward_if_free(*port, |_| BTreeSet::new(), changes);
         }
         if !now.is_empty() {
             self.published.insert(service, now);
@@ -191,13 +196,18 @@ impl Mesh {
     }
 
     /// Balances a service's published ports over its serving tasks. Call `withdraw` first.
-    pub(crate) fn publish(&mut self, table: &Table, service: ServiceId, changes: &mut Changes) {
+    pub(crate) fn publish(
+        &mut self,
+        table: &NetworkTable,
+        service: ServiceId,
+        changes: &mut StateChanges,
+    ) {
         let mut now = BTreeSet::new();
         for port in published_by(table, service) {
             now.insert(number_of_port(port));
             let backends =
                 |v6| serving(table, service, v6).map(|address| (address, port.target)).collect();
-            self.lead_if_free(number_of_port(port), backends, changes);
+            self.forward_if_free(number_of_port(port), backends, changes);
         }
         if !now.is_empty() {
             self.published.insert(service, now);
@@ -205,38 +215,38 @@ impl Mesh {
     }
 
     /// Does nothing if a single container has the port.
-    fn lead_if_free(
+    fn forward_if_free(
         &mut self,
         port: Port,
         backends: impl Fn(bool) -> BTreeSet<(IpAddr, u16)>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
-        if !self.single.contains(&port) {
-            self.lead(port.0, port.1, backends, changes);
+        if !self.host_ports.contains(&port) {
+            self.forward_port(port.0, port.1, backends, changes);
         }
     }
 
-    fn lead(
+    fn forward_port(
         &mut self,
         protocol: PortProtocol,
         port: u16,
         backends: impl Fn(bool) -> BTreeSet<(IpAddr, u16)>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
-        let Fabric { balancers, wanted, .. } = &mut self.fabric;
+        let NetworkPlan { balancers, desired, .. } = &mut self.fabric;
         for v6 in [false, true] {
-            let front = Front::Port(v6, protocol, port);
-            balancers.spread(front, &backends(v6), wanted, changes);
+            let front = Frontend::Port(v6, protocol, port);
+            balancers.set_backends(front, &backends(v6), desired, changes);
         }
     }
 
     /// Lets other nodes reach a local task on the target ports that its service publishes.
     pub(crate) fn open_targets(
         &mut self,
-        table: Option<&Table>,
+        table: Option<&NetworkTable>,
         task: TaskId,
         own: Option<u32>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let part = table.and_then(|table| table.endpoints.get(&task));
         let part = part.filter(|part| Some(part.number) == own);
@@ -250,14 +260,14 @@ impl Mesh {
             })
             .collect();
         let before = self.targets.remove(&task).unwrap_or_default();
-        let wanted = &mut self.fabric.wanted;
+        let wanted = &mut self.fabric.desired;
         for target in before.difference(&now) {
             let (set, key) = target_key(*target);
             wanted.delete(set, key, &mut changes.edits);
         }
         for target in &now {
             let (set, key) = target_key(*target);
-            wanted.put(set, key, Value::Member, &mut changes.edits);
+            wanted.put(set, key, ElementValue::Member, &mut changes.edits);
         }
         if !now.is_empty() {
             self.targets.insert(task, now);
@@ -265,71 +275,84 @@ impl Mesh {
     }
 
     /// Adds a container's link to the mesh.
-    pub(crate) fn admit(&mut self, end: &LocalLink, outward: bool, changes: &mut Changes) {
-        let wanted = &mut self.fabric.wanted;
+    pub(crate) fn add_container(
+        &mut self,
+        end: &LocalLink,
+        outward: bool,
+        changes: &mut StateChanges,
+    ) {
+        let wanted = &mut self.fabric.desired;
         for address in addresses(end.v4, end.v6) {
             let (set, key) = source_key(&end.link, address);
-            wanted.put(set, key, Value::Member, &mut changes.edits);
+            wanted.put(set, key, ElementValue::Member, &mut changes.edits);
         }
         if outward {
-            let key = Key::new().link(&end.link).done();
-            wanted.put(set::OUTWARD, key, Value::Member, &mut changes.edits);
+            let key = KeyBuilder::new().link(&end.link).finish();
+            wanted.put(set::OUTWARD, key, ElementValue::Member, &mut changes.edits);
         }
     }
 
-    pub(crate) fn dismiss(&mut self, end: &LocalLink, changes: &mut Changes) {
-        let wanted = &mut self.fabric.wanted;
+    pub(crate) fn remove_container(&mut self, end: &LocalLink, changes: &mut StateChanges) {
+        let wanted = &mut self.fabric.desired;
         for address in addresses(end.v4, end.v6) {
             let (set, key) = source_key(&end.link, address);
             wanted.delete(set, key, &mut changes.edits);
         }
-        wanted.delete(set::OUTWARD, Key::new().link(&end.link).done(), &mut changes.edits);
+        wanted.delete(set::OUTWARD, KeyBuilder::new().link(&end.link).finish(), &mut changes.edits);
     }
 
     /// Updates the mappings from the node's addresses and their aliases, with a port, to single
     /// containers.
-    pub(crate) fn hold(
+    pub(crate) fn set_host_ports(
         &mut self,
         held: impl Iterator<Item = (PortBinding, Option<IpAddr>, IpAddr, u16)>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let (mut v4, mut v6) = (Elements::new(), Elements::new());
         for (binding, alias, to, target) in held {
             let elements = if to.is_ipv4() { &mut v4 } else { &mut v6 };
             for address in binding.address.into_iter().chain(alias) {
-                let key = Key::new().address(address).protocol(binding.protocol).port(binding.port);
-                let value = Key::new().address(to).port(target).done();
-                elements.insert(key.done(), Value::Bytes(value));
+                let key = KeyBuilder::new()
+                    .address(address)
+                    .protocol(binding.protocol)
+                    .port(binding.port);
+                let value = KeyBuilder::new().address(to).port(target).finish();
+                elements.insert(key.finish(), ElementValue::Bytes(value));
             }
         }
-        self.fabric.wanted.sync(set::HELD4, v4, &mut changes.edits);
-        self.fabric.wanted.sync(set::HELD6, v6, &mut changes.edits);
+        self.fabric.desired.sync(set::HELD4, v4, &mut changes.edits);
+        self.fabric.desired.sync(set::HELD6, v6, &mut changes.edits);
     }
 
     /// Sets the mesh ports that are published on only some of a node's addresses, so that
     /// containers find them there.
-    pub(crate) fn narrow(&mut self, bound: &BTreeSet<PortBinding>, changes: &mut Changes) {
+    pub(crate) fn set_bound_ports(
+        &mut self,
+        bound: &BTreeSet<PortBinding>,
+        changes: &mut StateChanges,
+    ) {
         let (mut ports, mut v4, mut v6) = (Elements::new(), Elements::new(), Elements::new());
         for binding in bound {
-            let port = Key::new().protocol(binding.protocol).port(binding.port).done();
-            ports.insert(port, Value::Member);
+            let port = KeyBuilder::new().protocol(binding.protocol).port(binding.port).finish();
+            ports.insert(port, ElementValue::Member);
             let Some(address) = binding.address else { continue };
             let elements = if address.is_ipv4() { &mut v4 } else { &mut v6 };
-            let key = Key::new().address(address).protocol(binding.protocol).port(binding.port);
-            elements.insert(key.done(), Value::Member);
+            let key =
+                KeyBuilder::new().address(address).protocol(binding.protocol).port(binding.port);
+            elements.insert(key.finish(), ElementValue::Member);
         }
-        self.fabric.wanted.sync(set::NARROW, ports, &mut changes.edits);
-        self.fabric.wanted.sync(set::OPEN4, v4, &mut changes.edits);
-        self.fabric.wanted.sync(set::OPEN6, v6, &mut changes.edits);
+        self.fabric.desired.sync(set::NARROW, ports, &mut changes.edits);
+        self.fabric.desired.sync(set::OPEN4, v4, &mut changes.edits);
+        self.fabric.desired.sync(set::OPEN6, v6, &mut changes.edits);
     }
 
     /// Forwards one of the node's ports to a single container, or with `None` stops doing so.
-    pub(crate) fn lead_host_port(
+    pub(crate) fn forward_host_port(
         &mut self,
         protocol: PortProtocol,
         port: u16,
         to: Option<(&LocalLink, u16)>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let backends = |v6| {
             let addresses = to.into_iter().flat_map(|(end, target)| {
@@ -337,11 +360,11 @@ impl Mesh {
             });
             addresses.filter(|(address, _)| address.is_ipv6() == v6).collect()
         };
-        self.lead(protocol, port, backends, changes);
+        self.forward_port(protocol, port, backends, changes);
         let port = (protocol, port);
         match to {
-            Some(_) => self.single.insert(port),
-            None => self.single.remove(&port),
+            Some(_) => self.host_ports.insert(port),
+            None => self.host_ports.remove(&port),
         };
     }
 
@@ -356,26 +379,26 @@ impl Mesh {
         &mut self,
         managers: &BTreeSet<SocketAddr>,
         mut ports: Elements,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let (mut v4, mut v6) = (Elements::new(), Elements::new());
         for manager in managers {
-            let port = Key::new().protocol(PortProtocol::Tcp).port(manager.port()).done();
-            ports.insert(port, Value::Member);
+            let port = KeyBuilder::new().protocol(PortProtocol::Tcp).port(manager.port()).finish();
+            ports.insert(port, ElementValue::Member);
             let elements = if manager.is_ipv4() { &mut v4 } else { &mut v6 };
-            elements.insert(Key::new().address(manager.ip()).done(), Value::Member);
+            elements.insert(KeyBuilder::new().address(manager.ip()).finish(), ElementValue::Member);
         }
-        self.fabric.wanted.sync(set::GUARDED, ports, &mut changes.edits);
-        self.fabric.wanted.sync(set::MANAGERS4, v4, &mut changes.edits);
-        self.fabric.wanted.sync(set::MANAGERS6, v6, &mut changes.edits);
+        self.fabric.desired.sync(set::GUARDED, ports, &mut changes.edits);
+        self.fabric.desired.sync(set::MANAGERS4, v4, &mut changes.edits);
+        self.fabric.desired.sync(set::MANAGERS6, v6, &mut changes.edits);
     }
 
     /// Sets the addresses at which containers may reach the ports of nodes.
-    pub(crate) fn name_nodes<'a>(
+    pub(crate) fn set_node_addresses<'a>(
         &mut self,
         peers: impl Iterator<Item = &'a PeerPart>,
         own: impl Iterator<Item = IpAddr>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let (mut v4, mut v6) = (Elements::new(), Elements::new());
         for address in peers.map(|peer| peer.address).chain(own) {
@@ -383,65 +406,65 @@ impl Mesh {
                 continue;
             }
             let elements = if address.is_ipv4() { &mut v4 } else { &mut v6 };
-            elements.insert(Key::new().address(address).done(), Value::Member);
+            elements.insert(KeyBuilder::new().address(address).finish(), ElementValue::Member);
         }
-        self.fabric.wanted.sync(set::NODES4, v4, &mut changes.edits);
-        self.fabric.wanted.sync(set::NODES6, v6, &mut changes.edits);
+        self.fabric.desired.sync(set::NODES4, v4, &mut changes.edits);
+        self.fabric.desired.sync(set::NODES6, v6, &mut changes.edits);
     }
 }
 
 /// The desired contents of the host's nftables table.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Host {
+pub(crate) struct HostPlan {
     pub(crate) wanted: DesiredState,
     /// Port bindings that would be published if none were unavailable.
     pub(crate) bindings: BTreeSet<PortBinding>,
-    links: Option<MeshLinks>,
+    links: Option<MeshSubnets>,
     gateway: String,
     /// The host's addresses that have their own published ports, by alias number.
     aliases: BTreeMap<IpAddr, usize>,
 }
 
-impl Host {
-    pub(crate) fn new(links: MeshLinks, gateway: &str) -> Self {
+impl HostPlan {
+    pub(crate) fn new(links: MeshSubnets, gateway: &str) -> Self {
         let gateway = gateway.to_owned();
         let mut host = Self { links: Some(links), gateway, ..Self::default() };
-        let (gateway, none) = (host.gateway.clone(), &mut Changes::default());
+        let (gateway, none) = (host.gateway.clone(), &mut StateChanges::default());
         let gateway = gateway.as_str();
         for address in [links.host_v4().into(), links.host_v6().into()] {
-            host.wanted.address(gateway, up_net(address), true, none);
+            host.wanted.set_address(gateway, up_net(address), true, none);
         }
         for address in [links.mesh_v4().into(), links.mesh_v6().into()] {
-            host.wanted.neighbour(gateway, address, Some(MESH_HARDWARE), none);
+            host.wanted.set_neighbour(gateway, address, Some(MESH_MAC), none);
         }
         host
     }
 
     /// Accepts VXLAN packets that `peer` sends for the network `vni`.
-    pub(crate) fn admit(&mut self, vni: u32, peer: IpAddr, changes: &mut Changes) {
+    pub(crate) fn allow_peer(&mut self, vni: u32, peer: IpAddr, changes: &mut StateChanges) {
         let (set, key) = member_key(vni, peer);
-        self.wanted.put(set, key, Value::Member, &mut changes.edits);
+        self.wanted.put(set, key, ElementValue::Member, &mut changes.edits);
     }
 
-    pub(crate) fn dismiss(&mut self, vni: u32, peer: IpAddr, changes: &mut Changes) {
+    pub(crate) fn remove_peer(&mut self, vni: u32, peer: IpAddr, changes: &mut StateChanges) {
         let (set, key) = member_key(vni, peer);
         self.wanted.delete(set, key, &mut changes.edits);
     }
 
-    pub(crate) fn guard(&mut self, vni: u32, present: bool, changes: &mut Changes) {
-        let key = Key::new().vni(vni).done();
+    pub(crate) fn guard(&mut self, vni: u32, present: bool, changes: &mut StateChanges) {
+        let key = KeyBuilder::new().vni(vni).finish();
         match present {
-            true => self.wanted.put(set::VNIS, key, Value::Member, &mut changes.edits),
+            true => self.wanted.put(set::VNIS, key, ElementValue::Member, &mut changes.edits),
             false => self.wanted.delete(set::VNIS, key, &mut changes.edits),
         }
     }
 
     /// Gives each of these host addresses an alias while there are any left. Existing aliases stay.
-    pub(crate) fn name_aliases(&mut self, bound: &BTreeSet<IpAddr>, changes: &mut Changes) {
+    pub(crate) fn assign_aliases(&mut self, bound: &BTreeSet<IpAddr>, changes: &mut StateChanges) {
         let gone: Vec<IpAddr> =
             self.aliases.keys().filter(|address| !bound.contains(address)).copied().collect();
         for address in gone {
-            self.lead_to_alias(address, false, changes);
+            self.route_alias(address, false, changes);
             self.aliases.remove(&address);
         }
         for address in bound {
@@ -449,7 +472,7 @@ impl Host {
             let free = (1..=ALIASES_MAX).find(|number| !taken.contains(number));
             if let (false, Some(number)) = (self.aliases.contains_key(address), free) {
                 self.aliases.insert(*address, number);
-                self.lead_to_alias(*address, true, changes);
+                self.route_alias(*address, true, changes);
             }
         }
         for v6 in [false, true] {
@@ -458,14 +481,14 @@ impl Host {
             let Some(own) = own.and_then(|own| IpNet::new(own, prefix).ok()) else { continue };
             let present = self.aliases.keys().any(|address| address.is_ipv6() == v6);
             let gateway = self.gateway.clone();
-            self.wanted.address(&gateway, own, present, changes);
+            self.wanted.set_address(&gateway, own, present, changes);
         }
     }
 
-    fn lead_to_alias(&mut self, address: IpAddr, present: bool, changes: &mut Changes) {
-        let (gateway, hardware) = (self.gateway.clone(), present.then_some(MESH_HARDWARE));
+    fn route_alias(&mut self, address: IpAddr, present: bool, changes: &mut StateChanges) {
+        let (gateway, hardware) = (self.gateway.clone(), present.then_some(MESH_MAC));
         if let Some(alias) = self.alias(address) {
-            self.wanted.neighbour(&gateway, alias, hardware, changes);
+            self.wanted.set_neighbour(&gateway, alias, hardware, changes);
         }
     }
 
@@ -481,11 +504,11 @@ impl Host {
         bindings: BTreeSet<PortBinding>,
         held: &BTreeSet<PortBinding>,
         unavailable: &BTreeSet<PortBinding>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
         let (mut ports, mut v4, mut v6) = (Elements::new(), Elements::new(), Elements::new());
         for binding in bindings.difference(unavailable) {
-            let key = Key::new();
+            let key = KeyBuilder::new();
             let (elements, key, value) = match (binding.address, self.links) {
                 (Some(address), Some(links)) => {
                     let alias = self.alias(address).filter(|_| held.contains(binding));
@@ -493,13 +516,13 @@ impl Host {
                         IpAddr::V4(_) => links.mesh_v4().into(),
                         IpAddr::V6(_) => links.mesh_v6().into(),
                     };
-                    let to = Key::new().address(alias.unwrap_or(mesh)).done();
+                    let to = KeyBuilder::new().address(alias.unwrap_or(mesh)).finish();
                     let elements = if address.is_ipv4() { &mut v4 } else { &mut v6 };
-                    (elements, key.address(address), Value::Bytes(to))
+                    (elements, key.address(address), ElementValue::Bytes(to))
                 }
-                _ => (&mut ports, key, Value::Member),
+                _ => (&mut ports, key, ElementValue::Member),
             };
-            elements.insert(key.protocol(binding.protocol).port(binding.port).done(), value);
+            elements.insert(key.protocol(binding.protocol).port(binding.port).finish(), value);
         }
         self.bindings = bindings;
         self.wanted.sync(set::PORTS, ports, &mut changes.edits);
@@ -517,7 +540,7 @@ pub(crate) fn bindings_of(
     own: &BTreeMap<String, Vec<IpAddr>>,
 ) -> Vec<PortBinding> {
     let binding = |address| PortBinding { protocol, port, address };
-    if is_everywhere(host) {
+    if is_all_addresses(host) {
         return vec![binding(None)];
     }
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -527,17 +550,17 @@ pub(crate) fn bindings_of(
 }
 
 /// Returns `true` if `host` names neither an address nor an interface.
-pub(crate) fn is_everywhere(host: &str) -> bool {
+pub(crate) fn is_all_addresses(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host.is_empty() || address.is_ok_and(|address| address.is_unspecified())
 }
 
 /// Returns all mesh ports that the services of a network publish.
-pub(crate) fn mesh_ports(table: &Table) -> impl Iterator<Item = &PortPart> + '_ {
+pub(crate) fn mesh_ports(table: &NetworkTable) -> impl Iterator<Item = &PortPart> + '_ {
     table.services.values().flat_map(|service| service.ports.iter().filter(|port| is_mesh(port)))
 }
 
-fn published_by(table: &Table, service: ServiceId) -> impl Iterator<Item = &PortPart> + '_ {
+fn published_by(table: &NetworkTable, service: ServiceId) -> impl Iterator<Item = &PortPart> + '_ {
     let part = table.services.get(&service);
     part.into_iter().flat_map(|part| part.ports.iter().filter(|port| is_mesh(port)))
 }
@@ -551,7 +574,7 @@ fn is_mesh(port: &PortPart) -> bool {
 }
 
 /// Returns the node's end of a container's link to the mesh.
-pub(crate) fn mesh_end(container: &LocalContainer) -> Option<&LocalLink> {
+pub(crate) fn mesh_endpoint(container: &LocalContainer) -> Option<&LocalLink> {
     container.link(None)
 }
 
@@ -560,19 +583,21 @@ fn up_net(address: IpAddr) -> IpNet {
     IpNet::new(address, prefix).unwrap_or_else(|_| host_net(address))
 }
 
-fn target_key((address, protocol, port): (IpAddr, PortProtocol, u16)) -> (&'static str, Bytes) {
+fn target_key(
+    (address, protocol, port): (IpAddr, PortProtocol, u16),
+) -> (&'static str, ElementBytes) {
     let set = if address.is_ipv4() { set::LOCAL4 } else { set::LOCAL6 };
-    (set, Key::new().address(address).protocol(protocol).port(port).done())
+    (set, KeyBuilder::new().address(address).protocol(protocol).port(port).finish())
 }
 
-fn source_key(link: &str, address: IpAddr) -> (&'static str, Bytes) {
+fn source_key(link: &str, address: IpAddr) -> (&'static str, ElementBytes) {
     let set = if address.is_ipv4() { set::SOURCE4 } else { set::SOURCE6 };
-    (set, Key::new().link(link).address(address).done())
+    (set, KeyBuilder::new().link(link).address(address).finish())
 }
 
-pub(crate) fn member_key(vni: u32, peer: IpAddr) -> (&'static str, Bytes) {
+pub(crate) fn member_key(vni: u32, peer: IpAddr) -> (&'static str, ElementBytes) {
     let set = if peer.is_ipv4() { set::MEMBERS4 } else { set::MEMBERS6 };
-    (set, Key::new().address(peer).vni(vni).done())
+    (set, KeyBuilder::new().address(peer).vni(vni).finish())
 }
 
 const DEFAULT_V4: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0));

@@ -12,24 +12,24 @@ use types::{
 
 /// What the managers have reported about one network.
 #[derive(Clone, Debug)]
-pub(crate) struct Table {
+pub(crate) struct NetworkTable {
     pub(crate) part: NetworkPart,
     pub(crate) peers: BTreeMap<NodeId, PeerPart>,
     pub(crate) services: BTreeMap<ServiceId, ServicePart>,
     pub(crate) endpoints: BTreeMap<TaskId, EndpointPart>,
-    of_service: BTreeMap<ServiceId, BTreeSet<TaskId>>,
+    by_service: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     /// Numbers of nodes that new connections are kept from while there are others.
     pub(crate) suspected: BTreeSet<u32>,
 }
 
-impl Table {
+impl NetworkTable {
     pub(crate) fn new(part: NetworkPart) -> Self {
         Self {
             part,
             peers: BTreeMap::new(),
             services: BTreeMap::new(),
             endpoints: BTreeMap::new(),
-            of_service: BTreeMap::new(),
+            by_service: BTreeMap::new(),
             suspected: BTreeSet::new(),
         }
     }
@@ -38,7 +38,7 @@ impl Table {
         &self,
         service: ServiceId,
     ) -> impl Iterator<Item = &EndpointPart> + '_ {
-        let tasks = self.of_service.get(&service);
+        let tasks = self.by_service.get(&service);
         tasks.into_iter().flatten().filter_map(|task| self.endpoints.get(task))
     }
 
@@ -47,14 +47,14 @@ impl Table {
     }
 
     /// Suspicion is ignored for a service that would otherwise have no task left.
-    pub(crate) fn counts_all(&self, service: ServiceId) -> bool {
+    pub(crate) fn ignores_suspicion(&self, service: ServiceId) -> bool {
         let mut serving = self.endpoints_of(service).filter(|part| part.serving);
         self.suspected.is_empty() || serving.all(|part| self.is_suspected(part))
     }
 
     /// Returns a service's tasks, with suspicion applied to whether they take new connections.
-    pub(crate) fn judged(&self, service: ServiceId) -> Vec<EndpointPart> {
-        let all = self.counts_all(service);
+    pub(crate) fn effective_endpoints(&self, service: ServiceId) -> Vec<EndpointPart> {
+        let all = self.ignores_suspicion(service);
         let judged = |part: &EndpointPart| EndpointPart {
             serving: part.serving && (all || !self.is_suspected(part)),
             ..part.clone()
@@ -65,11 +65,11 @@ impl Table {
     pub(crate) fn remove_endpoint(&mut self, task: TaskId) -> Option<EndpointPart> {
         let gone = self.endpoints.remove(&task)?;
         if let Some(service) = gone.service
-            && let Some(tasks) = self.of_service.get_mut(&service)
+            && let Some(tasks) = self.by_service.get_mut(&service)
         {
             tasks.remove(&task);
             if tasks.is_empty() {
-                self.of_service.remove(&service);
+                self.by_service.remove(&service);
             }
         }
         Some(gone)
@@ -79,7 +79,7 @@ impl Table {
     pub(crate) fn put_endpoint(&mut self, part: EndpointPart) -> Option<EndpointPart> {
         let before = self.remove_endpoint(part.task);
         if let Some(service) = part.service {
-            self.of_service.entry(service).or_default().insert(part.task);
+            self.by_service.entry(service).or_default().insert(part.task);
         }
         self.endpoints.insert(part.task, part);
         before
@@ -88,7 +88,7 @@ impl Table {
 
 /// Turns a full update into an incremental one that removes everything it does not list.
 pub(crate) fn as_increment<'a>(
-    tables: &BTreeMap<NetworkId, &Table>,
+    tables: &BTreeMap<NetworkId, &NetworkTable>,
     update: &'a NetworkMapUpdate,
 ) -> Cow<'a, NetworkMapUpdate> {
     if !update.full || tables.is_empty() {

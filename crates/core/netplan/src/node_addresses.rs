@@ -7,11 +7,11 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::Ipv6Net;
 
-use crate::state::Hardware;
+use crate::state::MacAddress;
 
 /// Returns the locally administered MAC address of a node's VXLAN devices.
 #[must_use]
-pub const fn node_hardware(number: u32) -> Hardware {
+pub const fn node_mac(number: u32) -> MacAddress {
     let [_, a, b, c] = number.to_be_bytes();
     [0x02, 0x53, (MARK >> 24) as u8, a, b, c]
 }
@@ -55,7 +55,7 @@ pub const fn tunnel_v4(number: u32) -> Ipv4Addr {
 
 /// Returns the MAC address of a container's interface.
 #[must_use]
-pub fn task_hardware(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> Hardware {
+pub fn task_mac(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> MacAddress {
     let tail = match (v4, v6) {
         (Some(v4), _) => v4.octets(),
         (None, Some(v6)) => {
@@ -73,11 +73,11 @@ pub const MARK_MASK: u32 = 0xff00_0000;
 
 /// The MAC address of the node's end of every link to a container. Each container sees only its own
 /// link.
-pub const GATEWAY_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x61, 0x6c];
+pub const GATEWAY_MAC: MacAddress = [0x02, 0x53, 0x68, 0x6f, 0x61, 0x6c];
 
 /// The MAC address of the host's end of its link to the mesh.
-pub const HOST_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x01];
-pub const MESH_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x02];
+pub const HOST_MAC: MacAddress = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x01];
+pub const MESH_MAC: MacAddress = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x02];
 
 /// Contains every address that [`link_v6`] returns. Nodes answer each other's probes directly on
 /// the device.
@@ -87,16 +87,16 @@ pub(crate) const LINK_NET: Ipv6Net =
 /// A next hop that no node has. Packets for it get the MAC address that their mark encodes on the
 /// way out.
 pub const RETURN_HOP: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x0053, 0xffff, 0, 0);
-pub const RETURN_HARDWARE: Hardware = [0x02, 0x53, 0xff, 0xff, 0xff, 0xff];
+pub const RETURN_MAC: MacAddress = [0x02, 0x53, 0xff, 0xff, 0xff, 0xff];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_the_tail_of_the_hardware_address() {
+    fn a_mark_is_the_tail_of_the_mac_address() {
         for number in [1, 255, 65_536, 0x00ff_fffe] {
-            let hardware = node_hardware(number);
+            let hardware = node_mac(number);
             assert_eq!(hardware[2..], mark_of(number).to_be_bytes());
             assert_eq!(mark_of(number) & MARK_MASK, MARK);
             assert_ne!(link_v6(number), RETURN_HOP);

@@ -12,11 +12,13 @@ use types::{
     EndpointMode, EndpointPart, NetworkPart, PeerPart, PortProtocol, ServiceId, ServicePart,
 };
 
-use crate::balance::{CLASSES, Step, class_of, rearrange};
-use crate::keys::{Bytes, Key};
-use crate::network_map::Table;
-use crate::numbers::{LINK_NET, link_v4, link_v6, node_hardware};
-use crate::state::{Changes, DesiredState, Edit, Hardware, RouteKey, RouteTo, Value};
+use crate::balance::{CLASSES, SlotChange, class_of, rearrange};
+use crate::element_keys::{ElementBytes, KeyBuilder};
+use crate::network_map::NetworkTable;
+use crate::node_addresses::{LINK_NET, link_v4, link_v6, node_mac};
+use crate::state::{
+    DesiredState, ElementEdit, ElementValue, MacAddress, RouteKey, RouteTarget, StateChanges,
+};
 use crate::{link, set};
 
 /// An address and port that a load balancer sends new connections to.
@@ -24,13 +26,13 @@ pub(crate) type Backend = (IpAddr, u16);
 
 /// A load-balanced destination: a virtual IP, or a port of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Front {
+pub(crate) enum Frontend {
     Virtual(IpAddr),
     /// A port of this node, for IPv6 or IPv4.
     Port(bool, PortProtocol, u16),
 }
 
-impl Front {
+impl Frontend {
     /// Returns the map that holds the size class.
     fn classes(self) -> &'static str {
         match self {
@@ -62,55 +64,57 @@ impl Front {
         }
     }
 
-    fn key(self) -> Key {
+    fn key(self) -> KeyBuilder {
         match self {
-            Self::Virtual(address) => Key::new().address(address),
-            Self::Port(_, protocol, port) => Key::new().protocol(protocol).port(port),
+            Self::Virtual(address) => KeyBuilder::new().address(address),
+            Self::Port(_, protocol, port) => KeyBuilder::new().protocol(protocol).port(port),
         }
     }
 
-    fn value(self, backend: Backend) -> Value {
-        let address = Key::new().address(backend.0);
-        Value::Bytes(match self {
-            Self::Virtual(_) => address.done(),
-            Self::Port(..) => address.port(backend.1).done(),
+    fn value(self, backend: Backend) -> ElementValue {
+        let address = KeyBuilder::new().address(backend.0);
+        ElementValue::Bytes(match self {
+            Self::Virtual(_) => address.finish(),
+            Self::Port(..) => address.port(backend.1).finish(),
         })
     }
 }
 
 /// The slots of all frontends of one namespace.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Balancers(BTreeMap<Front, Vec<Backend>>);
+pub(crate) struct Balancers(BTreeMap<Frontend, Vec<Backend>>);
 
 impl Balancers {
     /// Balances `front` over the backends. Without backends, the frontend is removed.
-    pub(crate) fn spread(
+    pub(crate) fn set_backends(
         &mut self,
-        front: Front,
+        frontend: Frontend,
         backends: &BTreeSet<Backend>,
-        wanted: &mut DesiredState,
-        changes: &mut Changes,
+        desired: &mut DesiredState,
+        changes: &mut StateChanges,
     ) {
-        let slots = self.0.entry(front).or_default();
+        let slots = self.0.entry(frontend).or_default();
         let before = slots.len();
         let steps = rearrange(slots, backends);
-        match front.blocks(slots.len()) {
-            Some(blocks) => put_blocks(front, blocks, slots, wanted, changes),
-            None if front.blocks(before).is_some() => {
+        match frontend.blocks(slots.len()) {
+            Some(blocks) => put_blocks(frontend, blocks, slots, desired, changes),
+            None if frontend.blocks(before).is_some() => {
                 let all = slots.iter().cloned().enumerate();
-                let all = all.map(|(slot, backend)| Step::Set(slot, backend)).collect();
-                put_slots(front, all, wanted, changes);
+                let all = all.map(|(slot, backend)| SlotChange::Set(slot, backend)).collect();
+                put_slots(frontend, all, desired, changes);
             }
-            None => put_slots(front, steps, wanted, changes),
+            None => put_slots(frontend, steps, desired, changes),
         }
-        let key = front.key().done();
+        let key = frontend.key().finish();
         match class_of(backends.len()) {
-            0 => wanted.delete(front.classes(), key, &mut changes.edits),
-            class => wanted.put(front.classes(), key, Value::Class(class), &mut changes.edits),
+            0 => desired.delete(frontend.classes(), key, &mut changes.edits),
+            class => {
+                desired.put(frontend.classes(), key, ElementValue::Class(class), &mut changes.edits)
+            }
         }
-        clear(front, before, slots.len(), wanted, changes);
+        clear(frontend, before, slots.len(), desired, changes);
         if slots.is_empty() {
-            self.0.remove(&front);
+            self.0.remove(&frontend);
         }
     }
 }
@@ -118,54 +122,54 @@ impl Balancers {
 /// Unused places of a block repeat another of its backends, so a packet that picked a slot of the
 /// previous, larger class still finds one.
 fn put_blocks(
-    front: Front,
+    frontend: Frontend,
     (sets, size): (&'static [&'static str], usize),
     slots: &[Backend],
-    wanted: &mut DesiredState,
-    changes: &mut Changes,
+    desired: &mut DesiredState,
+    changes: &mut StateChanges,
 ) {
     for (set, block) in sets.iter().zip(slots.chunks(size)) {
         let all = block.iter().cycle().take(size);
-        let value = all.fold(Key::new(), |value, backend| value.address(backend.0)).done();
-        wanted.put(set, front.key().done(), Value::Bytes(value), &mut changes.edits);
+        let value = all.fold(KeyBuilder::new(), |value, backend| value.address(backend.0)).finish();
+        desired.put(set, frontend.key().finish(), ElementValue::Bytes(value), &mut changes.edits);
     }
 }
 
 fn put_slots(
-    front: Front,
-    steps: Vec<Step<Backend>>,
-    wanted: &mut DesiredState,
-    changes: &mut Changes,
+    frontend: Frontend,
+    steps: Vec<SlotChange<Backend>>,
+    desired: &mut DesiredState,
+    changes: &mut StateChanges,
 ) {
     for step in steps {
-        if let Step::Set(slot, backend) = step {
-            let key = front.key().slot(slot).done();
-            wanted.put(front.slots(), key, front.value(backend), &mut changes.edits);
+        if let SlotChange::Set(slot, backend) = step {
+            let key = frontend.key().slot(slot).finish();
+            desired.put(frontend.slots(), key, frontend.value(backend), &mut changes.edits);
         }
     }
 }
 
 /// Deletes the set elements of slots that `front` had before and no longer has.
 fn clear(
-    front: Front,
+    frontend: Frontend,
     before: usize,
     now: usize,
-    wanted: &mut DesiredState,
-    changes: &mut Changes,
+    desired: &mut DesiredState,
+    changes: &mut StateChanges,
 ) {
     // Who chose a slot a moment ago still finds it.
     let out = &mut changes.later;
-    match (front.blocks(before), front.blocks(now)) {
+    match (frontend.blocks(before), frontend.blocks(now)) {
         (Some((sets, size)), kept) => {
             let kept = kept.map_or(0, |_| now.div_ceil(size));
             for set in sets.iter().take(before.div_ceil(size)).skip(kept) {
-                wanted.delete(set, front.key().done(), out);
+                desired.delete(set, frontend.key().finish(), out);
             }
         }
         (None, kept) => {
             let kept = if kept.is_some() { 0 } else { now };
             for slot in kept..before {
-                wanted.delete(front.slots(), front.key().slot(slot).done(), out);
+                desired.delete(frontend.slots(), frontend.key().slot(slot).finish(), out);
             }
         }
     }
@@ -173,46 +177,46 @@ fn clear(
 
 /// The node's end of a local container's link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct LocalEndpoint {
     pub(crate) link: String,
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
 }
 
 /// The desired state of one network in its namespace.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fabric {
-    pub(crate) wanted: DesiredState,
+pub(crate) struct NetworkPlan {
+    pub(crate) desired: DesiredState,
     pub(crate) balancers: Balancers,
     /// The network has, or has had, a load balancer.
     balanced: bool,
     /// This node's number. Once it is set, the VXLAN device exists.
     number: Option<u32>,
     remote: BTreeMap<IpAddr, u32>,
-    local: BTreeMap<IpAddr, End>,
+    local: BTreeMap<IpAddr, LocalEndpoint>,
     /// The MTUs of peers that support less than the network's.
     mtus: BTreeMap<u32, u32>,
 }
 
-impl Fabric {
+impl NetworkPlan {
     /// Adds the gateways, the unreachable routes and this node's own addresses.
-    pub(crate) fn lay(&mut self, part: &NetworkPart, own: u32, changes: &mut Changes) {
+    pub(crate) fn add_base(&mut self, part: &NetworkPart, own: u32, changes: &mut StateChanges) {
         if let Some(before) = self.number
             && before != own
         {
-            self.number_addresses(before, false, changes);
+            self.set_node_addresses(before, false, changes);
         }
         self.number = Some(own);
-        self.number_addresses(own, true, changes);
-        self.lead_to_nodes(true, changes);
+        self.set_node_addresses(own, true, changes);
+        self.route_to_nodes(true, changes);
         for (net, gateway) in &part.subnets {
-            self.wanted.address(link::LOOPBACK, host_net(*gateway), true, changes);
-            let key = RouteKey { table: MAIN, net: net.trunc() };
-            self.wanted.route(key, Some(RouteTo::UNREACHABLE), changes);
+            self.desired.set_address(link::LOOPBACK, host_net(*gateway), true, changes);
+            let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
+            self.desired.set_route(key, Some(RouteTarget::UNREACHABLE), changes);
         }
     }
 
     /// Creates a plan that balances ports from the start.
-    pub(crate) fn balancing() -> Self {
+    pub(crate) fn with_balancing() -> Self {
         Self { balanced: true, ..Self::default() }
     }
 
@@ -222,63 +226,67 @@ impl Fabric {
 
     /// Prepares for the first virtual IP. This is never undone, because connections outlive the
     /// address that they came through.
-    pub(crate) fn balance(&mut self, changes: &mut Changes) {
+    pub(crate) fn enable_balancing(&mut self, changes: &mut StateChanges) {
         if std::mem::replace(&mut self.balanced, true) {
             return;
         }
         changes.balances = true;
-        self.lay_choices(changes);
+        self.add_slot_chains(changes);
         for address in self.local.keys() {
             let (pairs, key) = self_pair(*address);
-            self.wanted.put(pairs, key, Value::Member, &mut changes.edits);
+            self.desired.put(pairs, key, ElementValue::Member, &mut changes.edits);
         }
     }
 
     /// Maps the classes and slots of virtual IPs to their chains.
-    fn lay_choices(&mut self, changes: &mut Changes) {
+    fn add_slot_chains(&mut self, changes: &mut StateChanges) {
         for class in CLASSES {
-            let key = Key::new().slot(*class as usize).done();
-            self.wanted.put(set::CLASS, key, Value::Class(*class), &mut changes.edits);
+            let key = KeyBuilder::new().slot(*class as usize).finish();
+            self.desired.put(set::CLASS, key, ElementValue::Class(*class), &mut changes.edits);
         }
         for slot in 0..set::SLOTS_IN_BLOCKS {
-            let key = Key::new().slot(slot).done();
-            self.wanted.put(set::SLOT, key, Value::Class(slot as u32), &mut changes.edits);
+            let key = KeyBuilder::new().slot(slot).finish();
+            self.desired.put(set::SLOT, key, ElementValue::Class(slot as u32), &mut changes.edits);
         }
     }
 
-    /// Undoes [`Fabric::lay`] for subnets that the network no longer has.
-    pub(crate) fn lift(&mut self, subnets: &[(IpNet, IpAddr)], changes: &mut Changes) {
+    /// Undoes [`NetworkPlan::add_base`] for subnets that the network no longer has.
+    pub(crate) fn remove_subnets(
+        &mut self,
+        subnets: &[(IpNet, IpAddr)],
+        changes: &mut StateChanges,
+    ) {
         for (net, gateway) in subnets {
-            self.wanted.address(link::LOOPBACK, host_net(*gateway), false, changes);
-            self.wanted.route(RouteKey { table: MAIN, net: net.trunc() }, None, changes);
+            self.desired.set_address(link::LOOPBACK, host_net(*gateway), false, changes);
+            self.desired.set_route(RouteKey { table: MAIN_TABLE, net: net.trunc() }, None, changes);
         }
     }
 
-    fn number_addresses(&mut self, number: u32, present: bool, changes: &mut Changes) {
+    fn set_node_addresses(&mut self, number: u32, present: bool, changes: &mut StateChanges) {
         for address in [IpAddr::V4(link_v4(number)), IpAddr::V6(link_v6(number))] {
-            self.wanted.address(link::VXLAN, host_net(address), present, changes);
+            self.desired.set_address(link::VXLAN, host_net(address), present, changes);
         }
     }
 
     /// Removes this node from the network, in a namespace that outlives it.
-    pub(crate) fn leave(&mut self, changes: &mut Changes) {
+    pub(crate) fn leave(&mut self, changes: &mut StateChanges) {
         if let Some(number) = self.number.take() {
-            self.number_addresses(number, false, changes);
-            self.lead_to_nodes(false, changes);
+            self.set_node_addresses(number, false, changes);
+            self.route_to_nodes(false, changes);
         }
     }
 
-    fn lead_to_nodes(&mut self, present: bool, changes: &mut Changes) {
-        let key = RouteKey { table: MAIN, net: LINK_NET.into() };
-        self.wanted.route(key, present.then(|| RouteTo::link(link::VXLAN)), changes);
+    fn route_to_nodes(&mut self, present: bool, changes: &mut StateChanges) {
+        let key = RouteKey { table: MAIN_TABLE, net: LINK_NET.into() };
+        self.desired.set_route(key, present.then(|| RouteTarget::link(link::VXLAN)), changes);
     }
 
     /// `at` is the underlay address to which the peer's VXLAN packets are sent.
-    pub(crate) fn add_peer(&mut self, peer: &PeerPart, at: IpAddr, changes: &mut Changes) {
-        let hardware = node_hardware(peer.number);
+    pub(crate) fn add_peer(&mut self, peer: &PeerPart, at: IpAddr, changes: &mut StateChanges) {
+        let hardware = node_mac(peer.number);
         let hop = IpAddr::V6(link_v6(peer.number));
-        self.wanted.forward(hardware, Some(at), changes);
-        self.wanted.neighbour(link::VXLAN, hop, Some(hardware), changes);
+        self.desired.set_forwarding(hardware, Some(at), changes);
+        self.desired.set_neighbour(link::VXLAN, hop, Some(hardware), changes);
         let before = self.mtus.get(&peer.number).copied().unwrap_or_default();
         if peer.mtu == 0 {
             self.mtus.remove(&peer.number);
@@ -295,100 +303,110 @@ impl Fabric {
             .map(|(address, _)| *address)
             .collect();
         for address in theirs {
-            self.lead(address, changes);
+            self.update_route(address, changes);
         }
     }
 
-    pub(crate) fn remove_peer(&mut self, number: u32, changes: &mut Changes) {
+    pub(crate) fn remove_peer(&mut self, number: u32, changes: &mut StateChanges) {
         self.mtus.remove(&number);
-        self.wanted.forward(node_hardware(number), None, changes);
-        self.wanted.neighbour(link::VXLAN, link_v6(number).into(), None, changes);
+        self.desired.set_forwarding(node_mac(number), None, changes);
+        self.desired.set_neighbour(link::VXLAN, link_v6(number).into(), None, changes);
     }
 
     /// Adds an endpoint at the location that the network map gives.
-    pub(crate) fn add_remote(&mut self, part: &EndpointPart, changes: &mut Changes) {
+    pub(crate) fn add_remote(&mut self, part: &EndpointPart, changes: &mut StateChanges) {
         for address in addresses(part.v4, part.v6) {
             self.remote.insert(address, part.number);
-            self.lead(address, changes);
+            self.update_route(address, changes);
         }
     }
 
-    pub(crate) fn remove_remote(&mut self, part: &EndpointPart, changes: &mut Changes) {
+    pub(crate) fn remove_remote(&mut self, part: &EndpointPart, changes: &mut StateChanges) {
         for address in addresses(part.v4, part.v6) {
             if self.remote.get(&address) == Some(&part.number) {
                 self.remote.remove(&address);
-                self.lead(address, changes);
+                self.update_route(address, changes);
             }
         }
     }
 
-    pub(crate) fn add_local(&mut self, address: IpAddr, end: &End, changes: &mut Changes) {
+    pub(crate) fn add_local(
+        &mut self,
+        address: IpAddr,
+        end: &LocalEndpoint,
+        changes: &mut StateChanges,
+    ) {
         if let Some(before) = self.local.insert(address, end.clone())
             && before.link != end.link
         {
-            self.wanted.neighbour(&before.link, address, None, changes);
+            self.desired.set_neighbour(&before.link, address, None, changes);
         }
-        self.wanted.neighbour(&end.link, address, Some(end.hardware), changes);
-        self.lead(address, changes);
+        self.desired.set_neighbour(&end.link, address, Some(end.mac), changes);
+        self.update_route(address, changes);
         if self.balanced {
             let (pairs, key) = self_pair(address);
-            self.wanted.put(pairs, key, Value::Member, &mut changes.edits);
+            self.desired.put(pairs, key, ElementValue::Member, &mut changes.edits);
         }
     }
 
     /// Does nothing if the address now belongs to another link.
-    pub(crate) fn remove_local(&mut self, address: IpAddr, end: &End, changes: &mut Changes) {
-        self.wanted.neighbour(&end.link, address, None, changes);
+    pub(crate) fn remove_local(
+        &mut self,
+        address: IpAddr,
+        end: &LocalEndpoint,
+        changes: &mut StateChanges,
+    ) {
+        self.desired.set_neighbour(&end.link, address, None, changes);
         if self.local.get(&address).is_none_or(|there| there.link != end.link) {
             return;
         }
         self.local.remove(&address);
-        self.lead(address, changes);
+        self.update_route(address, changes);
         let (pairs, key) = self_pair(address);
-        self.wanted.delete(pairs, key, &mut changes.edits);
+        self.desired.delete(pairs, key, &mut changes.edits);
     }
 
     /// Updates the route to one address.
-    fn lead(&mut self, address: IpAddr, changes: &mut Changes) {
-        let key = RouteKey { table: MAIN, net: host_net(address) };
+    fn update_route(&mut self, address: IpAddr, changes: &mut StateChanges) {
+        let key = RouteKey { table: MAIN_TABLE, net: host_net(address) };
         let to = match (self.local.get(&address), self.remote.get(&address)) {
-            (Some(end), _) => Some(RouteTo::link(&end.link)),
-            (None, Some(number)) if Some(*number) != self.number => Some(RouteTo {
+            (Some(end), _) => Some(RouteTarget::link(&end.link)),
+            (None, Some(number)) if Some(*number) != self.number => Some(RouteTarget {
                 mtu: self.mtus.get(number).copied().unwrap_or_default(),
-                ..RouteTo::via(link::VXLAN, link_v6(*number))
+                ..RouteTarget::via(link::VXLAN, link_v6(*number))
             }),
             _ => None,
         };
-        self.wanted.route(key, to, changes);
+        self.desired.set_route(key, to, changes);
     }
 
     /// Removes the virtual IPs that a service no longer has. `before` are those that it had.
     pub(crate) fn withdraw_service(
         &mut self,
-        table: &Table,
+        table: &NetworkTable,
         service: ServiceId,
         before: &BTreeSet<IpAddr>,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) {
-        for address in before.difference(&virtuals_of(table, service)) {
-            let front = Front::Virtual(*address);
-            self.balancers.spread(front, &BTreeSet::new(), &mut self.wanted, changes);
+        for address in before.difference(&vips_of(table, service)) {
+            let frontend = Frontend::Virtual(*address);
+            self.balancers.set_backends(frontend, &BTreeSet::new(), &mut self.desired, changes);
         }
     }
 
     /// Balances a service's virtual IPs over its tasks, and returns them.
-    pub(crate) fn spread_service(
+    pub(crate) fn balance_service(
         &mut self,
-        table: &Table,
+        table: &NetworkTable,
         service: ServiceId,
-        changes: &mut Changes,
+        changes: &mut StateChanges,
     ) -> BTreeSet<IpAddr> {
-        let now = virtuals_of(table, service);
+        let now = vips_of(table, service);
         for address in &now {
             let backends =
                 serving(table, service, address.is_ipv6()).map(|address| (address, 0)).collect();
-            let front = Front::Virtual(*address);
-            self.balancers.spread(front, &backends, &mut self.wanted, changes);
+            let frontend = Frontend::Virtual(*address);
+            self.balancers.set_backends(frontend, &backends, &mut self.desired, changes);
         }
         now
     }
@@ -397,11 +415,11 @@ impl Fabric {
 /// Returns the addresses of a service's tasks that take new connections. Tasks on suspected nodes
 /// count only if there are no others.
 pub(crate) fn serving(
-    table: &Table,
+    table: &NetworkTable,
     service: ServiceId,
     v6: bool,
 ) -> impl Iterator<Item = IpAddr> + '_ {
-    let all = table.counts_all(service);
+    let all = table.ignores_suspicion(service);
     let serves = move |part: &&EndpointPart| part.serving && (all || !table.is_suspected(part));
     table.endpoints_of(service).filter(serves).filter_map(move |part| match v6 {
         false => part.v4.map(IpAddr::V4),
@@ -409,7 +427,7 @@ pub(crate) fn serving(
     })
 }
 
-fn virtuals_of(table: &Table, service: ServiceId) -> BTreeSet<IpAddr> {
+fn vips_of(table: &NetworkTable, service: ServiceId) -> BTreeSet<IpAddr> {
     table.services.get(&service).into_iter().flat_map(virtual_addresses).collect()
 }
 
@@ -433,39 +451,39 @@ pub(crate) fn host_net(address: IpAddr) -> IpNet {
     IpNet::from(address)
 }
 
-fn self_pair(address: IpAddr) -> (&'static str, Bytes) {
+fn self_pair(address: IpAddr) -> (&'static str, ElementBytes) {
     let sets = if address.is_ipv4() { set::SELF4 } else { set::SELF6 };
-    (sets, Key::new().address(address).address(address).done())
+    (sets, KeyBuilder::new().address(address).address(address).finish())
 }
 
 /// Drops deletions from the second transaction if the element is wanted again. What the first
 /// transaction adds in their place stays until then.
-pub(crate) fn settle_edits(wanted: &DesiredState, changes: &mut Changes) {
+pub(crate) fn drop_stale_deletions(desired: &DesiredState, changes: &mut StateChanges) {
     let mut again = BTreeSet::new();
     changes.later.retain(|edit| match edit {
-        Edit::Delete { set, key } => {
-            let is_wanted = wanted.elements.get(set).is_some_and(|all| all.contains_key(key));
+        ElementEdit::Delete { set, key } => {
+            let is_wanted = desired.elements.get(set).is_some_and(|all| all.contains_key(key));
             if is_wanted {
                 again.insert((*set, *key));
             }
             !is_wanted
         }
-        Edit::Put { .. } | Edit::Replace { .. } => true,
+        ElementEdit::Put { .. } | ElementEdit::Replace { .. } => true,
     });
     if again.is_empty() {
         return;
     }
     for edit in &mut changes.edits {
-        if let Edit::Put { set, key, value } = *edit
+        if let ElementEdit::Put { set, key, value } = *edit
             && again.contains(&(set, key))
         {
-            *edit = Edit::Replace { set, key, value };
+            *edit = ElementEdit::Replace { set, key, value };
         }
     }
 }
 
 /// The routing table for packets without a mark.
-pub const MAIN: u32 = 254;
+pub const MAIN_TABLE: u32 = 254;
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -473,20 +491,20 @@ pub(crate) mod tests {
 
     /// Applies edits to a model of the kernel's sets, and checks that nothing is added twice or
     /// removed while absent.
-    pub(crate) fn carry_out(
-        kernel: &mut BTreeMap<&'static str, BTreeMap<Bytes, Value>>,
-        edits: &[Edit],
+    pub(crate) fn apply_edits(
+        kernel: &mut BTreeMap<&'static str, BTreeMap<ElementBytes, ElementValue>>,
+        edits: &[ElementEdit],
     ) {
         for edit in edits {
             match *edit {
-                Edit::Put { set, key, value } => {
+                ElementEdit::Put { set, key, value } => {
                     assert_eq!(kernel.entry(set).or_default().insert(key, value), None, "{edit:?}");
                 }
-                Edit::Replace { set, key, value } => {
+                ElementEdit::Replace { set, key, value } => {
                     let before = kernel.get_mut(set).and_then(|all| all.insert(key, value));
                     assert!(before.is_some(), "{edit:?}");
                 }
-                Edit::Delete { set, key } => {
+                ElementEdit::Delete { set, key } => {
                     let before = kernel.get_mut(set).and_then(|all| all.remove(&key));
                     assert!(before.is_some(), "{edit:?}");
                 }
@@ -495,20 +513,20 @@ pub(crate) mod tests {
     }
 
     /// Returns the backend of a new connection that picked this slot of this class.
-    fn led(
-        kernel: &BTreeMap<&'static str, BTreeMap<Bytes, Value>>,
+    fn backend_for(
+        kernel: &BTreeMap<&'static str, BTreeMap<ElementBytes, ElementValue>>,
         address: IpAddr,
         (slot, class): (usize, usize),
     ) -> Option<Vec<u8>> {
-        let front = Front::Virtual(address);
+        let frontend = Frontend::Virtual(address);
         let bytes = if address.is_ipv4() { 4 } else { 16 };
-        let (set, key, place) = match front.blocks(class) {
-            Some((sets, size)) => (sets[slot / size], front.key().done(), slot % size),
-            None => (front.slots(), front.key().slot(slot).done(), 0),
+        let (set, key, place) = match frontend.blocks(class) {
+            Some((sets, size)) => (sets[slot / size], frontend.key().finish(), slot % size),
+            None => (frontend.slots(), frontend.key().slot(slot).finish(), 0),
         };
         match kernel.get(set)?.get(&key)? {
-            Value::Bytes(all) => Some(all[place * bytes..][..bytes].to_vec()),
-            Value::Member | Value::Class(_) => None,
+            ElementValue::Bytes(all) => Some(all[place * bytes..][..bytes].to_vec()),
+            ElementValue::Member | ElementValue::Class(_) => None,
         }
     }
 
@@ -519,33 +537,34 @@ pub(crate) mod tests {
                 IpAddr::V4(_) => (IpAddr::from([10, 1, (number >> 8) as u8, number as u8]), 0),
                 IpAddr::V6(_) => (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 1, number]), 0),
             };
-            let (mut balancers, mut wanted) = (Balancers::default(), DesiredState::default());
+            let (mut balancers, mut desired) = (Balancers::default(), DesiredState::default());
             let (mut kernel, mut before) = (BTreeMap::new(), 0);
             for count in [1, 3, 5, 6, 11, 10, 12, 20, 21, 64, 70, 21, 20, 4, 9, 100, 2, 0, 30, 0] {
                 let backends: BTreeSet<Backend> = (0..count).map(|n| backend(n * 7)).collect();
-                let mut changes = Changes::default();
-                let front = Front::Virtual(address);
-                balancers.spread(front, &backends, &mut wanted, &mut changes);
-                carry_out(&mut kernel, &changes.edits);
+                let mut changes = StateChanges::default();
+                let frontend = Frontend::Virtual(address);
+                balancers.set_backends(frontend, &backends, &mut desired, &mut changes);
+                apply_edits(&mut kernel, &changes.edits);
                 let now = class_of(usize::from(count)) as usize;
                 for class in [before, now].into_iter().filter(|class| *class > 0 && now > 0) {
-                    let all: BTreeSet<Option<Vec<u8>>> =
-                        (0..class).map(|slot| led(&kernel, address, (slot, class))).collect();
+                    let all: BTreeSet<Option<Vec<u8>>> = (0..class)
+                        .map(|slot| backend_for(&kernel, address, (slot, class)))
+                        .collect();
                     assert!(!all.contains(&None), "{before} to {count}: class {class}");
                     let known = |bytes: &[u8]| {
                         backends
                             .iter()
-                            .any(|backend| *Key::new().address(backend.0).done() == *bytes)
+                            .any(|backend| *KeyBuilder::new().address(backend.0).finish() == *bytes)
                     };
                     let all: Vec<Vec<u8>> = all.into_iter().flatten().collect();
                     assert!(class != now || all.iter().all(|bytes| known(bytes)));
                     assert!(class != now || all.len() == backends.len());
                 }
-                carry_out(&mut kernel, &changes.later);
-                let wanted: Vec<_> =
-                    wanted.elements.iter().filter(|(_, all)| !all.is_empty()).collect();
+                apply_edits(&mut kernel, &changes.later);
+                let desired: Vec<_> =
+                    desired.elements.iter().filter(|(_, all)| !all.is_empty()).collect();
                 let held: Vec<_> = kernel.iter().filter(|(_, all)| !all.is_empty()).collect();
-                assert_eq!(held, wanted, "{before} to {count}");
+                assert_eq!(held, desired, "{before} to {count}");
                 before = now;
             }
             assert!(kernel.values().all(BTreeMap::is_empty), "{kernel:?}");

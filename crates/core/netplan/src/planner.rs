@@ -1,4 +1,4 @@
-//! The [`Planner`], which turns the network map and the node's containers into changes for each
+//! The [`NetworkPlanner`], which turns the network map and the node's containers into changes for each
 //! namespace.
 //!
 //! After every call, the desired states match the inputs, and the returned changes lead there from
@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use types::{NetworkId, NetworkPart, OwnPart, PortBinding, PortProtocol, ServiceId};
+use types::{LocalNodePart, NetworkId, NetworkPart, PortBinding, PortProtocol, ServiceId};
 
-use crate::local::Bridge;
-use crate::mesh::{Host, Mesh, MeshLinks, is_everywhere, mesh_end};
-use crate::network_map::Table;
-use crate::overlay::{End, Fabric, addresses, settle_edits};
-use crate::state::{Changes, DesiredState, Hardware};
-use crate::tunnel::Tunnel;
+use crate::local_networks::BridgePolicy;
+use crate::mesh::{HostPlan, MeshPlan, MeshSubnets, is_all_addresses, mesh_endpoint};
+use crate::network_map::NetworkTable;
+use crate::overlay::{LocalEndpoint, NetworkPlan, addresses, drop_stale_deletions};
+use crate::state::{DesiredState, MacAddress, StateChanges};
+use crate::tunnel::TunnelPlan;
 
 /// One of the node's network namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum NamespaceId {
     /// The WireGuard tunnel to other nodes, which all encrypted networks share.
     Tunnel,
     /// One overlay network.
@@ -50,7 +50,7 @@ pub struct LocalContainer {
 
 /// Who attached a container to a network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AskedBy {
+pub enum AttachedBy {
     /// Its service, when the container was created.
     #[default]
     Service,
@@ -65,7 +65,7 @@ pub enum AskedBy {
 pub struct LocalLink {
     /// `None` for the link to the mesh.
     pub network: Option<NetworkId>,
-    pub asked_by: AskedBy,
+    pub asked_by: AttachedBy,
     /// The interface's name inside the container.
     pub interface: String,
     /// The name of Shoal's end. It is empty if there is none.
@@ -73,7 +73,7 @@ pub struct LocalLink {
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
     /// The MAC address inside the container. If it is zero, the kernel chooses.
-    pub hardware: Hardware,
+    pub hardware: MacAddress,
     /// The container's additional names on this local network.
     pub aliases: Vec<String>,
     pub options: LinkOptions,
@@ -112,8 +112,8 @@ pub struct HostPortPlan {
 }
 
 impl HostPortPlan {
-    pub(crate) fn is_everywhere(&self) -> bool {
-        is_everywhere(&self.host)
+    pub(crate) fn is_on_all_addresses(&self) -> bool {
+        is_all_addresses(&self.host)
     }
 }
 
@@ -123,7 +123,7 @@ impl LocalLink {
     }
 
     /// Returns its address of the same family as `address`.
-    pub(crate) fn towards(&self, address: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn address_like(&self, address: IpAddr) -> Option<IpAddr> {
         match address {
             IpAddr::V4(_) => self.v4.map(IpAddr::V4),
             IpAddr::V6(_) => self.v6.map(IpAddr::V6),
@@ -133,20 +133,20 @@ impl LocalLink {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay {
-    pub(crate) table: Table,
-    pub(crate) fabric: Fabric,
-    pub(crate) virtuals: BTreeMap<ServiceId, BTreeSet<IpAddr>>,
+    pub(crate) table: NetworkTable,
+    pub(crate) plan: NetworkPlan,
+    pub(crate) vips: BTreeMap<ServiceId, BTreeSet<IpAddr>>,
 }
 
 /// Holds the desired state of all of the node's network namespaces.
 #[derive(Clone, Debug)]
-pub struct Planner {
-    pub(crate) own: Option<OwnPart>,
+pub struct NetworkPlanner {
+    pub(crate) own: Option<LocalNodePart>,
     pub(crate) overlays: BTreeMap<NetworkId, Overlay>,
-    pub(crate) ingress: Option<Table>,
-    pub(crate) mesh: Mesh,
-    pub(crate) host: Host,
-    pub(crate) tunnel: Tunnel,
+    pub(crate) ingress: Option<NetworkTable>,
+    pub(crate) mesh: MeshPlan,
+    pub(crate) host: HostPlan,
+    pub(crate) tunnel: TunnelPlan,
     /// Where managers listen.
     pub(crate) managers: BTreeSet<SocketAddr>,
     pub(crate) containers: BTreeMap<String, LocalContainer>,
@@ -154,27 +154,27 @@ pub struct Planner {
     pub(crate) node_addresses: BTreeMap<String, Vec<IpAddr>>,
     pub(crate) unavailable: BTreeSet<PortBinding>,
     /// Of the node's own networks, by link.
-    pub(crate) bridges: BTreeMap<String, Bridge>,
+    pub(crate) bridges: BTreeMap<String, BridgePolicy>,
     /// Numbers of nodes that do not answer, while nobody else says who lives.
     pub(crate) suspected: BTreeSet<u32>,
     /// Addresses that get no new connections any more, and where they did.
-    pub(crate) departed: Vec<(Scope, IpAddr)>,
+    pub(crate) departed: Vec<(NamespaceId, IpAddr)>,
 }
 
 /// The changes for each namespace.
-pub(crate) type All = BTreeMap<Scope, Changes>;
+pub(crate) type NamespaceChanges = BTreeMap<NamespaceId, StateChanges>;
 
-impl Planner {
+impl NetworkPlanner {
     /// `gateway` is the host's end of its link to the mesh.
     #[must_use]
-    pub fn new(links: MeshLinks, gateway: &str) -> Self {
+    pub fn new(links: MeshSubnets, gateway: &str) -> Self {
         Self {
             own: None,
             overlays: BTreeMap::new(),
             ingress: None,
-            mesh: Mesh::new(links),
-            host: Host::new(links, gateway),
-            tunnel: Tunnel::default(),
+            mesh: MeshPlan::new(links),
+            host: HostPlan::new(links, gateway),
+            tunnel: TunnelPlan::default(),
             managers: BTreeSet::new(),
             containers: BTreeMap::new(),
             node_addresses: BTreeMap::new(),
@@ -187,12 +187,12 @@ impl Planner {
 
     /// Returns the addresses that updates removed from load balancers, with their namespaces.
     /// Connectionless flows to them must be removed from conntrack.
-    pub fn take_departed(&mut self) -> Vec<(Scope, IpAddr)> {
+    pub fn take_removed_backends(&mut self) -> Vec<(NamespaceId, IpAddr)> {
         std::mem::take(&mut self.departed)
     }
 
     #[must_use]
-    pub fn own(&self) -> Option<&OwnPart> {
+    pub fn own(&self) -> Option<&LocalNodePart> {
         self.own.as_ref()
     }
 
@@ -209,14 +209,14 @@ impl Planner {
     /// Returns `true` if the network's virtual IPs are load-balanced.
     #[must_use]
     pub fn is_balanced(&self, id: NetworkId) -> bool {
-        self.overlays.get(&id).is_some_and(|overlay| overlay.fabric.is_balanced())
+        self.overlays.get(&id).is_some_and(|overlay| overlay.plan.is_balanced())
     }
 
     /// Keeps load balancing enabled in a namespace that may still carry connections to virtual IPs
     /// that are no longer known. The caller must then compare the namespace's whole desired state.
     pub fn keep_balanced(&mut self, id: NetworkId) {
         if let Some(overlay) = self.overlays.get_mut(&id) {
-            overlay.fabric.balance(&mut Changes::default());
+            overlay.plan.enable_balancing(&mut StateChanges::default());
         }
     }
 
@@ -227,12 +227,12 @@ impl Planner {
 
     /// Returns `None` if the node has no such namespace.
     #[must_use]
-    pub fn wanted(&self, scope: Scope) -> Option<&DesiredState> {
+    pub fn desired(&self, scope: NamespaceId) -> Option<&DesiredState> {
         match scope {
-            Scope::Tunnel => self.tunnel.is_wanted().then_some(&self.tunnel.wanted),
-            Scope::Overlay(id) => self.overlays.get(&id).map(|overlay| &overlay.fabric.wanted),
-            Scope::Mesh => Some(&self.mesh.fabric.wanted),
-            Scope::Host => Some(&self.host.wanted),
+            NamespaceId::Tunnel => self.tunnel.is_needed().then_some(&self.tunnel.desired),
+            NamespaceId::Overlay(id) => self.overlays.get(&id).map(|overlay| &overlay.plan.desired),
+            NamespaceId::Mesh => Some(&self.mesh.fabric.desired),
+            NamespaceId::Host => Some(&self.host.wanted),
         }
     }
 
@@ -253,87 +253,92 @@ impl Planner {
     }
 
     /// Adds a container, or updates it.
-    pub fn attach(&mut self, id: &str, container: LocalContainer) -> All {
-        let mut all = All::new();
+    pub fn attach(&mut self, id: &str, container: LocalContainer) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         let mut ports = !container.host_ports.is_empty();
         if let Some(before) = self.containers.remove(id)
             && before != container
         {
             ports |= !before.host_ports.is_empty();
-            self.let_go(&before, &mut all);
+            self.release_container(&before, &mut all);
         }
         for end in &container.links {
-            self.admit(end, container.outward, &mut all);
+            self.add_to_mesh(end, container.outward, &mut all);
         }
-        for port in container.host_ports.iter().filter(|port| port.is_everywhere()) {
-            let to = mesh_end(&container).map(|end| (end, port.target));
-            let changes = all.entry(Scope::Mesh).or_default();
-            self.mesh.lead_host_port(port.protocol, port.published, to, changes);
+        for port in container.host_ports.iter().filter(|port| port.is_on_all_addresses()) {
+            let to = mesh_endpoint(&container).map(|end| (end, port.target));
+            let changes = all.entry(NamespaceId::Mesh).or_default();
+            self.mesh.forward_host_port(port.protocol, port.published, to, changes);
         }
-        self.mirror(&container, true, &mut all);
+        self.set_hairpin(&container, true, &mut all);
         self.containers.insert(id.to_owned(), container);
         if ports {
-            self.after_ports(&mut all);
+            self.update_ports(&mut all);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
-    pub fn detach(&mut self, id: &str) -> All {
-        let mut all = All::new();
+    pub fn detach(&mut self, id: &str) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         if let Some(container) = self.containers.remove(id) {
-            self.let_go(&container, &mut all);
+            self.release_container(&container, &mut all);
             if !container.host_ports.is_empty() {
-                self.after_ports(&mut all);
+                self.update_ports(&mut all);
             }
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
-    pub(crate) fn admit(&mut self, end: &LocalLink, outward: bool, all: &mut All) {
-        let inner = End { link: end.link.clone(), hardware: end.hardware };
-        let (scope, fabric) = match end.network {
+    pub(crate) fn add_to_mesh(
+        &mut self,
+        end: &LocalLink,
+        outward: bool,
+        all: &mut NamespaceChanges,
+    ) {
+        let inner = LocalEndpoint { link: end.link.clone(), mac: end.hardware };
+        let (scope, plan) = match end.network {
             None => {
-                let changes = all.entry(Scope::Mesh).or_default();
-                self.mesh.admit(end, outward, changes);
-                (Scope::Mesh, &mut self.mesh.fabric)
+                let changes = all.entry(NamespaceId::Mesh).or_default();
+                self.mesh.add_container(end, outward, changes);
+                (NamespaceId::Mesh, &mut self.mesh.fabric)
             }
             Some(network) => {
                 let Some(overlay) = self.overlays.get_mut(&network) else { return };
-                (Scope::Overlay(network), &mut overlay.fabric)
+                (NamespaceId::Overlay(network), &mut overlay.plan)
             }
         };
         for address in addresses(end.v4, end.v6) {
-            fabric.add_local(address, &inner, all.entry(scope).or_default());
+            plan.add_local(address, &inner, all.entry(scope).or_default());
         }
     }
 
-    fn let_go(&mut self, container: &LocalContainer, all: &mut All) {
-        self.mirror(container, false, all);
+    fn release_container(&mut self, container: &LocalContainer, all: &mut NamespaceChanges) {
+        self.set_hairpin(container, false, all);
         for end in &container.links {
-            let inner = End { link: end.link.clone(), hardware: end.hardware };
-            let (scope, fabric) = match end.network {
+            let inner = LocalEndpoint { link: end.link.clone(), mac: end.hardware };
+            let (scope, plan) = match end.network {
                 None => {
-                    self.mesh.dismiss(end, all.entry(Scope::Mesh).or_default());
-                    (Scope::Mesh, &mut self.mesh.fabric)
+                    self.mesh.remove_container(end, all.entry(NamespaceId::Mesh).or_default());
+                    (NamespaceId::Mesh, &mut self.mesh.fabric)
                 }
                 Some(network) => {
                     let Some(overlay) = self.overlays.get_mut(&network) else { continue };
-                    (Scope::Overlay(network), &mut overlay.fabric)
+                    (NamespaceId::Overlay(network), &mut overlay.plan)
                 }
             };
             for address in addresses(end.v4, end.v6) {
-                fabric.remove_local(address, &inner, all.entry(scope).or_default());
+                plan.remove_local(address, &inner, all.entry(scope).or_default());
             }
         }
-        for port in container.host_ports.iter().filter(|port| port.is_everywhere()) {
+        for port in container.host_ports.iter().filter(|port| port.is_on_all_addresses()) {
             self.free_port(port, all);
         }
     }
 
     /// A service may have published the port meanwhile.
-    fn free_port(&mut self, port: &HostPortPlan, all: &mut All) {
-        let changes = all.entry(Scope::Mesh).or_default();
-        self.mesh.lead_host_port(port.protocol, port.published, None, changes);
+    fn free_port(&mut self, port: &HostPortPlan, all: &mut NamespaceChanges) {
+        let changes = all.entry(NamespaceId::Mesh).or_default();
+        self.mesh.forward_host_port(port.protocol, port.published, None, changes);
         let service = self.mesh.publisher(port.protocol, port.published);
         if let Some((table, service)) = self.ingress.as_ref().zip(service) {
             self.mesh.publish(table, service, changes);
@@ -341,47 +346,53 @@ impl Planner {
     }
 
     /// Sets the addresses of the host's interfaces, without Shoal's own.
-    pub fn set_node_addresses(&mut self, addresses: BTreeMap<String, Vec<IpAddr>>) -> All {
-        let mut all = All::new();
+    pub fn set_node_addresses(
+        &mut self,
+        addresses: BTreeMap<String, Vec<IpAddr>>,
+    ) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         if self.node_addresses != addresses {
             self.node_addresses = addresses;
-            self.after_ports(&mut all);
+            self.update_ports(&mut all);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, on these or any other
     /// addresses of a node.
-    pub fn set_managers(&mut self, managers: &BTreeSet<SocketAddr>) -> All {
-        let mut all = All::new();
+    pub fn set_managers(&mut self, managers: &BTreeSet<SocketAddr>) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         self.managers.clone_from(managers);
         self.guard_ports(&mut all);
-        self.settle(all)
+        self.finalize(all)
     }
 
     /// Sets the ports that another process holds, which are therefore not published.
-    pub fn set_unavailable(&mut self, unavailable: BTreeSet<PortBinding>) -> All {
-        let mut all = All::new();
+    pub fn set_unavailable(&mut self, unavailable: BTreeSet<PortBinding>) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         if self.unavailable != unavailable {
             self.unavailable = unavailable;
-            self.after_ports(&mut all);
+            self.update_ports(&mut all);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
-    pub(crate) fn side(&mut self, network: NetworkId) -> Option<(Scope, &mut Table, &mut Fabric)> {
+    pub(crate) fn network_mut(
+        &mut self,
+        network: NetworkId,
+    ) -> Option<(NamespaceId, &mut NetworkTable, &mut NetworkPlan)> {
         if let Some(overlay) = self.overlays.get_mut(&network) {
-            return Some((Scope::Overlay(network), &mut overlay.table, &mut overlay.fabric));
+            return Some((NamespaceId::Overlay(network), &mut overlay.table, &mut overlay.plan));
         }
         let table = self.ingress.as_mut().filter(|table| table.part.id == network)?;
-        Some((Scope::Mesh, table, &mut self.mesh.fabric))
+        Some((NamespaceId::Mesh, table, &mut self.mesh.fabric))
     }
 
-    pub(crate) fn settle(&self, mut all: All) -> All {
+    pub(crate) fn finalize(&self, mut all: NamespaceChanges) -> NamespaceChanges {
         all.retain(|scope, changes| {
-            let Some(wanted) = self.wanted(*scope) else { return false };
-            wanted.settle(changes);
-            settle_edits(wanted, changes);
+            let Some(wanted) = self.desired(*scope) else { return false };
+            wanted.drop_undone(changes);
+            drop_stale_deletions(wanted, changes);
             !changes.is_empty()
         });
         all

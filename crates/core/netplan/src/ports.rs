@@ -8,13 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{PortBinding, PortProtocol};
 
-use crate::keys::Key;
-use crate::mesh::{bindings_of, is_everywhere, mesh_end, mesh_ports};
-use crate::plan::{All, HostPortPlan, LocalContainer, LocalLink, Planner, Scope};
+use crate::element_keys::KeyBuilder;
+use crate::mesh::{bindings_of, is_all_addresses, mesh_endpoint, mesh_ports};
+use crate::planner::{
+    HostPortPlan, LocalContainer, LocalLink, NamespaceChanges, NamespaceId, NetworkPlanner,
+};
 use crate::set;
-use crate::state::Value;
+use crate::state::ElementValue;
 
-impl Planner {
+impl NetworkPlanner {
     /// Returns `true` if the port conflicts with one that the node already has, or with one in
     /// `besides`.
     #[must_use]
@@ -23,7 +25,7 @@ impl Planner {
         let of = |port: &HostPortPlan| bindings_of(port.protocol, port.published, &port.host, own);
         let besides: Vec<PortBinding> = besides.iter().flat_map(of).collect();
         let all = || self.host.bindings.iter().chain(&besides);
-        of(port).iter().any(|wanted| all().any(|other| wanted.meets(other)))
+        of(port).iter().any(|wanted| all().any(|other| wanted.conflicts_with(other)))
     }
 
     /// Returns the name of the service that publishes a port on this node, through the mesh or in
@@ -32,7 +34,10 @@ impl Planner {
     pub fn service_on(&self, binding: &PortBinding) -> Option<&str> {
         let mut services = self.ingress.iter().flat_map(|table| table.services.values());
         let by_mesh = services.find(|service| {
-            service.ports.iter().any(|p| self.meets(binding, p.protocol, p.published, &p.host))
+            service
+                .ports
+                .iter()
+                .any(|p| self.conflicts_with(binding, p.protocol, p.published, &p.host))
         });
         by_mesh.map(|service| service.name.as_str()).or_else(|| {
             let task = self.container_on(binding).filter(|container| !container.standalone)?;
@@ -48,12 +53,20 @@ impl Planner {
             container
                 .host_ports
                 .iter()
-                .any(|p| self.meets(binding, p.protocol, p.published, &p.host))
+                .any(|p| self.conflicts_with(binding, p.protocol, p.published, &p.host))
         })
     }
 
-    fn meets(&self, binding: &PortBinding, protocol: PortProtocol, port: u16, host: &str) -> bool {
-        bindings_of(protocol, port, host, &self.node_addresses).iter().any(|one| one.meets(binding))
+    fn conflicts_with(
+        &self,
+        binding: &PortBinding,
+        protocol: PortProtocol,
+        port: u16,
+        host: &str,
+    ) -> bool {
+        bindings_of(protocol, port, host, &self.node_addresses)
+            .iter()
+            .any(|item| item.conflicts_with(binding))
     }
 
     /// Returns the ports that the mesh would publish if a local container did not already have
@@ -65,7 +78,7 @@ impl Planner {
         let all = self.containers.values().flat_map(|container| &container.host_ports);
         let bindings = all.flat_map(|p| bindings_of(p.protocol, p.published, &p.host, own));
         let singles: BTreeSet<PortBinding> = bindings.collect();
-        let numbers: BTreeSet<_> = singles.iter().map(|one| (one.protocol, one.port)).collect();
+        let numbers: BTreeSet<_> = singles.iter().map(|item| (item.protocol, item.port)).collect();
         let published: Vec<PortBinding> = self
             .ingress
             .iter()
@@ -73,30 +86,36 @@ impl Planner {
             .filter(|port| numbers.contains(&(port.protocol, port.published)))
             .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
             .collect();
-        let meets = |single: &PortBinding| published.iter().any(|other| single.meets(other));
+        let meets =
+            |single: &PortBinding| published.iter().any(|other| single.conflicts_with(other));
         singles.into_iter().filter(meets).collect()
     }
 
     /// A container that connects to its own published port arrives from its bridge address. The
     /// mesh must masquerade that address, or the container would drop the packet as spoofed.
-    pub(crate) fn mirror(&mut self, container: &LocalContainer, present: bool, all: &mut All) {
-        let Some(mesh) = mesh_end(container).filter(|_| container.standalone) else { return };
-        let wanted = &mut self.mesh.fabric.wanted;
-        let edits = &mut all.entry(Scope::Mesh).or_default().edits;
+    pub(crate) fn set_hairpin(
+        &mut self,
+        container: &LocalContainer,
+        present: bool,
+        all: &mut NamespaceChanges,
+    ) {
+        let Some(mesh) = mesh_endpoint(container).filter(|_| container.standalone) else { return };
+        let wanted = &mut self.mesh.fabric.desired;
+        let edits = &mut all.entry(NamespaceId::Mesh).or_default().edits;
         let ends = container.links.iter().filter(|end| end.network.is_some());
         for from in ends.flat_map(LocalLink::addresses) {
-            let Some(to) = mesh.towards(from) else { continue };
+            let Some(to) = mesh.address_like(from) else { continue };
             let set = if from.is_ipv4() { set::SELF4 } else { set::SELF6 };
-            let key = Key::new().address(from).address(to).done();
+            let key = KeyBuilder::new().address(from).address(to).finish();
             match present {
-                true => wanted.put(set, key, Value::Member, edits),
+                true => wanted.put(set, key, ElementValue::Member, edits),
                 false => wanted.delete(set, key, edits),
             }
         }
     }
 
     /// Updates the state that depends on the ports and addresses of all containers and services.
-    pub(crate) fn after_ports(&mut self, all: &mut All) {
+    pub(crate) fn update_ports(&mut self, all: &mut NamespaceChanges) {
         let mut bindings = BTreeSet::new();
         let own = &self.node_addresses;
         for port in self.ingress.iter().flat_map(mesh_ports) {
@@ -106,36 +125,37 @@ impl Planner {
             .ingress
             .iter()
             .flat_map(mesh_ports)
-            .filter(|port| !is_everywhere(&port.host))
+            .filter(|port| !is_all_addresses(&port.host))
             .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
             .collect();
         let mut held = BTreeMap::new();
         for container in self.containers.values() {
             for port in &container.host_ports {
                 let bound = bindings_of(port.protocol, port.published, &port.host, own);
-                if let Some(end) = mesh_end(container).filter(|_| !port.is_everywhere()) {
+                if let Some(end) = mesh_endpoint(container).filter(|_| !port.is_on_all_addresses())
+                {
                     held.extend(bound.iter().filter_map(|binding| {
-                        let to = end.towards(binding.address?)?;
+                        let to = end.address_like(binding.address?)?;
                         Some((*binding, (to, port.target)))
                     }));
                 }
                 bindings.extend(bound);
             }
         }
-        let changes = all.entry(Scope::Host).or_default();
+        let changes = all.entry(NamespaceId::Host).or_default();
         let addresses = held.keys().filter_map(|binding| binding.address).collect();
-        self.host.name_aliases(&addresses, changes);
+        self.host.assign_aliases(&addresses, changes);
         self.host.publish(bindings, &held.keys().copied().collect(), &self.unavailable, changes);
         let host = &self.host;
         let held = held.into_iter().map(|(binding, (to, target))| {
             (binding, binding.address.and_then(|address| host.alias(address)), to, target)
         });
-        let changes = all.entry(Scope::Mesh).or_default();
-        self.mesh.hold(held, changes);
-        self.mesh.narrow(&narrow, changes);
+        let changes = all.entry(NamespaceId::Mesh).or_default();
+        self.mesh.set_host_ports(held, changes);
+        self.mesh.set_bound_ports(&narrow, changes);
         let peers = self.ingress.iter().flat_map(|table| table.peers.values());
         let own = self.node_addresses.values().flatten().copied();
-        self.mesh.name_nodes(peers, own, all.entry(Scope::Mesh).or_default());
+        self.mesh.set_node_addresses(peers, own, all.entry(NamespaceId::Mesh).or_default());
         self.guard_bridges(all);
     }
 }

@@ -11,35 +11,35 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use base::Millis;
-use types::{BadPath, NetworkId, NodeId, PathTrouble};
+use types::{BadPath, NetworkId, NodeId, PathProblem};
 
-pub use self::measure::{MEASURE_TICK, Measure};
-use crate::plan::Scope;
+pub use self::measure::{MEASURE_TICK, PathMeasurement};
+use crate::planner::NamespaceId;
 
 /// The peers of one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peers {
+pub struct NetworkPeers {
     pub network: NetworkId,
     /// The largest packet of the network, in bytes.
     pub mtu: u32,
-    pub peers: BTreeMap<u32, Peer>,
+    pub peers: BTreeMap<u32, ProbePeer>,
 }
 
 /// One peer of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct ProbePeer {
     pub node: NodeId,
     /// The largest packet to this peer.
     pub mtu: u32,
 }
 
 /// The peers of all of this node's networks that have any.
-pub type AllPeers = BTreeMap<Scope, Arc<Peers>>;
+pub type AllPeers = BTreeMap<NamespaceId, Arc<NetworkPeers>>;
 
 /// One probe to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Probe {
-    pub scope: Scope,
+    pub scope: NamespaceId,
     pub number: u32,
     /// The size of the whole packet.
     pub size: u32,
@@ -47,14 +47,14 @@ pub struct Probe {
 
 /// The probes of one size that have had no reply.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tally {
+struct UnansweredProbes {
     unanswered: u32,
     /// When the first of them was sent.
     since: Millis,
 }
 
-impl Tally {
-    fn asked(&mut self, now: Millis) {
+impl UnansweredProbes {
+    fn record_sent(&mut self, now: Millis) {
         if self.unanswered == 0 {
             self.since = now;
         }
@@ -69,18 +69,18 @@ impl Tally {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Path {
-    small: Tally,
-    full: Tally,
+    small: UnansweredProbes,
+    full: UnansweredProbes,
 }
 
 /// A peer's number, and the namespace that leads to it.
-type Key = (Scope, u32);
+type PathKey = (NamespaceId, u32);
 
 /// How many probes may be sent now, in thousandths.
 #[derive(Debug, Default)]
-struct Credit(u64);
+struct ProbeBudget(u64);
 
-impl Credit {
+impl ProbeBudget {
     fn take(&mut self, elapsed: Millis, thousandths_per_ms: u64, most: usize) -> usize {
         let earned = elapsed.0.saturating_mul(thousandths_per_ms);
         // What was not used up in a second is lost, so that nothing comes in a burst.
@@ -94,22 +94,22 @@ impl Credit {
 
 /// Monitors all paths of this node.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct PathMonitor {
     all: AllPeers,
-    paths: BTreeMap<Key, Path>,
+    paths: BTreeMap<PathKey, Path>,
     /// The network that each peer is watched on.
-    watched: BTreeMap<u32, Scope>,
+    watched: BTreeMap<u32, NamespaceId>,
     /// Paths that did not answer the last time, but for those that are watched.
-    doubtful: BTreeSet<Key>,
+    doubtful: BTreeSet<PathKey>,
     now: Millis,
     last_watched: u32,
-    last_surveyed: Option<Key>,
-    last_doubted: Option<Key>,
-    credits: [Credit; 3],
+    last_surveyed: Option<PathKey>,
+    last_doubted: Option<PathKey>,
+    credits: [ProbeBudget; 3],
     alert: bool,
 }
 
-impl Watch {
+impl PathMonitor {
     /// Replaces the peers, and keeps what is known about those that remain.
     pub fn set_peers(&mut self, all: &AllPeers) {
         if self.all == *all {
@@ -125,10 +125,10 @@ impl Watch {
                 }
             }
         }
-        if let Some(mesh) = self.all.get(&Scope::Mesh) {
+        if let Some(mesh) = self.all.get(&NamespaceId::Mesh) {
             let known = mesh.peers.keys().filter(|number| self.watched.contains_key(number));
             let known: Vec<u32> = known.copied().collect();
-            self.watched.extend(known.into_iter().map(|number| (number, Scope::Mesh)));
+            self.watched.extend(known.into_iter().map(|number| (number, NamespaceId::Mesh)));
         }
         let mut before = std::mem::take(&mut self.paths);
         let watched = self.watched.iter().map(|(number, scope)| (*scope, *number));
@@ -160,7 +160,7 @@ impl Watch {
         let mut all = Vec::new();
         self.watch_peers(elapsed, now, &mut all);
         // Before the others, whose answers cannot be here yet.
-        self.ask_doubtful(elapsed, now, &mut all);
+        self.probe_doubtful(elapsed, now, &mut all);
         self.survey(elapsed, now, &mut all);
         all
     }
@@ -174,7 +174,7 @@ impl Watch {
                 break;
             };
             self.last_watched = number;
-            self.ask((scope, number), SMALL_BYTES, now, all);
+            self.send_probe((scope, number), SMALL_BYTES, now, all);
         }
     }
 
@@ -185,11 +185,11 @@ impl Watch {
         for _ in 0..count.min(self.paths.len()) {
             let Some(key) = next_key(&self.paths, self.last_surveyed) else { break };
             self.last_surveyed = Some(key);
-            self.ask_full(key, now, all);
+            self.probe_full_size(key, now, all);
         }
     }
 
-    fn ask_doubtful(&mut self, elapsed: Millis, now: Millis, all: &mut Vec<Probe>) {
+    fn probe_doubtful(&mut self, elapsed: Millis, now: Millis, all: &mut Vec<Probe>) {
         let rate = self.doubtful.len().min(OTHERS_PER_SECOND) as u64;
         let count = self.credits[2].take(elapsed, rate, OTHERS_PER_SECOND);
         for _ in 0..count.min(self.doubtful.len()) {
@@ -200,41 +200,41 @@ impl Watch {
             let Some(key) = later.or_else(|| self.doubtful.first()).copied() else { break };
             self.last_doubted = Some(key);
             if !self.is_watched(key) {
-                self.ask(key, SMALL_BYTES, now, all);
+                self.send_probe(key, SMALL_BYTES, now, all);
             }
-            self.ask_full(key, now, all);
+            self.probe_full_size(key, now, all);
         }
     }
 
-    fn is_watched(&self, key: Key) -> bool {
+    fn is_watched(&self, key: PathKey) -> bool {
         self.watched.get(&key.1) == Some(&key.0)
     }
 
-    fn ask_full(&mut self, key: Key, now: Millis, all: &mut Vec<Probe>) {
+    fn probe_full_size(&mut self, key: PathKey, now: Millis, all: &mut Vec<Probe>) {
         let peer = self.all.get(&key.0).and_then(|peers| peers.peers.get(&key.1));
         let Some(size) = peer.map(|peer| peer.mtu) else { return };
         // Asked again soon, unless the answer comes.
         self.doubtful.insert(key);
-        self.ask(key, size, now, all);
+        self.send_probe(key, size, now, all);
     }
 
-    fn ask(&mut self, key: Key, size: u32, now: Millis, all: &mut Vec<Probe>) {
+    fn send_probe(&mut self, key: PathKey, size: u32, now: Millis, all: &mut Vec<Probe>) {
         let Some(path) = self.paths.get_mut(&key) else { return };
         match size {
-            SMALL_BYTES => path.small.asked(now),
-            _ => path.full.asked(now),
+            SMALL_BYTES => path.small.record_sent(now),
+            _ => path.full.record_sent(now),
         }
         all.push(Probe { scope: key.0, number: key.1, size });
     }
 
     /// Records a peer's reply. A large packet that passes also vouches for smaller ones.
-    pub fn answered(&mut self, scope: Scope, number: u32, size: u32) {
+    pub fn record_reply(&mut self, scope: NamespaceId, number: u32, size: u32) {
         let key = (scope, number);
         let is_watched = self.is_watched(key);
         let Some(path) = self.paths.get_mut(&key) else { return };
-        path.small = Tally::default();
+        path.small = UnansweredProbes::default();
         if size > SMALL_BYTES {
-            path.full = Tally::default();
+            path.full = UnansweredProbes::default();
         }
         if path.full.unanswered == 0 && (is_watched || path.small.unanswered == 0) {
             self.doubtful.remove(&key);
@@ -244,7 +244,7 @@ impl Watch {
     /// Returns the numbers of the peers that do not reply at all.
     #[must_use]
     pub fn silent(&self, now: Millis, period: Millis) -> BTreeSet<u32> {
-        let silent = |(number, scope): &(&u32, &Scope)| {
+        let silent = |(number, scope): &(&u32, &NamespaceId)| {
             let path = self.paths.get(&(**scope, **number));
             path.is_some_and(|path| path.small.is_silent(now, period))
         };
@@ -270,14 +270,14 @@ impl Watch {
             let path = self.paths.get(&key)?;
             let peers = self.all.get(&key.0)?;
             let peer = peers.peers.get(&key.1)?;
-            let trouble = if path.small.is_silent(now, BAD_PERIOD) {
-                PathTrouble::Silent
+            let problem = if path.small.is_silent(now, BAD_PERIOD) {
+                PathProblem::Silent
             } else if path.full.is_silent(now, BAD_PERIOD) {
-                PathTrouble::TooLarge(peer.mtu)
+                PathProblem::TooLarge(peer.mtu)
             } else {
                 return None;
             };
-            Some(BadPath { network: peers.network, node: peer.node, trouble })
+            Some(BadPath { network: peers.network, node: peer.node, problem })
         });
         let mut bad: Vec<BadPath> = bad.take(BAD_PATHS_MAX).collect();
         bad.sort_unstable();
@@ -289,12 +289,12 @@ fn next_after<V>(all: &BTreeMap<u32, V>, last: u32) -> Option<(&u32, &V)> {
     all.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| all.iter().next())
 }
 
-fn next_key(all: &BTreeMap<Key, Path>, last: Option<Key>) -> Option<Key> {
+fn next_key(all: &BTreeMap<PathKey, Path>, last: Option<PathKey>) -> Option<PathKey> {
     let later = last.and_then(|key| all.range((Bound::Excluded(key), Bound::Unbounded)).next());
     later.or_else(|| all.iter().next()).map(|(key, _)| *key)
 }
 
-/// How often [`Watch::next`] is called.
+/// How often [`PathMonitor::next`] is called.
 pub const TICK: Millis = Millis(100);
 
 /// The headers, plus the fields that identify a reply.

@@ -10,9 +10,9 @@ use std::ops::Deref;
 
 use ipnet::IpNet;
 
-use crate::keys::Bytes;
+use crate::element_keys::ElementBytes;
 
-pub type Hardware = [u8; 6];
+pub type MacAddress = [u8; 6];
 
 /// The packets that a route applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ impl fmt::Debug for LinkName {
 
 /// Where a route sends its packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RouteTo {
+pub struct RouteTarget {
     /// `None`: refused at once, as unreachable.
     pub link: Option<LinkName>,
     /// Next hop, of either family, always directly on the link.
@@ -68,7 +68,7 @@ pub struct RouteTo {
     pub mtu: u32,
 }
 
-impl RouteTo {
+impl RouteTarget {
     pub const UNREACHABLE: Self = Self { link: None, via: None, source: None, mtu: 0 };
 
     #[must_use]
@@ -84,53 +84,53 @@ impl RouteTo {
 
 /// The value of an element in an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum ElementValue {
     /// A set's element, which has no value.
     Member,
-    Bytes(Bytes),
+    Bytes(ElementBytes),
     /// The chain that picks one of so many slots, or is one; as the map has it, its number or the
     /// way to it.
     Class(u32),
 }
 
 /// The elements of one set, by key.
-pub type Elements = BTreeMap<Bytes, Value>;
+pub type Elements = BTreeMap<ElementBytes, ElementValue>;
 
 /// The parts of a namespace's state that change with the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {
     pub addresses: BTreeSet<(String, IpNet)>,
-    pub routes: BTreeMap<RouteKey, RouteTo>,
+    pub routes: BTreeMap<RouteKey, RouteTarget>,
     /// The permanent neighbour entries, by link and address.
-    pub neighbours: BTreeMap<(String, IpAddr), Hardware>,
+    pub neighbours: BTreeMap<(String, IpAddr), MacAddress>,
     /// The VXLAN device's forwarding database, from MAC addresses to underlay addresses.
-    pub forwarding: BTreeMap<Hardware, IpAddr>,
+    pub forwarding: BTreeMap<MacAddress, IpAddr>,
     pub elements: BTreeMap<&'static str, Elements>,
 }
 
 /// One step of an nftables transaction. A map's value is replaced by deleting and adding its
 /// element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Edit {
-    Put { set: &'static str, key: Bytes, value: Value },
-    Replace { set: &'static str, key: Bytes, value: Value },
-    Delete { set: &'static str, key: Bytes },
+pub enum ElementEdit {
+    Put { set: &'static str, key: ElementBytes, value: ElementValue },
+    Replace { set: &'static str, key: ElementBytes, value: ElementValue },
+    Delete { set: &'static str, key: ElementBytes },
 }
 
 /// The changes that lead to a state. Apply them in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct StateChanges {
     pub addresses: Vec<(String, IpNet)>,
-    pub neighbours: Vec<((String, IpAddr), Hardware)>,
-    pub forwarding: Vec<(Hardware, IpAddr)>,
-    pub routes: Vec<(RouteKey, RouteTo)>,
+    pub neighbours: Vec<((String, IpAddr), MacAddress)>,
+    pub forwarding: Vec<(MacAddress, IpAddr)>,
+    pub routes: Vec<(RouteKey, RouteTarget)>,
     /// One transaction, or several when there are very many.
-    pub edits: Vec<Edit>,
+    pub edits: Vec<ElementEdit>,
     /// Its own transaction, after `edits`: what a packet under way may still look up.
-    pub later: Vec<Edit>,
+    pub later: Vec<ElementEdit>,
     pub routes_gone: Vec<RouteKey>,
     pub neighbours_gone: Vec<(String, IpAddr)>,
-    pub forwarding_gone: Vec<Hardware>,
+    pub forwarding_gone: Vec<MacAddress>,
     pub addresses_gone: Vec<(String, IpNet)>,
     /// Load balancing is now enabled, so the namespace needs a different nftables table.
     pub balances: bool,
@@ -140,13 +140,13 @@ pub struct Changes {
 
 /// What to do with state that exists but is not desired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Surplus {
+pub enum SurplusPolicy {
     /// It may be an earlier daemon's, and wanted by those that we have not heard of yet.
     Keep,
     Remove,
 }
 
-impl Changes {
+impl StateChanges {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -170,11 +170,16 @@ impl Changes {
 
 impl DesiredState {
     /// Sets or clears a route, and records a change only if it differs.
-    pub(crate) fn route(&mut self, key: RouteKey, to: Option<RouteTo>, changes: &mut Changes) {
+    pub(crate) fn set_route(
+        &mut self,
+        key: RouteKey,
+        to: Option<RouteTarget>,
+        changes: &mut StateChanges,
+    ) {
         match (to, self.routes.entry(key)) {
-            (Some(to), Entry::Occupied(there)) if *there.get() == to => {}
-            (Some(to), Entry::Occupied(mut there)) => {
-                there.insert(to);
+            (Some(to), Entry::Occupied(observed)) if *observed.get() == to => {}
+            (Some(to), Entry::Occupied(mut observed)) => {
+                observed.insert(to);
                 changes.routes.push((key, to));
                 changes.reroutes = true;
             }
@@ -182,8 +187,8 @@ impl DesiredState {
                 place.insert(to);
                 changes.routes.push((key, to));
             }
-            (None, Entry::Occupied(there)) => {
-                there.remove();
+            (None, Entry::Occupied(observed)) => {
+                observed.remove();
                 changes.routes_gone.push(key);
                 changes.reroutes = true;
             }
@@ -191,19 +196,19 @@ impl DesiredState {
         }
     }
 
-    pub(crate) fn neighbour(
+    pub(crate) fn set_neighbour(
         &mut self,
         link: &str,
         address: IpAddr,
-        hardware: Option<Hardware>,
-        changes: &mut Changes,
+        mac: Option<MacAddress>,
+        changes: &mut StateChanges,
     ) {
         let key = (link.to_owned(), address);
-        match hardware {
-            Some(hardware) if self.neighbours.get(&key) == Some(&hardware) => {}
-            Some(hardware) => {
-                self.neighbours.insert(key.clone(), hardware);
-                changes.neighbours.push((key, hardware));
+        match mac {
+            Some(mac) if self.neighbours.get(&key) == Some(&mac) => {}
+            Some(mac) => {
+                self.neighbours.insert(key.clone(), mac);
+                changes.neighbours.push((key, mac));
             }
             None => {
                 if self.neighbours.remove(&key).is_some() {
@@ -213,7 +218,12 @@ impl DesiredState {
         }
     }
 
-    pub(crate) fn forward(&mut self, to: Hardware, at: Option<IpAddr>, changes: &mut Changes) {
+    pub(crate) fn set_forwarding(
+        &mut self,
+        to: MacAddress,
+        at: Option<IpAddr>,
+        changes: &mut StateChanges,
+    ) {
         match at {
             Some(at) if self.forwarding.get(&to) == Some(&at) => {}
             Some(at) => {
@@ -228,7 +238,13 @@ impl DesiredState {
         }
     }
 
-    pub(crate) fn address(&mut self, link: &str, net: IpNet, present: bool, out: &mut Changes) {
+    pub(crate) fn set_address(
+        &mut self,
+        link: &str,
+        net: IpNet,
+        present: bool,
+        out: &mut StateChanges,
+    ) {
         let key = (link.to_owned(), net);
         if present {
             if self.addresses.insert(key.clone()) {
@@ -240,7 +256,7 @@ impl DesiredState {
     }
 
     /// Drops the changes that a later one has undone.
-    pub(crate) fn settle(&self, changes: &mut Changes) {
+    pub(crate) fn drop_undone(&self, changes: &mut StateChanges) {
         changes.addresses.retain(|key| self.addresses.contains(key));
         changes.addresses_gone.retain(|key| !self.addresses.contains(key));
         changes.neighbours.retain(|(key, value)| self.neighbours.get(key) == Some(value));
@@ -255,8 +271,8 @@ impl DesiredState {
     }
 
     /// Makes a set hold exactly these elements.
-    pub(crate) fn sync(&mut self, set: &'static str, wanted: Elements, out: &mut Vec<Edit>) {
-        let gone: Vec<Bytes> = self
+    pub(crate) fn sync(&mut self, set: &'static str, wanted: Elements, out: &mut Vec<ElementEdit>) {
+        let gone: Vec<ElementBytes> = self
             .elements
             .get(set)
             .into_iter()
@@ -273,23 +289,34 @@ impl DesiredState {
     }
 
     /// Sets an element, and records a change only if it differs.
-    pub(crate) fn put(&mut self, set: &'static str, key: Bytes, value: Value, out: &mut Vec<Edit>) {
+    pub(crate) fn put(
+        &mut self,
+        set: &'static str,
+        key: ElementBytes,
+        value: ElementValue,
+        out: &mut Vec<ElementEdit>,
+    ) {
         match self.elements.entry(set).or_default().insert(key, value) {
             Some(before) if before == value => {}
-            Some(_) => out.push(Edit::Replace { set, key, value }),
-            None => out.push(Edit::Put { set, key, value }),
+            Some(_) => out.push(ElementEdit::Replace { set, key, value }),
+            None => out.push(ElementEdit::Put { set, key, value }),
         }
     }
 
-    pub(crate) fn delete(&mut self, set: &'static str, key: Bytes, out: &mut Vec<Edit>) {
+    pub(crate) fn delete(
+        &mut self,
+        set: &'static str,
+        key: ElementBytes,
+        out: &mut Vec<ElementEdit>,
+    ) {
         if self.elements.get_mut(set).is_some_and(|elements| elements.remove(&key).is_some()) {
-            out.push(Edit::Delete { set, key });
+            out.push(ElementEdit::Delete { set, key });
         }
     }
 
     /// Returns the changes that lead from the observed state to this one.
     #[must_use]
-    pub fn changes_from(&self, observed: &Self, surplus: Surplus) -> Changes {
+    pub fn changes_from(&self, observed: &Self, surplus: SurplusPolicy) -> StateChanges {
         let mut changes = self.route_changes_from(observed, surplus);
         self.add_edits(observed, surplus, &mut changes);
         changes
@@ -297,15 +324,15 @@ impl DesiredState {
 
     /// Like [`Self::changes_from`], for when the set elements are known to be right.
     #[must_use]
-    pub fn route_changes_from(&self, observed: &Self, surplus: Surplus) -> Changes {
-        let mut changes = Changes {
+    pub fn route_changes_from(&self, observed: &Self, surplus: SurplusPolicy) -> StateChanges {
+        let mut changes = StateChanges {
             addresses: self.addresses.difference(&observed.addresses).cloned().collect(),
             neighbours: differing(&self.neighbours, &observed.neighbours),
             forwarding: differing(&self.forwarding, &observed.forwarding),
             routes: differing(&self.routes, &observed.routes),
-            ..Changes::default()
+            ..StateChanges::default()
         };
-        if surplus == Surplus::Remove {
+        if surplus == SurplusPolicy::Remove {
             let gone = observed.addresses.difference(&self.addresses);
             changes.addresses_gone = gone.cloned().collect();
             changes.neighbours_gone = missing(&observed.neighbours, &self.neighbours);
@@ -315,40 +342,40 @@ impl DesiredState {
         changes
     }
 
-    fn add_edits(&self, observed: &Self, surplus: Surplus, changes: &mut Changes) {
+    fn add_edits(&self, observed: &Self, surplus: SurplusPolicy, changes: &mut StateChanges) {
         let mut last = Vec::new();
         for (set, wanted) in &self.elements {
             let there = observed.elements.get(set);
             for (key, value) in wanted {
                 let before = there.and_then(|elements| elements.get(key));
                 let (set, key, value) = (*set, *key, *value);
-                let verdict = matches!(value, Value::Class(_));
+                let verdict = matches!(value, ElementValue::Class(_));
                 let edit = match before {
                     Some(before) if *before == value => continue,
-                    Some(_) => Edit::Replace { set, key, value },
-                    None => Edit::Put { set, key, value },
+                    Some(_) => ElementEdit::Replace { set, key, value },
+                    None => ElementEdit::Put { set, key, value },
                 };
                 if verdict { last.push(edit) } else { changes.edits.push(edit) }
             }
         }
         changes.edits.extend(last);
-        if surplus == Surplus::Remove {
+        if surplus == SurplusPolicy::Remove {
             self.add_removals(observed, changes);
         }
     }
 
-    fn add_removals(&self, observed: &Self, changes: &mut Changes) {
+    fn add_removals(&self, observed: &Self, changes: &mut StateChanges) {
         for (set, there) in &observed.elements {
             let wanted = self.elements.get(set);
             for (key, value) in there {
                 if wanted.is_some_and(|elements| elements.contains_key(key)) {
                     continue;
                 }
-                let edit = Edit::Delete { set, key: *key };
+                let edit = ElementEdit::Delete { set, key: *key };
                 // What leads to slots goes before the slots.
                 match value {
-                    Value::Bytes(_) => changes.later.push(edit),
-                    Value::Class(_) | Value::Member => changes.edits.push(edit),
+                    ElementValue::Bytes(_) => changes.later.push(edit),
+                    ElementValue::Class(_) | ElementValue::Member => changes.edits.push(edit),
                 }
             }
         }
@@ -357,15 +384,15 @@ impl DesiredState {
 
 fn differing<K: Ord + Clone, V: PartialEq + Clone>(
     wanted: &BTreeMap<K, V>,
-    there: &BTreeMap<K, V>,
+    observed: &BTreeMap<K, V>,
 ) -> Vec<(K, V)> {
     wanted
         .iter()
-        .filter(|(key, value)| there.get(key) != Some(value))
+        .filter(|(key, value)| observed.get(key) != Some(value))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
-fn missing<K: Ord + Clone, V>(there: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> Vec<K> {
-    there.keys().filter(|key| !wanted.contains_key(key)).cloned().collect()
+fn missing<K: Ord + Clone, V>(observed: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> Vec<K> {
+    observed.keys().filter(|key| !wanted.contains_key(key)).cloned().collect()
 }

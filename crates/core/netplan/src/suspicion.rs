@@ -9,16 +9,19 @@ use std::sync::Arc;
 
 use types::{EndpointPart, NetworkId, NetworkMapUpdate, ServiceId};
 
-use crate::network_map::Table;
+use crate::network_map::NetworkTable;
 use crate::overlay::addresses;
-use crate::paths::{AllPeers, Peer, Peers};
-use crate::plan::{All, Planner, Scope};
+use crate::planner::{NamespaceChanges, NamespaceId, NetworkPlanner};
+use crate::probes::{AllPeers, NetworkPeers, ProbePeer};
 
-impl Planner {
+impl NetworkPlanner {
     /// Keeps new connections away from exactly these nodes, by number. The returned update lists
     /// the tasks whose availability changed, for the DNS server.
-    pub fn set_suspected(&mut self, suspected: BTreeSet<u32>) -> (All, NetworkMapUpdate) {
-        let (mut all, mut update) = (All::new(), NetworkMapUpdate::default());
+    pub fn set_suspected(
+        &mut self,
+        suspected: BTreeSet<u32>,
+    ) -> (NamespaceChanges, NetworkMapUpdate) {
+        let (mut all, mut update) = (NamespaceChanges::new(), NetworkMapUpdate::default());
         let changed: BTreeSet<u32> =
             self.suspected.symmetric_difference(&suspected).copied().collect();
         if changed.is_empty() {
@@ -35,9 +38,9 @@ impl Planner {
                 .filter_map(|part| part.service)
                 .collect();
             let before: Vec<EndpointPart> =
-                touched.iter().flat_map(|service| table.judged(*service)).collect();
+                touched.iter().flat_map(|service| table.effective_endpoints(*service)).collect();
             table.suspected.clone_from(&suspected);
-            let now = touched.iter().flat_map(|service| table.judged(*service));
+            let now = touched.iter().flat_map(|service| table.effective_endpoints(*service));
             for (before, now) in before.into_iter().zip(now).filter(|(before, now)| before != now) {
                 if before.serving {
                     departed.extend(addresses(now.v4, now.v6).map(|address| (scope, address)));
@@ -48,9 +51,9 @@ impl Planner {
         }
         self.departed.extend(departed);
         for (network, service) in services {
-            self.spread(network, service, &mut all);
+            self.rebalance(network, service, &mut all);
         }
-        (self.settle(all), update)
+        (self.finalize(all), update)
     }
 
     /// Returns the peers of all networks, for the path monitor. Networks that are not in `touched`
@@ -63,11 +66,11 @@ impl Planner {
                 all.insert(scope, Arc::clone(known));
                 continue;
             }
-            let peer = |part: &types::PeerPart| Peer {
+            let peer = |part: &types::PeerPart| ProbePeer {
                 node: part.node,
                 mtu: if part.mtu == 0 { table.part.mtu } else { part.mtu.min(table.part.mtu) },
             };
-            let peers = Peers {
+            let peers = NetworkPeers {
                 network: table.part.id,
                 mtu: table.part.mtu,
                 peers: table.peers.values().map(|part| (part.number, peer(part))).collect(),
@@ -77,16 +80,18 @@ impl Planner {
         all
     }
 
-    fn tables(&self) -> impl Iterator<Item = (Scope, &Table)> {
+    fn tables(&self) -> impl Iterator<Item = (NamespaceId, &NetworkTable)> {
         let overlays =
-            self.overlays.iter().map(|(id, overlay)| (Scope::Overlay(*id), &overlay.table));
-        overlays.chain(self.ingress.iter().map(|table| (Scope::Mesh, table)))
+            self.overlays.iter().map(|(id, overlay)| (NamespaceId::Overlay(*id), &overlay.table));
+        overlays.chain(self.ingress.iter().map(|table| (NamespaceId::Mesh, table)))
     }
 
-    fn tables_mut(&mut self) -> impl Iterator<Item = (Scope, &mut Table)> {
-        let overlays =
-            self.overlays.iter_mut().map(|(id, overlay)| (Scope::Overlay(*id), &mut overlay.table));
-        overlays.chain(self.ingress.iter_mut().map(|table| (Scope::Mesh, table)))
+    fn tables_mut(&mut self) -> impl Iterator<Item = (NamespaceId, &mut NetworkTable)> {
+        let overlays = self
+            .overlays
+            .iter_mut()
+            .map(|(id, overlay)| (NamespaceId::Overlay(*id), &mut overlay.table));
+        overlays.chain(self.ingress.iter_mut().map(|table| (NamespaceId::Mesh, table)))
     }
 }
 

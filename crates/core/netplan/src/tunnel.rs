@@ -10,19 +10,19 @@ use std::net::IpAddr;
 
 use types::{NetworkKey, NetworkPart, NodeId, PeerEncryption, PeerPart, PortProtocol};
 
-use crate::keys::Key;
-use crate::mesh::{Host, member_key};
-use crate::network_map::Table;
-use crate::numbers::tunnel_v4;
-use crate::overlay::{MAIN, host_net};
-use crate::plan::{All, Planner, Scope};
-use crate::state::{Changes, DesiredState, Elements, RouteKey, RouteTo, Value};
+use crate::element_keys::KeyBuilder;
+use crate::mesh::{HostPlan, member_key};
+use crate::network_map::NetworkTable;
+use crate::node_addresses::tunnel_v4;
+use crate::overlay::{MAIN_TABLE, host_net};
+use crate::planner::{NamespaceChanges, NamespaceId, NetworkPlanner};
+use crate::state::{DesiredState, ElementValue, Elements, RouteKey, RouteTarget, StateChanges};
 use crate::{link, set};
 
 /// The desired state of the tunnel namespace.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tunnel {
-    pub(crate) wanted: DesiredState,
+pub(crate) struct TunnelPlan {
+    pub(crate) desired: DesiredState,
     own: Option<u32>,
     /// The VNIs of the encrypted networks.
     networks: BTreeSet<u32>,
@@ -44,62 +44,62 @@ pub struct TunnelNode {
     pub doubles: BTreeSet<u32>,
 }
 
-impl Tunnel {
-    pub(crate) fn is_wanted(&self) -> bool {
+impl TunnelPlan {
+    pub(crate) fn is_needed(&self) -> bool {
         !self.networks.is_empty()
     }
 
-    fn open(&mut self, vni: u32, own: u32, changes: &mut Changes) {
+    fn open(&mut self, vni: u32, own: u32, changes: &mut StateChanges) {
         self.networks.insert(vni);
         if let Some(before) = self.own.replace(own).filter(|before| *before != own) {
-            self.own_address(before, false, changes);
+            self.set_own_address(before, false, changes);
         }
-        self.own_address(own, true, changes);
+        self.set_own_address(own, true, changes);
     }
 
     /// The address is on the loopback interface, because the WireGuard devices come and go.
-    fn own_address(&mut self, number: u32, present: bool, changes: &mut Changes) {
+    fn set_own_address(&mut self, number: u32, present: bool, changes: &mut StateChanges) {
         let net = host_net(tunnel_v4(number).into());
-        self.wanted.address(link::LOOPBACK, net, present, changes);
+        self.desired.set_address(link::LOOPBACK, net, present, changes);
     }
 
-    fn close(&mut self, vni: u32, changes: &mut Changes) {
+    fn close(&mut self, vni: u32, changes: &mut StateChanges) {
         let numbers: Vec<u32> = self.shared.keys().copied().collect();
         for number in numbers {
-            self.dismiss(vni, number, changes);
+            self.remove_peer(vni, number, changes);
         }
         self.networks.remove(&vni);
         if self.networks.is_empty()
             && let Some(own) = self.own.take()
         {
-            self.own_address(own, false, changes);
+            self.set_own_address(own, false, changes);
         }
     }
 
-    fn admit(&mut self, vni: u32, number: u32, changes: &mut Changes) {
+    fn allow_peer(&mut self, vni: u32, number: u32, changes: &mut StateChanges) {
         self.shared.entry(number).or_default().insert(vni);
         let (set, key) = member_key(vni, tunnel_v4(number).into());
-        self.wanted.put(set, key, Value::Member, &mut changes.edits);
-        self.lead(number, changes);
+        self.desired.put(set, key, ElementValue::Member, &mut changes.edits);
+        self.update_route(number, changes);
     }
 
-    fn dismiss(&mut self, vni: u32, number: u32, changes: &mut Changes) {
+    fn remove_peer(&mut self, vni: u32, number: u32, changes: &mut StateChanges) {
         let Some(networks) = self.shared.get_mut(&number) else { return };
         networks.remove(&vni);
         if networks.is_empty() {
             self.shared.remove(&number);
         }
         let (set, key) = member_key(vni, tunnel_v4(number).into());
-        self.wanted.delete(set, key, &mut changes.edits);
-        self.lead(number, changes);
+        self.desired.delete(set, key, &mut changes.edits);
+        self.update_route(number, changes);
     }
 
     /// A peer that shares no key generation with this node gets no route.
-    fn lead(&mut self, number: u32, changes: &mut Changes) {
-        let key = RouteKey { table: MAIN, net: host_net(tunnel_v4(number).into()) };
+    fn update_route(&mut self, number: u32, changes: &mut StateChanges) {
+        let key = RouteKey { table: MAIN_TABLE, net: host_net(tunnel_v4(number).into()) };
         let used = self.uses.get(&number).filter(|_| self.shared.contains_key(&number));
-        let to = used.map(|generation| RouteTo::link(link::tunnel(*generation)));
-        self.wanted.route(key, to, changes);
+        let to = used.map(|generation| RouteTarget::link(link::tunnel(*generation)));
+        self.desired.set_route(key, to, changes);
     }
 }
 
@@ -125,79 +125,88 @@ impl Membership {
 }
 
 /// The memberships of all peers of one network.
-pub(crate) fn memberships(table: &Table) -> Vec<Membership> {
+pub(crate) fn memberships(table: &NetworkTable) -> Vec<Membership> {
     table.peers.values().map(|peer| Membership::of(&table.part, peer)).collect()
 }
 
 /// Returns `true` if a peer of the network still sends from that address, either this one or its
 /// replacement.
-pub(crate) fn is_shared(table: &Table, gone: &Membership) -> bool {
+pub(crate) fn is_shared(table: &NetworkTable, gone: &Membership) -> bool {
     let all = table.peers.values().map(|peer| Membership::of(&table.part, peer));
     all.into_iter().any(|peer| peer.destination() == gone.destination())
 }
 
 /// Sets how the host treats a network's unencrypted packets.
-fn seal(host: &mut Host, part: &NetworkPart, present: bool, changes: &mut Changes) {
+fn seal(host: &mut HostPlan, part: &NetworkPart, present: bool, changes: &mut StateChanges) {
     host.guard(part.vni, present, changes);
-    let key = Key::new().vni(part.vni).done();
+    let key = KeyBuilder::new().vni(part.vni).finish();
     match present && part.encrypted {
-        true => host.wanted.put(set::SEALED, key, Value::Member, &mut changes.edits),
+        true => host.wanted.put(set::SEALED, key, ElementValue::Member, &mut changes.edits),
         false => host.wanted.delete(set::SEALED, key, &mut changes.edits),
     }
 }
 
-impl Planner {
-    pub(crate) fn open_network(&mut self, part: &NetworkPart, own: u32, all: &mut All) {
+impl NetworkPlanner {
+    pub(crate) fn open_network(
+        &mut self,
+        part: &NetworkPart,
+        own: u32,
+        all: &mut NamespaceChanges,
+    ) {
         // Before anything of it leads anywhere.
-        seal(&mut self.host, part, true, all.entry(Scope::Host).or_default());
+        seal(&mut self.host, part, true, all.entry(NamespaceId::Host).or_default());
         if part.encrypted {
-            self.tunnel.open(part.vni, own, all.entry(Scope::Tunnel).or_default());
+            self.tunnel.open(part.vni, own, all.entry(NamespaceId::Tunnel).or_default());
         }
     }
 
-    pub(crate) fn close_network(&mut self, part: &NetworkPart, all: &mut All) {
+    pub(crate) fn close_network(&mut self, part: &NetworkPart, all: &mut NamespaceChanges) {
         if part.encrypted {
-            self.tunnel.close(part.vni, all.entry(Scope::Tunnel).or_default());
+            self.tunnel.close(part.vni, all.entry(NamespaceId::Tunnel).or_default());
         }
-        seal(&mut self.host, part, false, all.entry(Scope::Host).or_default());
+        seal(&mut self.host, part, false, all.entry(NamespaceId::Host).or_default());
     }
 
     /// Allows a peer's packets, from its address and over the right transport.
-    pub(crate) fn admit_peer(&mut self, peer: &Membership, all: &mut All) {
+    pub(crate) fn allow_peer(&mut self, peer: &Membership, all: &mut NamespaceChanges) {
         if peer.encrypted {
-            let changes = all.entry(Scope::Tunnel).or_default();
-            self.tunnel.admit(peer.vni, peer.number, changes);
+            let changes = all.entry(NamespaceId::Tunnel).or_default();
+            self.tunnel.allow_peer(peer.vni, peer.number, changes);
         } else {
-            self.host.admit(peer.vni, peer.address, all.entry(Scope::Host).or_default());
+            self.host.allow_peer(peer.vni, peer.address, all.entry(NamespaceId::Host).or_default());
         }
     }
 
-    pub(crate) fn dismiss_peer(&mut self, peer: &Membership, all: &mut All) {
+    pub(crate) fn disallow_peer(&mut self, peer: &Membership, all: &mut NamespaceChanges) {
         if peer.encrypted {
-            let changes = all.entry(Scope::Tunnel).or_default();
-            self.tunnel.dismiss(peer.vni, peer.number, changes);
+            let changes = all.entry(NamespaceId::Tunnel).or_default();
+            self.tunnel.remove_peer(peer.vni, peer.number, changes);
         } else {
-            self.host.dismiss(peer.vni, peer.address, all.entry(Scope::Host).or_default());
+            self.host.remove_peer(
+                peer.vni,
+                peer.address,
+                all.entry(NamespaceId::Host).or_default(),
+            );
         }
     }
 
     /// Sets the key generation to use for each peer, by number.
-    pub fn set_generations(&mut self, uses: BTreeMap<u32, u32>) -> All {
-        let mut all = All::new();
+    pub fn set_generations(&mut self, uses: BTreeMap<u32, u32>) -> NamespaceChanges {
+        let mut all = NamespaceChanges::new();
         let before = std::mem::replace(&mut self.tunnel.uses, uses);
         let touched: BTreeSet<u32> =
             before.keys().chain(self.tunnel.uses.keys()).copied().collect();
-        let changes = all.entry(Scope::Tunnel).or_default();
+        let changes = all.entry(NamespaceId::Tunnel).or_default();
         for number in touched {
-            self.tunnel.lead(number, changes);
+            self.tunnel.update_route(number, changes);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
     /// Returns `true` if the node is on an encrypted network.
     #[must_use]
     pub fn is_tunnelled(&self) -> bool {
-        self.tunnel.is_wanted()
+        self.tunnel.is_needed()
     }
 
     /// Returns the nodes that share an encrypted network with this one, by number.
@@ -214,10 +223,10 @@ impl Planner {
                 doubles: BTreeSet::new(),
             });
             // Said on one network before the other.
-            if let Some(said) = &peer.encryption
-                && said.keys.last_key_value() >= node.encryption.keys.last_key_value()
+            if let Some(output) = &peer.encryption
+                && output.keys.last_key_value() >= node.encryption.keys.last_key_value()
             {
-                node.encryption.clone_from(said);
+                node.encryption.clone_from(output);
             }
         }
         let mut known: BTreeSet<(u32, NetworkKey)> = BTreeSet::new();
@@ -234,15 +243,15 @@ impl Planner {
     }
 
     /// Updates the ports of nodes that containers must not reach.
-    pub(crate) fn guard_ports(&mut self, all: &mut All) {
+    pub(crate) fn guard_ports(&mut self, all: &mut NamespaceChanges) {
         let own = self.own().map(|own| own.encryption.ports);
         let ports: Elements = own
             .into_iter()
             .flatten()
-            .map(|port| Key::new().protocol(PortProtocol::Udp).port(port).done())
-            .map(|key| (key, Value::Member))
+            .map(|port| KeyBuilder::new().protocol(PortProtocol::Udp).port(port).finish())
+            .map(|key| (key, ElementValue::Member))
             .collect();
-        self.mesh.guard(&self.managers, ports, all.entry(Scope::Mesh).or_default());
+        self.mesh.guard(&self.managers, ports, all.entry(NamespaceId::Mesh).or_default());
         self.guard_bridges(all);
     }
 }

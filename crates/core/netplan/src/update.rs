@@ -11,53 +11,53 @@ use types::{
     TaskId,
 };
 
-use crate::network_map::{Table, as_increment};
-use crate::overlay::{Fabric, addresses, has_virtual_address};
-use crate::plan::{All, LocalContainer, Overlay, Planner, Scope};
-use crate::state::{RouteKey, RouteTo};
+use crate::network_map::{NetworkTable, as_increment};
+use crate::overlay::{NetworkPlan, addresses, has_virtual_address};
+use crate::planner::{LocalContainer, NamespaceChanges, NamespaceId, NetworkPlanner, Overlay};
+use crate::state::{RouteKey, RouteTarget};
 use crate::tunnel::{Membership, is_shared, memberships};
 
 /// An update whose services and endpoints have not been applied yet.
 #[derive(Debug)]
-pub struct Begun<'a> {
+pub struct PendingUpdate<'a> {
     update: Cow<'a, NetworkMapUpdate>,
     renumbered: bool,
-    all: All,
+    all: NamespaceChanges,
 }
 
-impl Begun<'_> {
+impl PendingUpdate<'_> {
     /// Records that the namespace's changes so far have been applied.
-    pub fn note_done(&mut self, scope: Scope) {
+    pub fn mark_applied(&mut self, scope: NamespaceId) {
         self.all.remove(&scope);
     }
 }
 
-/// See [`Planner::finish`].
+/// See [`NetworkPlanner::finish_update`].
 pub const ROUTES_AT_ONCE: usize = 4096;
 
-impl Planner {
+impl NetworkPlanner {
     /// Applies an update in one step.
-    pub fn update(&mut self, update: &NetworkMapUpdate) -> All {
-        let begun = self.begin(update);
-        self.finish(begun, |_, _| {})
+    pub fn update(&mut self, update: &NetworkMapUpdate) -> NamespaceChanges {
+        let started = self.begin_update(update);
+        self.finish_update(started, |_, _| {})
     }
 
     /// Applies everything except the update's services and endpoints, whether added or removed.
     /// This already decides whether each network is load-balanced.
     #[must_use = "services and endpoints are taken by finishing it"]
-    pub fn begin<'a>(&mut self, update: &'a NetworkMapUpdate) -> Begun<'a> {
-        let mut tables: BTreeMap<NetworkId, &Table> =
+    pub fn begin_update<'a>(&mut self, update: &'a NetworkMapUpdate) -> PendingUpdate<'a> {
+        let mut tables: BTreeMap<NetworkId, &NetworkTable> =
             self.overlays.iter().map(|(id, overlay)| (*id, &overlay.table)).collect();
         tables.extend(self.ingress.iter().map(|table| (table.part.id, table)));
         let update = as_increment(&tables, update);
-        let mut all = All::new();
+        let mut all = NamespaceChanges::new();
         let before = self.own.as_ref().map(|own| own.number);
         if update.own.is_some() {
             self.own.clone_from(&update.own);
             self.guard_ports(&mut all);
         }
         let renumbered = self.own.as_ref().map(|own| own.number) != before;
-        self.take_away(&update, &mut all);
+        self.apply_removals(&update, &mut all);
         for part in &update.networks {
             self.put_network(part, &mut all);
         }
@@ -68,62 +68,62 @@ impl Planner {
             }
         }
         for part in &update.services {
-            self.prepare_for(part, &mut all);
+            self.enable_balancing_for(part, &mut all);
         }
         for peer in &update.peers {
             self.put_peer(peer, &mut all);
         }
-        Begun { update, renumbered, all }
+        PendingUpdate { update, renumbered, all }
     }
 
     /// Applies the services and endpoints. Whenever a namespace has [`ROUTES_AT_ONCE`] new routes,
     /// `hand_over` may take them. The caller must install them in that order, and before the
     /// returned changes.
-    pub fn finish(
+    pub fn finish_update(
         &mut self,
-        begun: Begun<'_>,
-        hand_over: impl FnMut(Scope, &mut Vec<(RouteKey, RouteTo)>),
-    ) -> All {
-        let Begun { update, renumbered, mut all } = begun;
+        started: PendingUpdate<'_>,
+        hand_over: impl FnMut(NamespaceId, &mut Vec<(RouteKey, RouteTarget)>),
+    ) -> NamespaceChanges {
+        let PendingUpdate { update, renumbered, mut all } = started;
         let (services, tasks) = self.put_parts(&update, renumbered, &mut all, hand_over);
         // What one service leaves another one may get.
         for (network, service) in &services {
             self.withdraw(*network, *service, &mut all);
         }
         for (network, service) in services {
-            self.spread(network, service, &mut all);
+            self.rebalance(network, service, &mut all);
         }
         let own = self.own.as_ref().map(|own| own.number);
         for task in tasks {
-            let changes = all.entry(Scope::Mesh).or_default();
+            let changes = all.entry(NamespaceId::Mesh).or_default();
             self.mesh.open_targets(self.ingress.as_ref(), task, own, changes);
         }
         if touches_ports(&update) {
-            self.after_ports(&mut all);
+            self.update_ports(&mut all);
         }
-        self.settle(all)
+        self.finalize(all)
     }
 
     /// Removes peers and networks. Their endpoints and services go with them.
-    fn take_away(&mut self, update: &NetworkMapUpdate, all: &mut All) {
+    fn apply_removals(&mut self, update: &NetworkMapUpdate, all: &mut NamespaceChanges) {
         for id in &update.removed_networks {
             self.remove_network(*id, all);
         }
         for (network, node) in &update.removed_peers {
-            let Some((scope, table, fabric)) = self.side(*network) else { continue };
+            let Some((scope, table, plan)) = self.network_mut(*network) else { continue };
             let Some(peer) = table.peers.remove(node) else { continue };
             let membership = Membership::of(&table.part, &peer);
-            fabric.remove_peer(peer.number, all.entry(scope).or_default());
+            plan.remove_peer(peer.number, all.entry(scope).or_default());
             if !is_shared(table, &membership) {
-                self.dismiss_peer(&membership, all);
+                self.disallow_peer(&membership, all);
             }
         }
     }
 
-    fn remove_network(&mut self, id: NetworkId, all: &mut All) {
+    fn remove_network(&mut self, id: NetworkId, all: &mut NamespaceChanges) {
         let table = match self.overlays.remove(&id) {
             Some(overlay) => {
-                all.remove(&Scope::Overlay(id));
+                all.remove(&NamespaceId::Overlay(id));
                 overlay.table
             }
             None if self.ingress.as_ref().is_some_and(|table| table.part.id == id) => {
@@ -134,15 +134,15 @@ impl Planner {
             None => return,
         };
         for peer in memberships(&table) {
-            self.dismiss_peer(&peer, all);
+            self.disallow_peer(&peer, all);
         }
         self.close_network(&table.part, all);
     }
 
     /// The mesh namespace outlives the ingress network, so each entry has to be removed separately.
-    fn leave_ingress(&mut self, table: &Table, all: &mut All) {
-        let changes = all.entry(Scope::Mesh).or_default();
-        let empty = Table::new(table.part.clone());
+    fn leave_ingress(&mut self, table: &NetworkTable, all: &mut NamespaceChanges) {
+        let changes = all.entry(NamespaceId::Mesh).or_default();
+        let empty = NetworkTable::new(table.part.clone());
         for service in table.services.keys() {
             self.mesh.withdraw(&empty, *service, changes);
         }
@@ -153,12 +153,12 @@ impl Planner {
         for peer in table.peers.values() {
             self.mesh.fabric.remove_peer(peer.number, changes);
         }
-        self.mesh.fabric.lift(&table.part.subnets, changes);
+        self.mesh.fabric.remove_subnets(&table.part.subnets, changes);
         self.mesh.fabric.leave(changes);
-        self.mesh.set_return(false, changes);
+        self.mesh.set_return_route(false, changes);
     }
 
-    fn put_network(&mut self, part: &NetworkPart, all: &mut All) {
+    fn put_network(&mut self, part: &NetworkPart, all: &mut NamespaceChanges) {
         if part.driver != NetworkDriver::Overlay {
             return;
         }
@@ -167,15 +167,15 @@ impl Planner {
             if let Some(before) = self.ingress.as_ref().map(|table| table.part.id) {
                 self.remove_network(before, all);
             }
-            self.ingress = Some(Table::new(part.clone()));
+            self.ingress = Some(NetworkTable::new(part.clone()));
         } else if !part.ingress && !self.overlays.contains_key(&part.id) {
-            let (table, fabric) = (Table::new(part.clone()), Fabric::default());
-            let overlay = Overlay { table, fabric, virtuals: BTreeMap::new() };
+            let (table, plan) = (NetworkTable::new(part.clone()), NetworkPlan::default());
+            let overlay = Overlay { table, plan, vips: BTreeMap::new() };
             self.overlays.insert(part.id, overlay);
-            self.readmit(part.id, all);
+            self.reattach_containers(part.id, all);
         }
         let suspected = self.suspected.clone();
-        let Some((scope, table, fabric)) = self.side(part.id) else { return };
+        let Some((scope, table, plan)) = self.network_mut(part.id) else { return };
         table.suspected = suspected;
         let earlier = memberships(table);
         let before = std::mem::replace(&mut table.part, part.clone());
@@ -187,58 +187,58 @@ impl Planner {
             .filter(|subnet| !part.subnets.contains(subnet))
             .copied()
             .collect();
-        fabric.lift(&gone, changes);
-        fabric.lay(part, own, changes);
+        plan.remove_subnets(&gone, changes);
+        plan.add_base(part, own, changes);
         for (peer, to) in table.peers.values().zip(&peers) {
-            fabric.add_peer(peer, to.destination(), changes);
+            plan.add_peer(peer, to.destination(), changes);
         }
-        if scope == Scope::Mesh {
-            self.mesh.set_return(true, changes);
+        if scope == NamespaceId::Mesh {
+            self.mesh.set_return_route(true, changes);
         }
         if (before.vni, before.encrypted) != (part.vni, part.encrypted) {
             for peer in &earlier {
-                self.dismiss_peer(peer, all);
+                self.disallow_peer(peer, all);
             }
             self.close_network(&before, all);
         }
         self.open_network(part, own, all);
         for peer in &peers {
-            self.admit_peer(peer, all);
+            self.allow_peer(peer, all);
         }
     }
 
     /// A network is load-balanced from its first virtual IP on.
-    fn prepare_for(&mut self, part: &ServicePart, all: &mut All) {
-        let Some((scope, _, fabric)) = self.side(part.network) else { return };
-        if !fabric.is_balanced() && has_virtual_address(part) {
-            fabric.balance(all.entry(scope).or_default());
+    fn enable_balancing_for(&mut self, part: &ServicePart, all: &mut NamespaceChanges) {
+        let Some((scope, _, plan)) = self.network_mut(part.network) else { return };
+        if !plan.is_balanced() && has_virtual_address(part) {
+            plan.enable_balancing(all.entry(scope).or_default());
         }
     }
 
     /// Attaches the containers that arrived before their network did.
-    fn readmit(&mut self, network: NetworkId, all: &mut All) {
+    fn reattach_containers(&mut self, network: NetworkId, all: &mut NamespaceChanges) {
         let containers: Vec<LocalContainer> = self.containers.values().cloned().collect();
         for end in containers.iter().flat_map(|container| &container.links) {
             if end.network == Some(network) {
-                self.admit(end, false, all);
+                self.add_to_mesh(end, false, all);
             }
         }
     }
 
-    fn put_peer(&mut self, peer: &PeerPart, all: &mut All) {
-        let Some((scope, table, fabric)) = self.side(peer.network) else { return };
+    fn put_peer(&mut self, peer: &PeerPart, all: &mut NamespaceChanges) {
+        let Some((scope, table, plan)) = self.network_mut(peer.network) else { return };
         let changes = all.entry(scope).or_default();
         let before = table.peers.insert(peer.node, peer.clone());
         if let Some(before) = before.as_ref().filter(|before| before.number != peer.number) {
-            fabric.remove_peer(before.number, changes);
+            plan.remove_peer(before.number, changes);
         }
         let membership = Membership::of(&table.part, peer);
-        fabric.add_peer(peer, membership.destination(), changes);
+        plan.add_peer(peer, membership.destination(), changes);
         let before = before.map(|before| Membership::of(&table.part, &before));
         if let Some(before) = before.filter(|before| !is_shared(table, before)) {
-            self.dismiss_peer(&before, all);
+            self.disallow_peer(&before, all);
         }
-        self.admit_peer(&membership, all);
+        self.allow_peer(&membership, all);
     }
 
     /// Applies services and endpoints, and updates their routes at once. Returns the services to
@@ -247,17 +247,17 @@ impl Planner {
         &mut self,
         update: &NetworkMapUpdate,
         renumbered: bool,
-        all: &mut All,
-        mut hand_over: impl FnMut(Scope, &mut Vec<(RouteKey, RouteTo)>),
+        all: &mut NamespaceChanges,
+        mut hand_over: impl FnMut(NamespaceId, &mut Vec<(RouteKey, RouteTarget)>),
     ) -> (BTreeSet<(NetworkId, ServiceId)>, BTreeSet<TaskId>) {
         let mut services: BTreeSet<(NetworkId, ServiceId)> = BTreeSet::new();
         let mut tasks = BTreeSet::new();
         let mut departed = Vec::new();
         let ingress = self.ingress().map(|part| part.id);
         for (network, task) in &update.removed_endpoints {
-            let Some((scope, table, fabric)) = self.side(*network) else { continue };
+            let Some((scope, table, plan)) = self.network_mut(*network) else { continue };
             let Some(gone) = table.remove_endpoint(*task) else { continue };
-            fabric.remove_remote(&gone, all.entry(scope).or_default());
+            plan.remove_remote(&gone, all.entry(scope).or_default());
             if gone.serving {
                 departed.extend(addresses(gone.v4, gone.v6).map(|a| (scope, a)));
             }
@@ -265,18 +265,18 @@ impl Planner {
             tasks.extend((Some(*network) == ingress).then_some(*task));
         }
         for key in &update.removed_services {
-            let Some((_, table, _)) = self.side(key.0) else { continue };
+            let Some((_, table, _)) = self.network_mut(key.0) else { continue };
             table.services.remove(&key.1);
             services.insert(*key);
         }
         for part in &update.services {
-            let Some((_, table, _)) = self.side(part.network) else { continue };
+            let Some((_, table, _)) = self.network_mut(part.network) else { continue };
             table.services.insert(part.service, part.clone());
             services.insert((part.network, part.service));
         }
-        self.leave_places(update, all);
+        self.release_old_addresses(update, all);
         for part in &update.endpoints {
-            let Some((scope, table, fabric)) = self.side(part.network) else { continue };
+            let Some((scope, table, plan)) = self.network_mut(part.network) else { continue };
             let changes = all.entry(scope).or_default();
             if let Some(before) = table.put_endpoint(part.clone()) {
                 if before.serving && !part.serving {
@@ -284,7 +284,7 @@ impl Planner {
                 }
                 services.extend(before.service.map(|service| (part.network, service)));
             }
-            fabric.add_remote(part, changes);
+            plan.add_remote(part, changes);
             if changes.routes.len() >= ROUTES_AT_ONCE {
                 hand_over(scope, &mut changes.routes);
             }
@@ -305,40 +305,45 @@ impl Planner {
 
     /// Endpoints whose addresses have changed release the old ones before other endpoints take
     /// them.
-    fn leave_places(&mut self, update: &NetworkMapUpdate, all: &mut All) {
+    fn release_old_addresses(&mut self, update: &NetworkMapUpdate, all: &mut NamespaceChanges) {
         for part in &update.endpoints {
-            let Some((scope, table, fabric)) = self.side(part.network) else { continue };
+            let Some((scope, table, plan)) = self.network_mut(part.network) else { continue };
             if let Some(before) = table.endpoints.get(&part.task)
                 && (before.v4, before.v6, before.number) != (part.v4, part.v6, part.number)
             {
-                fabric.remove_remote(before, all.entry(scope).or_default());
+                plan.remove_remote(before, all.entry(scope).or_default());
             }
         }
     }
 
     /// Removes the addresses and ports that a service no longer has.
-    fn withdraw(&mut self, network: NetworkId, service: ServiceId, all: &mut All) {
+    fn withdraw(&mut self, network: NetworkId, service: ServiceId, all: &mut NamespaceChanges) {
         if let Some(overlay) = self.overlays.get_mut(&network) {
-            let Overlay { table, fabric, virtuals } = overlay;
-            let Some(before) = virtuals.get(&service) else { return };
-            let changes = all.entry(Scope::Overlay(network)).or_default();
-            fabric.withdraw_service(table, service, before, changes);
+            let Overlay { table, plan, vips } = overlay;
+            let Some(before) = vips.get(&service) else { return };
+            let changes = all.entry(NamespaceId::Overlay(network)).or_default();
+            plan.withdraw_service(table, service, before, changes);
         } else if let Some(table) = self.ingress.as_ref().filter(|t| t.part.id == network) {
-            self.mesh.withdraw(table, service, all.entry(Scope::Mesh).or_default());
+            self.mesh.withdraw(table, service, all.entry(NamespaceId::Mesh).or_default());
         }
     }
 
-    pub(crate) fn spread(&mut self, network: NetworkId, service: ServiceId, all: &mut All) {
+    pub(crate) fn rebalance(
+        &mut self,
+        network: NetworkId,
+        service: ServiceId,
+        all: &mut NamespaceChanges,
+    ) {
         if let Some(overlay) = self.overlays.get_mut(&network) {
-            let Overlay { table, fabric, virtuals } = overlay;
-            let changes = all.entry(Scope::Overlay(network)).or_default();
-            let now = fabric.spread_service(table, service, changes);
+            let Overlay { table, plan, vips } = overlay;
+            let changes = all.entry(NamespaceId::Overlay(network)).or_default();
+            let now = plan.balance_service(table, service, changes);
             match now.is_empty() {
-                true => virtuals.remove(&service),
-                false => virtuals.insert(service, now),
+                true => vips.remove(&service),
+                false => vips.insert(service, now),
             };
         } else if let Some(table) = self.ingress.as_ref().filter(|t| t.part.id == network) {
-            self.mesh.publish(table, service, all.entry(Scope::Mesh).or_default());
+            self.mesh.publish(table, service, all.entry(NamespaceId::Mesh).or_default());
         }
     }
 }

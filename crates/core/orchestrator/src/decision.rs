@@ -4,21 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{IdSource, Timestamp};
-use state::{Author, Change, ChangeSet, Ctx, Plan, Snapshot};
+use base::{IdGenerator, Timestamp};
+use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
 use types::{
-    Balance, JobRun, NodeId, Reason, Revision, Service, SlotKey, Tally, Task, TaskId, TaskState,
-    UpdateStatus,
+    JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
+    TaskId, TaskState, UpdateStatus,
 };
 
 use crate::slots::{SlotView, slots_of};
-use crate::{job, moves, reap, reason, restart, update, wanted};
+use crate::{drain_and_rebalance, job, reap, reason, restart, scaling, update};
 
 /// Tasks that one plan touches at most: one log entry stays small and is applied in milliseconds.
 pub(crate) const TASKS_PER_PLAN_MAX: usize = 5_000;
 
 /// The inputs that all steps share, and the changes they have asked for so far.
-pub(crate) struct Turn<'a> {
+pub(crate) struct ServiceDecision<'a> {
     pub view: &'a Snapshot,
     pub now: Timestamp,
     pub silent: &'a BTreeMap<NodeId, Timestamp>,
@@ -29,19 +29,19 @@ pub(crate) struct Turn<'a> {
     create: BTreeMap<(TaskState, SlotKey), ()>,
     desire: BTreeMap<TaskState, BTreeSet<TaskId>>,
     delete: BTreeSet<TaskId>,
-    tallies: BTreeMap<SlotKey, Option<Tally>>,
+    restart_histories: BTreeMap<SlotKey, Option<RestartHistory>>,
     update: Option<Option<UpdateStatus>>,
-    reason: Option<Option<Reason>>,
-    balance: Option<Option<Balance>>,
+    reason: Option<Option<ServiceReason>>,
+    balance: Option<Option<Rebalance>>,
     job_run: Option<JobRun>,
     /// Replaces all other changes, because they were decided for another spec.
-    instead: Option<Change>,
+    overriding_change: Option<Change>,
     /// Dependency that must be ready before the service's first task, in words.
     pub waits_for: Option<String>,
     pub plan: Plan,
 }
 
-pub(crate) fn decide_service(ctx: &mut Ctx<'_>, service: &Service) -> Plan {
+pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -> Plan {
     let is_job = service.spec.mode.is_job();
     let revision = match is_job {
         true => job::revision_of(ctx.view, service),
@@ -50,7 +50,7 @@ pub(crate) fn decide_service(ctx: &mut Ctx<'_>, service: &Service) -> Plan {
     let Some(revision) = revision.cloned() else {
         return Plan::default(); // cannot be: a service holds its revision
     };
-    let mut turn = Turn {
+    let mut turn = ServiceDecision {
         view: ctx.view,
         now: ctx.now,
         silent: ctx.silent,
@@ -61,12 +61,12 @@ pub(crate) fn decide_service(ctx: &mut Ctx<'_>, service: &Service) -> Plan {
         create: BTreeMap::new(),
         desire: BTreeMap::new(),
         delete: BTreeSet::new(),
-        tallies: BTreeMap::new(),
+        restart_histories: BTreeMap::new(),
         update: None,
         reason: None,
         balance: None,
         job_run: None,
-        instead: None,
+        overriding_change: None,
         waits_for: None,
         plan: Plan::default(),
     };
@@ -79,19 +79,19 @@ pub(crate) fn decide_service(ctx: &mut Ctx<'_>, service: &Service) -> Plan {
         reason::decide_reason(&mut turn, &kept);
         return turn.finish(ctx.ids);
     }
-    let kept = wanted::decide_slots(&mut turn, &slots);
+    let kept = scaling::decide_slots(&mut turn, &slots);
     for slot in &kept {
         restart::decide_slot(&mut turn, slot);
     }
     update::decide_update(&mut turn, &kept);
-    moves::decide_drains(&mut turn, &kept);
-    moves::decide_balance(&mut turn, &kept);
+    drain_and_rebalance::decide_drains(&mut turn, &kept);
+    drain_and_rebalance::decide_rebalance(&mut turn, &kept);
     reap::decide_history(&mut turn, &slots);
     reason::decide_reason(&mut turn, &kept);
     turn.finish(ctx.ids)
 }
 
-impl Turn<'_> {
+impl ServiceDecision<'_> {
     /// Takes one task from the plan's budget; `false` when it is used up.
     fn spend(&mut self) -> bool {
         if self.budget == 0 {
@@ -103,7 +103,7 @@ impl Turn<'_> {
     }
 
     /// `true` if this plan has already decided about the task.
-    pub(crate) fn is_told(&self, task: TaskId) -> bool {
+    pub(crate) fn is_decided(&self, task: TaskId) -> bool {
         self.desire.values().any(|tasks| tasks.contains(&task))
     }
 
@@ -113,8 +113,8 @@ impl Turn<'_> {
     }
 
     /// `true` if the current update or rollback created the task.
-    pub(crate) fn is_of_update(&self, task: &Task) -> bool {
-        let update = self.service.update.as_ref().filter(|update| update.state.is_under_way());
+    pub(crate) fn belongs_to_update(&self, task: &Task) -> bool {
+        let update = self.service.update.as_ref().filter(|update| update.state.is_in_progress());
         task.revision == self.revision.number
             && update.is_some_and(|update| task.meta.created >= update.started)
     }
@@ -125,7 +125,7 @@ impl Turn<'_> {
     }
 
     /// `true` if a replacement can't get its address until the old task has stopped.
-    pub(crate) fn has_own_addresses(&self) -> bool {
+    pub(crate) fn has_fixed_addresses(&self) -> bool {
         self.service.spec.task.networks.iter().any(|network| !network.addresses.is_empty())
     }
 
@@ -165,8 +165,8 @@ impl Turn<'_> {
         }
     }
 
-    pub(crate) fn set_tally(&mut self, slot: SlotKey, tally: Option<Tally>) {
-        self.tallies.insert(slot, tally);
+    pub(crate) fn set_restart_history(&mut self, slot: SlotKey, tally: Option<RestartHistory>) {
+        self.restart_histories.insert(slot, tally);
     }
 
     pub(crate) fn set_update(&mut self, status: Option<UpdateStatus>) {
@@ -175,7 +175,7 @@ impl Turn<'_> {
         }
     }
 
-    pub(crate) fn set_balance(&mut self, balance: Option<Balance>) {
+    pub(crate) fn set_rebalance(&mut self, balance: Option<Rebalance>) {
         self.balance = Some(balance);
     }
 
@@ -184,15 +184,16 @@ impl Turn<'_> {
     }
 
     pub(crate) fn run_job(&mut self) {
-        self.instead = Some(Change::RunJob(self.service.id));
+        self.overriding_change = Some(Change::RunJob(self.service.id));
     }
 
     pub(crate) fn roll_back(&mut self, status: UpdateStatus) {
         let expect = self.service.meta.spec_version;
-        self.instead = Some(Change::RollBack { id: self.service.id, expect, status, forget: true });
+        self.overriding_change =
+            Some(Change::RollBack { id: self.service.id, expect, status, forget: true });
     }
 
-    pub(crate) fn set_reason(&mut self, reason: Option<Reason>) {
+    pub(crate) fn set_reason(&mut self, reason: Option<ServiceReason>) {
         self.reason = Some(reason);
     }
 
@@ -200,9 +201,9 @@ impl Turn<'_> {
         self.plan.note(code, Some(self.service.id), text);
     }
 
-    fn finish(mut self, ids: &mut IdSource) -> Plan {
-        if let Some(change) = self.instead {
-            self.plan.atoms.push(ChangeSet::one(Author::Orchestrator, change));
+    fn finish(mut self, ids: &mut IdGenerator) -> Plan {
+        if let Some(change) = self.overriding_change {
+            self.plan.change_sets.push(ChangeSet::one(ChangeAuthor::Orchestrator, change));
             return self.plan;
         }
         let mut changes = Vec::new();
@@ -210,14 +211,14 @@ impl Turn<'_> {
             changes.extend(self.creation(desired, ids));
         }
         for (desired, tasks) in self.desire {
-            changes.push(Change::DesireTasks { desired, tasks: tasks.into_iter().collect() });
+            changes.push(Change::SetDesiredState { desired, tasks: tasks.into_iter().collect() });
         }
         if !self.delete.is_empty() {
             changes.push(Change::RemoveTasks(self.delete.into_iter().collect()));
         }
         let service = self.service.id;
-        for (slot, tally) in self.tallies {
-            changes.push(Change::SetTally { service, slot, tally });
+        for (slot, tally) in self.restart_histories {
+            changes.push(Change::SetRestartHistory { service, slot, tally });
         }
         if let Some(status) = self.update {
             // Older managers do not know that field.
@@ -226,22 +227,22 @@ impl Turn<'_> {
             changes.push(Change::SetUpdateStatus { id: service, expect, status });
         }
         if let Some(balance) = self.balance {
-            changes.push(Change::SetBalance { id: service, balance });
+            changes.push(Change::SetRebalance { id: service, balance });
         }
         if let Some(run) = self.job_run {
             changes.push(Change::SetJobRun { id: service, run });
         }
         if let Some(reason) = self.reason {
-            let decider = Author::Orchestrator.name().to_owned();
+            let decider = ChangeAuthor::Orchestrator.name().to_owned();
             changes.push(Change::SetReason { service, decider, reason });
         }
         if !changes.is_empty() {
-            self.plan.atoms.push(ChangeSet { author: Author::Orchestrator, changes });
+            self.plan.change_sets.push(ChangeSet { author: ChangeAuthor::Orchestrator, changes });
         }
         self.plan
     }
 
-    fn creation(&self, desired: TaskState, ids: &mut IdSource) -> Option<Change> {
+    fn creation(&self, desired: TaskState, ids: &mut IdGenerator) -> Option<Change> {
         let mut slots: Vec<(u32, u32)> = Vec::new();
         let mut nodes: Vec<NodeId> = Vec::new();
         for ((_, key), ()) in self.create.iter().filter(|((d, _), ())| *d == desired) {
@@ -257,7 +258,7 @@ impl Turn<'_> {
             return None;
         }
         let (service, revision) = (self.service.id, self.revision.number);
-        let seed = ids.mint().as_u128();
+        let seed = ids.generate().as_u128();
         Some(Change::CreateTasks { service, revision, seed, desired, slots, nodes })
     }
 }

@@ -5,19 +5,19 @@
 
 use base::Millis;
 use state::Snapshot;
-use types::wishes::{Dependency, Readiness};
+use types::labels::{Dependency, StartCondition};
 use types::{Service, ServiceMode, Task, TaskState};
 
-use crate::turn::Turn;
+use crate::decision::ServiceDecision;
 
-const PERIOD: Millis = Millis::from_secs(1);
+const POLL_PERIOD: Millis = Millis::from_secs(1);
 
 /// `true` if the first tasks of the service may be created now: its dependencies are ready.
-pub(crate) fn may_start(turn: &mut Turn<'_>) -> bool {
+pub(crate) fn may_start(turn: &mut ServiceDecision<'_>) -> bool {
     let spec = &turn.service.spec;
-    let unmet = spec.dependencies().into_iter().find_map(|one| unmet(turn.view, spec, &one));
+    let unmet = spec.dependencies().into_iter().find_map(|item| unmet(turn.view, spec, &item));
     if unmet.is_some() {
-        turn.plan.wake(turn.now + PERIOD);
+        turn.plan.wake(turn.now + POLL_PERIOD);
     }
     turn.waits_for = unmet;
     turn.waits_for.is_none()
@@ -25,19 +25,21 @@ pub(crate) fn may_start(turn: &mut Turn<'_>) -> bool {
 
 fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Option<String> {
     let name = &wanted.service;
-    let Some(service) = spec.names_of(wanted).find_map(|name| view.service_by_name(&name)) else {
+    let Some(service) =
+        spec.dependency_candidates(wanted).find_map(|name| view.service_by_name(&name))
+    else {
         return Some(format!("waits for {name}, which does not exist"));
     };
     let is_ready = match wanted.on {
-        Readiness::Started => running(view, service) > 0,
-        Readiness::Healthy => {
+        StartCondition::Started => running(view, service) > 0,
+        StartCondition::Healthy => {
             let wanted = match service.spec.mode {
                 ServiceMode::Replicated(replicas) => replicas,
                 _ => tasks(view, service).filter(|task| task.is_active()).count() as u64,
             };
             wanted > 0 && running(view, service) >= wanted
         }
-        Readiness::Completed => has_completed(view, service),
+        StartCondition::Completed => has_completed(view, service),
     };
     (!is_ready).then(|| format!("waits for {name} to be {}", wanted.on.name()))
 }

@@ -6,26 +6,28 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{Balance, Node, NodeId, Revision, Service, TaskState, UpdateConfig, UpdateOrder};
+use types::{Node, NodeId, Rebalance, Revision, Service, TaskState, UpdateConfig, UpdateOrder};
 
-use crate::pace::{Pace, config_of};
+use crate::decision::{KeptSlots, ServiceDecision};
+use crate::parallelism::{ReplacementBudget, active_config};
 use crate::slots::SlotView;
-use crate::turn::{KeptSlots, Turn};
 
 /// A node that has just returned may fail again, so wait before moving tasks to it.
-const SETTLED: Millis = Millis::from_secs(30);
+const NODE_SETTLE_TIME: Millis = Millis::from_secs(30);
 
-pub(crate) fn decide_drains(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
+pub(crate) fn decide_drains(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
     let mut leaving: Vec<&&SlotView<'_>> = Vec::new();
     for slot in kept {
-        let due = slot.current().and_then(|task| drain_due(turn.view, task.node?));
+        let due = slot.current().and_then(|task| drain_deadline(turn.view, task.node?));
         let Some(due) = due else { continue };
         match (slot.current(), due > turn.now) {
             (Some(_), true) => {
                 turn.plan.wake(due);
                 leaving.push(slot);
             }
-            (Some(current), false) if !turn.is_told(current.id) && !turn.is_created(slot.key) => {
+            (Some(current), false)
+                if !turn.is_decided(current.id) && !turn.is_created(slot.key) =>
+            {
                 turn.replace(slot.key, current, TaskState::Ready);
             }
             _ => {}
@@ -35,7 +37,7 @@ pub(crate) fn decide_drains(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
         return;
     }
     let config = drain_config(turn);
-    let mut pace = Pace::of(turn, kept, &config);
+    let mut pace = ReplacementBudget::new(turn, kept, &config);
     let moved = leaving.iter().filter(|slot| pace.replace(turn, slot)).count();
     if moved > 0 {
         let name = &turn.service.spec.name;
@@ -44,16 +46,16 @@ pub(crate) fn decide_drains(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
 }
 
 /// When the last task must have left a drained node.
-pub(crate) fn drain_due(view: &Snapshot, node: NodeId) -> Option<Timestamp> {
+pub(crate) fn drain_deadline(view: &Snapshot, node: NodeId) -> Option<Timestamp> {
     let node = view.node(node).filter(|node| node.is_drained() && !node.is_lost())?;
     Some(node.available_since + node.spec.drain_deadline())
 }
 
 /// The number of tasks that a requested rebalance has to move.
 #[must_use]
-pub fn moves_for(view: &Snapshot, service: &Service) -> u32 {
+pub fn rebalance_moves(view: &Snapshot, service: &Service) -> u32 {
     let Some(revision) = view.revision(service.id, service.revision) else { return 0 };
-    let nodes = view.nodes().filter(|node| may_have(revision, node));
+    let nodes = view.nodes().filter(|node| is_eligible(revision, node));
     let mut counts: BTreeMap<NodeId, usize> = nodes.map(|node| (node.id, 0)).collect();
     for (node, count) in view.placed(service.id) {
         counts.entry(node).and_modify(|known| *known = count as usize);
@@ -63,13 +65,13 @@ pub fn moves_for(view: &Snapshot, service: &Service) -> u32 {
 
 /// Replacements start first unless the service says otherwise, so many tasks can safely move at
 /// once.
-pub(crate) fn drain_config(turn: &Turn<'_>) -> UpdateConfig {
+pub(crate) fn drain_config(turn: &ServiceDecision<'_>) -> UpdateConfig {
     let spec = &turn.service.spec;
     let stops_first =
         spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StopFirst);
     // A fixed address or a run-once task can't be taken over until the old task has stopped.
-    match turn.has_own_addresses() || stops_first || turn.is_fenced() {
-        true => UpdateConfig { order: UpdateOrder::StopFirst, ..config_of(spec, None) },
+    match turn.has_fixed_addresses() || stops_first || turn.is_fenced() {
+        true => UpdateConfig { order: UpdateOrder::StopFirst, ..active_config(spec, None) },
         false => UpdateConfig {
             order: UpdateOrder::StartFirst,
             parallelism: 0,
@@ -78,19 +80,19 @@ pub(crate) fn drain_config(turn: &Turn<'_>) -> UpdateConfig {
     }
 }
 
-pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
-    let known = turn.service.balance;
+pub(crate) fn decide_rebalance(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
+    let known = turn.service.rebalance;
     let moves = known.map_or(0, |balance| balance.moves);
     if moves == 0 {
         if turn.service.spec.rebalances() && has_joined(turn) {
-            let moves = moves_needed(crowds(turn, kept).values().map(Vec::len));
-            turn.set_balance(Some(Balance { moves, since: turn.now }));
+            let moves = moves_needed(slots_per_node(turn, kept).values().map(Vec::len));
+            turn.set_rebalance(Some(Rebalance { moves, since: turn.now }));
         }
         return;
     }
-    let config = config_of(&turn.service.spec, None);
-    let mut pace = Pace::of(turn, kept, &config);
-    let mut crowds = crowds(turn, kept);
+    let config = active_config(&turn.service.spec, None);
+    let mut pace = ReplacementBudget::new(turn, kept, &config);
+    let mut crowds = slots_per_node(turn, kept);
     let mut left = moves;
     while left > 0 && moves_needed(crowds.values().map(Vec::len)) > 0 {
         let Some((&node, _)) = crowds.iter().max_by_key(|(id, slots)| (slots.len(), **id)) else {
@@ -116,20 +118,20 @@ pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
     }
     if left != moves {
         let since = known.map_or(turn.now, |balance| balance.since);
-        turn.set_balance(Some(Balance { moves: left, since }));
+        turn.set_rebalance(Some(Rebalance { moves: left, since }));
     }
 }
 
 /// `true` if an eligible node has joined since the last rebalance.
-fn has_joined(turn: &mut Turn<'_>) -> bool {
-    let last = turn.service.balance.map_or(turn.service.meta.created, |balance| balance.since);
+fn has_joined(turn: &mut ServiceDecision<'_>) -> bool {
+    let last = turn.service.rebalance.map_or(turn.service.meta.created, |balance| balance.since);
     let (mut joined, mut settles) = (false, None);
-    for node in turn.view.nodes().filter(|node| may_have(turn.revision, node)) {
+    for node in turn.view.nodes().filter(|node| is_eligible(turn.revision, node)) {
         let since = node.status.since.max(node.available_since);
         if since <= last {
             continue;
         }
-        match since + SETTLED {
+        match since + NODE_SETTLE_TIME {
             due if due <= turn.now => joined = true,
             due => settles = Some(settles.map_or(due, |other: Timestamp| other.min(due))),
         }
@@ -139,13 +141,16 @@ fn has_joined(turn: &mut Turn<'_>) -> bool {
 }
 
 /// `true` if tasks of this revision may be placed on the node.
-pub(crate) fn may_have(revision: &Revision, node: &Node) -> bool {
-    node.takes_tasks() && revision.allows(node)
+pub(crate) fn is_eligible(revision: &Revision, node: &Node) -> bool {
+    node.is_schedulable() && revision.allows(node)
 }
 
 /// The slots on each eligible node.
-fn crowds<'a>(turn: &Turn<'_>, kept: &KeptSlots<'a>) -> BTreeMap<NodeId, Vec<&'a SlotView<'a>>> {
-    let nodes = turn.view.nodes().filter(|node| may_have(turn.revision, node));
+fn slots_per_node<'a>(
+    turn: &ServiceDecision<'_>,
+    kept: &KeptSlots<'a>,
+) -> BTreeMap<NodeId, Vec<&'a SlotView<'a>>> {
+    let nodes = turn.view.nodes().filter(|node| is_eligible(turn.revision, node));
     let mut crowds: BTreeMap<NodeId, Vec<&SlotView<'_>>> =
         nodes.map(|node| (node.id, Vec::new())).collect();
     for slot in kept {

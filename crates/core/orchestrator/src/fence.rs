@@ -6,16 +6,16 @@
 use base::{Millis, Timestamp};
 use types::{Task, TaskState};
 
+use crate::decision::ServiceDecision;
 use crate::slots::SlotView;
-use crate::turn::Turn;
 
 /// The time by which every unreachable task in the slot has stopped.
-pub(crate) fn until(turn: &Turn<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
-    slot.tasks.iter().filter_map(|task| end_of(turn, task)).max()
+pub(crate) fn until(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
+    slot.tasks.iter().filter_map(|task| stopped_by(turn, task)).max()
 }
 
 /// `None` if the task may run twice, has already exited, or its node can still report.
-pub(crate) fn end_of(turn: &Turn<'_>, task: &Task) -> Option<Timestamp> {
+pub(crate) fn stopped_by(turn: &ServiceDecision<'_>, task: &Task) -> Option<Timestamp> {
     let (id, status) = (task.node?, &task.status);
     let is_orphan = status.state == TaskState::Orphaned;
     if status.state.is_terminal() && !is_orphan {

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use types::{JobRun, Revision, ServiceMode, SlotKey, Task, TaskState};
 
-use crate::moves::{drain_due, may_have};
+use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
+use crate::dependencies::may_start;
+use crate::drain_and_rebalance::{drain_deadline, is_eligible};
 use crate::slots::SlotView;
-use crate::turn::{TASKS_PER_PLAN_MAX, Turn};
-use crate::waits::may_start;
 use crate::{fence, restart};
 
 pub(crate) type Slots<'a> = BTreeMap<SlotKey, SlotView<'a>>;
@@ -26,7 +26,7 @@ pub(crate) fn revision_of<'a>(
     view.revision(service.id, number).or_else(|| view.revision(service.id, service.revision))
 }
 
-pub(crate) fn decide_job(turn: &mut Turn<'_>, slots: &Slots<'_>) {
+pub(crate) fn decide_job(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
     let run = turn.service.run.clone().unwrap_or_default();
     let goes_on = slots.values().any(|slot| slot.tasks.iter().any(|task| task.is_active()));
     if !goes_on && is_due(turn, &run) {
@@ -35,7 +35,7 @@ pub(crate) fn decide_job(turn: &mut Turn<'_>, slots: &Slots<'_>) {
     }
     for (key, task) in slots.iter().flat_map(|(key, slot)| slot.tasks.iter().map(move |t| (key, t)))
     {
-        if !has_place(turn, *key) {
+        if !is_slot_eligible(turn, *key) {
             turn.desire(task, TaskState::Remove);
         } else if task.revision != run.revision {
             turn.desire(task, TaskState::Shutdown);
@@ -69,7 +69,7 @@ pub(crate) fn decide_job(turn: &mut Turn<'_>, slots: &Slots<'_>) {
             decide_slots(turn, slots, &run, (1..=total).map(SlotKey::Replica), most);
         }
         ServiceMode::GlobalJob => {
-            let nodes = turn.view.nodes().filter(|node| may_have(turn.revision, node));
+            let nodes = turn.view.nodes().filter(|node| is_eligible(turn.revision, node));
             let nodes: Vec<SlotKey> = nodes.map(|node| SlotKey::Node(node.id)).collect();
             decide_slots(turn, slots, &run, nodes.into_iter(), u64::MAX);
         }
@@ -77,7 +77,7 @@ pub(crate) fn decide_job(turn: &mut Turn<'_>, slots: &Slots<'_>) {
     }
 }
 
-fn has_place(turn: &Turn<'_>, key: SlotKey) -> bool {
+fn is_slot_eligible(turn: &ServiceDecision<'_>, key: SlotKey) -> bool {
     match (turn.service.spec.mode, key) {
         (ServiceMode::ReplicatedJob(job), SlotKey::Replica(number)) => {
             u64::from(number) <= job.total_completions
@@ -87,7 +87,7 @@ fn has_place(turn: &Turn<'_>, key: SlotKey) -> bool {
 }
 
 /// `true` once the next scheduled time has passed. Several missed runs count as one.
-fn is_due(turn: &mut Turn<'_>, run: &JobRun) -> bool {
+fn is_due(turn: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
     if turn.service.spec.is_stopped() {
         return false;
     }
@@ -103,7 +103,7 @@ fn is_due(turn: &mut Turn<'_>, run: &JobRun) -> bool {
 }
 
 /// Shuts down all tasks of a job. Completed ones stay complete.
-fn stop_all(turn: &mut Turn<'_>, slots: &Slots<'_>) {
+fn stop_all(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
     for task in slots.values().flat_map(|slot| &slot.tasks) {
         if task.desired <= TaskState::Running && task.status.state != TaskState::Complete {
             turn.desire(task, TaskState::Shutdown);
@@ -113,7 +113,7 @@ fn stop_all(turn: &mut Turn<'_>, slots: &Slots<'_>) {
 
 /// Runs tasks in each slot until one has succeeded.
 fn decide_slots(
-    turn: &mut Turn<'_>,
+    turn: &mut ServiceDecision<'_>,
     slots: &Slots<'_>,
     run: &JobRun,
     keys: impl Iterator<Item = SlotKey>,
@@ -129,7 +129,7 @@ fn decide_slots(
                 active += 1;
                 if let (Some(slot), Some(task)) = (slot, current) {
                     restart::decide_slot(turn, slot);
-                    leave_in_time(turn, slot, task);
+                    stop_at_drain_deadline(turn, slot, task);
                 }
             }
             _ => open.push((key, slot.filter(|_| current.is_some()))),
@@ -160,10 +160,10 @@ fn decide_slots(
 }
 
 /// On a drained node, a job may keep working until the deadline.
-fn leave_in_time(turn: &mut Turn<'_>, slot: &SlotView<'_>, task: &Task) {
-    let due = task.node.and_then(|id| drain_due(turn.view, id));
+fn stop_at_drain_deadline(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) {
+    let due = task.node.and_then(|id| drain_deadline(turn.view, id));
     match due {
-        Some(due) if due <= turn.now && !turn.is_told(task.id) => match slot.key {
+        Some(due) if due <= turn.now && !turn.is_decided(task.id) => match slot.key {
             SlotKey::Replica(_) => drop(turn.replace(slot.key, task, TaskState::Ready)),
             SlotKey::Node(_) => drop(turn.desire(task, TaskState::Shutdown)),
         },
@@ -173,10 +173,11 @@ fn leave_in_time(turn: &mut Turn<'_>, slot: &SlotView<'_>, task: &Task) {
 }
 
 /// Deletes finished tasks beyond the number and the age that are kept; their logs go with them.
-pub(crate) fn decide_finished(turn: &mut Turn<'_>, slots: &Slots<'_>) {
+pub(crate) fn decide_finished(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
     let (number, age) = turn.service.spec.kept_finished();
     let all = slots.values().flat_map(|slot| &slot.tasks);
-    let mut finished: Vec<_> = all.filter(|task| may_go(turn, task)).copied().collect();
+    let mut finished: Vec<_> =
+        all.filter(|task| may_delete_finished(turn, task)).copied().collect();
     finished.sort_by_key(|task| std::cmp::Reverse((task.status.at, task.id)));
     for (at, task) in finished.into_iter().enumerate() {
         let due = age.map(|age| task.status.at + age);
@@ -190,10 +191,10 @@ pub(crate) fn decide_finished(turn: &mut Turn<'_>, slots: &Slots<'_>) {
 
 /// `true` if no decision depends on the task any more. A global job keeps all tasks of its run, to
 /// know where it has run.
-fn may_go(turn: &Turn<'_>, task: &Task) -> bool {
+fn may_delete_finished(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     let Some(run) = &turn.service.run else { return false };
-    if is_of_earlier_run(turn, task) {
-        let is_held = fence::end_of(turn, task).is_some_and(|until| until > turn.now);
+    if is_from_earlier_run(turn, task) {
+        let is_held = fence::stopped_by(turn, task).is_some_and(|until| until > turn.now);
         return task.status.state.is_terminal() && task.desired < TaskState::Remove && !is_held;
     }
     let counted = matches!(turn.service.spec.mode, ServiceMode::ReplicatedJob(_));
@@ -201,6 +202,6 @@ fn may_go(turn: &Turn<'_>, task: &Task) -> bool {
 }
 
 /// It is kept as a finished task of the job, however many its slot has had.
-pub(crate) fn is_of_earlier_run(turn: &Turn<'_>, task: &Task) -> bool {
+pub(crate) fn is_from_earlier_run(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     turn.service.run.as_ref().is_some_and(|run| task.revision != run.revision)
 }

@@ -8,30 +8,30 @@
 //! It runs again at `Plan::wake_at`, and when the service, one of its tasks or one of their nodes
 //! changes.
 
-mod away;
+mod decision;
+mod dependencies;
+mod drain_and_rebalance;
 mod fence;
 mod job;
-mod moves;
-mod pace;
+mod lost_nodes;
+mod parallelism;
 mod reap;
 mod reason;
 mod restart;
+mod scaling;
 mod slots;
-mod turn;
 mod update;
 mod volumes;
-mod waits;
-mod wanted;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
-use state::{Ctx, Decider, Event, Plan, Snapshot};
+use state::{Decider, DecisionContext, Plan, Snapshot, StateEvent};
 use types::ServiceId;
 
-pub use moves::moves_for;
+pub use drain_and_rebalance::rebalance_moves;
 
 /// The decider for the tasks of each service.
 #[derive(Debug)]
@@ -51,10 +51,12 @@ impl Decider for Orchestrator {
         }
     }
 
-    fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<ServiceId>) {
+    fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<ServiceId>) {
         match event {
-            Event::Service(service) | Event::Task { service, .. } => drop(dirty.insert(*service)),
-            Event::Node(node) => {
+            StateEvent::Service(service) | StateEvent::Task { service, .. } => {
+                drop(dirty.insert(*service))
+            }
+            StateEvent::Node(node) => {
                 dirty.extend(view.tasks_on_node(*node).map(|task| task.service));
                 // The services that may want a task on this node.
                 let minds = |s: &&std::sync::Arc<types::Service>| {
@@ -62,16 +64,19 @@ impl Decider for Orchestrator {
                 };
                 dirty.extend(view.services().filter(minds).map(|service| service.id));
             }
-            Event::Volume(service) => dirty.extend(*service),
-            Event::Cluster => Self::mark_all(view, dirty),
-            Event::Network(_) | Event::Data(_) | Event::Guest(_) | Event::Images => {}
+            StateEvent::Volume(service) => dirty.extend(*service),
+            StateEvent::Cluster => Self::mark_all(view, dirty),
+            StateEvent::Network(_)
+            | StateEvent::SecretOrConfig(_)
+            | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Images => {}
         }
     }
 
-    fn decide(ctx: &mut Ctx<'_>, key: ServiceId) -> Plan {
+    fn decide(ctx: &mut DecisionContext<'_>, key: ServiceId) -> Plan {
         match ctx.view.service(key).cloned() {
-            None => reap::decide_gone(ctx.view, key),
-            Some(service) => turn::decide_service(ctx, &service),
+            None => reap::decide_removed_service(ctx.view, key),
+            Some(service) => decision::decide_service(ctx, &service),
         }
     }
 }

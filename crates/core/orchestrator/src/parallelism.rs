@@ -7,17 +7,21 @@
 use base::Millis;
 use types::{ServiceSpec, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState};
 
-use crate::slots::{STEADY, SlotView};
-use crate::turn::{KeptSlots, Turn};
+use crate::decision::{KeptSlots, ServiceDecision};
+use crate::slots::{STEADY_TIME, SlotView};
 
 /// How many replacements may still start now, and in which order.
-pub(crate) struct Pace {
+pub(crate) struct ReplacementBudget {
     pub order: UpdateOrder,
-    left: usize,
+    remaining: usize,
 }
 
-impl Pace {
-    pub(crate) fn of(turn: &mut Turn<'_>, kept: &KeptSlots<'_>, config: &UpdateConfig) -> Self {
+impl ReplacementBudget {
+    pub(crate) fn new(
+        turn: &mut ServiceDecision<'_>,
+        kept: &KeptSlots<'_>,
+        config: &UpdateConfig,
+    ) -> Self {
         // As in Docker, a parallelism of 0 replaces all tasks at once.
         let most = match config.parallelism {
             0 => usize::MAX,
@@ -25,20 +29,20 @@ impl Pace {
         };
         // The slots in progress are counted from the tasks every time, so the budget needs no state
         // of its own and survives a change of leader.
-        let busy = kept.iter().filter(|slot| is_under_way(turn, slot, config)).count();
-        Self { order: config.order, left: most.saturating_sub(busy) }
+        let busy = kept.iter().filter(|slot| is_being_replaced(turn, slot, config)).count();
+        Self { order: config.order, remaining: most.saturating_sub(busy) }
     }
 
     /// Replaces the task of a slot, if one more may be replaced now.
-    pub(crate) fn replace(&mut self, turn: &mut Turn<'_>, slot: &SlotView<'_>) -> bool {
+    pub(crate) fn replace(&mut self, turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
         let Some(current) = slot.current() else { return false };
-        if self.left == 0 || turn.is_told(current.id) || turn.is_created(slot.key) {
+        if self.remaining == 0 || turn.is_decided(current.id) || turn.is_created(slot.key) {
             return false;
         }
         if crate::volumes::leaves_with_volume(turn, current) {
             return false;
         }
-        self.left -= 1;
+        self.remaining -= 1;
         let first = self.order == UpdateOrder::StartFirst && slot.may_run();
         match first {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
@@ -51,26 +55,30 @@ impl Pace {
 }
 
 /// The rollback settings during a rollback, otherwise the update settings.
-pub(crate) fn config_of(spec: &ServiceSpec, state: Option<UpdateState>) -> UpdateConfig {
+pub(crate) fn active_config(spec: &ServiceSpec, state: Option<UpdateState>) -> UpdateConfig {
     let rolls_back = matches!(state, Some(UpdateState::RollbackStarted));
     let config = if rolls_back { &spec.rollback } else { &spec.update };
     config.clone().unwrap_or_default()
 }
 
-fn has_failed_before(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
+fn has_failed_before(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     let deadline = turn.service.spec.update_deadline();
     let is_late = |task: &Task| {
         let due = deadline.map(|limit| task.meta.created + limit);
         task.status.state < TaskState::Running && due.is_some_and(|due| due <= turn.now)
     };
-    let mut made = slot.tasks.iter().filter(|task| turn.is_of_update(task));
-    made.any(|task| task.status.has_failed() || is_late(task))
+    let mut created = slot.tasks.iter().filter(|task| turn.belongs_to_update(task));
+    created.any(|task| task.status.has_failed() || is_late(task))
 }
 
 /// `true` if the slot's task is being replaced, or was within the update delay.
-fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig) -> bool {
+fn is_being_replaced(
+    turn: &mut ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    config: &UpdateConfig,
+) -> bool {
     // A replacement that this plan has only just released leaves its slot without a running task.
-    let is_told = slot.current().is_some_and(|task| turn.is_told(task.id));
+    let is_told = slot.current().is_some_and(|task| turn.is_decided(task.id));
     if is_told || turn.is_created(slot.key) {
         return true;
     }
@@ -79,12 +87,13 @@ fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig)
     };
     let state = current.status.state;
     if state == TaskState::Running {
-        let steady = if config.order == UpdateOrder::StartFirst { STEADY } else { Millis::ZERO };
+        let steady =
+            if config.order == UpdateOrder::StartFirst { STEADY_TIME } else { Millis::ZERO };
         // A running replacement keeps its share of the budget until the update delay has passed.
         // With start-first, also until its predecessor may be stopped.
         let rested = current.status.at + config.delay.as_millis().max(steady);
         // The first task of a slot is not a replacement.
-        let is_replacement = turn.is_of_update(current) || slot.tasks.len() > 1;
+        let is_replacement = turn.belongs_to_update(current) || slot.tasks.len() > 1;
         if is_replacement && rested > turn.now {
             turn.plan.wake(rested);
         }

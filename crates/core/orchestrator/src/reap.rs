@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use state::{Author, Change, ChangeSet, Plan, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot};
 use types::{ServiceId, SlotKey, Task, TaskId, TaskState};
 
+use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
 use crate::slots::SlotView;
-use crate::turn::{TASKS_PER_PLAN_MAX, Turn};
 use crate::{fence, job};
 
 /// Stops the tasks of a removed service, and deletes them once they have stopped.
-pub(crate) fn decide_gone(view: &Snapshot, service: ServiceId) -> Plan {
+pub(crate) fn decide_removed_service(view: &Snapshot, service: ServiceId) -> Plan {
     let mut plan = Plan::default();
     let (mut stop, mut delete): (Vec<TaskId>, Vec<TaskId>) = (Vec::new(), Vec::new());
     for task in view.tasks_of_service(service) {
@@ -28,19 +28,22 @@ pub(crate) fn decide_gone(view: &Snapshot, service: ServiceId) -> Plan {
     }
     let mut changes = Vec::new();
     if !stop.is_empty() {
-        changes.push(Change::DesireTasks { desired: TaskState::Remove, tasks: stop });
+        changes.push(Change::SetDesiredState { desired: TaskState::Remove, tasks: stop });
     }
     if !delete.is_empty() {
         changes.push(Change::RemoveTasks(delete));
     }
     if !changes.is_empty() {
-        plan.atoms.push(ChangeSet { author: Author::Orchestrator, changes });
+        plan.change_sets.push(ChangeSet { author: ChangeAuthor::Orchestrator, changes });
     }
     plan
 }
 
 /// Deletes ended tasks beyond the history limit, and those that are to be removed.
-pub(crate) fn decide_history(turn: &mut Turn<'_>, slots: &BTreeMap<SlotKey, SlotView<'_>>) {
+pub(crate) fn decide_history(
+    turn: &mut ServiceDecision<'_>,
+    slots: &BTreeMap<SlotKey, SlotView<'_>>,
+) {
     for slot in slots.values() {
         let mut ended: Vec<&Task> = Vec::new();
         for task in slot.tasks.iter().filter(|task| task.desired > TaskState::Running) {
@@ -48,19 +51,20 @@ pub(crate) fn decide_history(turn: &mut Turn<'_>, slots: &BTreeMap<SlotKey, Slot
                 continue;
             }
             // Keep it, because it is what holds back its replacement.
-            if let Some(until) = fence::end_of(turn, task).filter(|until| *until > turn.now) {
+            if let Some(until) = fence::stopped_by(turn, task).filter(|until| *until > turn.now) {
                 turn.plan.wake(until);
                 continue;
             }
             if task.desired == TaskState::Remove || !was_accepted(task) {
                 turn.delete(task.id);
-            } else if !job::is_of_earlier_run(turn, task) {
+            } else if !job::is_from_earlier_run(turn, task) {
                 ended.push(task);
             }
         }
         let Ok(limit) = usize::try_from(turn.history_limit) else { continue };
         // Keep the first one, because the update that created them is judged by it.
-        let judged = ended.iter().find(|task| task.status.has_failed() && turn.is_of_update(task));
+        let judged =
+            ended.iter().find(|task| task.status.has_failed() && turn.belongs_to_update(task));
         let judged = judged.map(|task| task.id);
         ended.retain(|task| Some(task.id) != judged);
         for task in ended.iter().take(ended.len().saturating_sub(limit)) {

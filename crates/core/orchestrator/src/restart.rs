@@ -4,44 +4,44 @@
 //! A task gets exactly one replacement, created in the same change set that marks it as replaced.
 
 use base::{Millis, Timestamp};
-use types::{RestartCondition, RestartPolicy, SlotKey, Tally, Task, TaskState, limits};
+use types::{RestartCondition, RestartHistory, RestartPolicy, SlotKey, Task, TaskState, limits};
 
+use crate::decision::ServiceDecision;
+use crate::scaling::is_displaced;
 use crate::slots::{SlotView, steady_from};
-use crate::turn::Turn;
 use crate::update;
-use crate::wanted::is_displaced;
-use crate::{away, fence, volumes};
+use crate::{fence, lost_nodes, volumes};
 
 /// A run this long ends a series of failures.
 const STABLE_RUN: Millis = Millis::from_secs(60);
 /// Consecutive restarts at the configured delay, before it starts to double.
-const PLAIN_RESTARTS: u32 = 3;
+const RESTARTS_BEFORE_BACKOFF: u32 = 3;
 /// How long a start-first replacement waits for room next to its predecessor.
-const PLACE_WAIT: Millis = Millis::from_secs(5);
+const PLACEMENT_WAIT: Millis = Millis::from_secs(5);
 /// How long a replacement waits for its predecessor to stop, beyond the stop grace period. Tasks
 /// that must never run twice wait indefinitely.
 const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
 
-pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
+pub(crate) fn decide_slot(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) {
     let Some(current) = slot.current() else { return };
-    if volumes::decide_parted(turn, slot, current) {
+    if volumes::stop_for_volumes(turn, slot, current) {
         return;
     }
     decide_surplus(turn, slot, current);
     let revision = turn.view.revision(current.service, current.revision);
     let revision = revision.map_or(turn.revision, |revision| revision);
     let replicated = !turn.service.spec.mode.is_global();
-    if current.status.state.is_terminal() && update::is_done_by_older(turn, slot) {
+    if current.status.state.is_terminal() && update::older_task_is_current(turn, slot) {
         turn.desire(current, TaskState::Shutdown);
     } else if current.status.state.is_terminal() {
-        decide_ended(turn, slot, current);
+        decide_exited(turn, slot, current);
     } else if replicated
         && is_displaced(turn.view, current.node, revision)
         && !volumes::leaves_with_volume(turn, current)
     {
         let name = &turn.service.spec.name;
         let text = format!("{name} task {} leaves its node", current.id);
-        let is_replaced = match away::may_return(turn, current) {
+        let is_replaced = match lost_nodes::may_return(turn, current) {
             // It is stopped when the new one runs.
             true => turn.create(slot.key, TaskState::Ready),
             false => turn.replace(slot.key, current, TaskState::Ready),
@@ -50,7 +50,7 @@ pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
             turn.note("displaced", text);
             reset_backoff(turn, slot.key, current);
         }
-    } else if away::is_back(turn, slot) {
+    } else if lost_nodes::predecessor_is_back(turn, slot) {
         turn.desire(current, TaskState::Shutdown);
     } else if current.desired == TaskState::Ready {
         decide_release(turn, slot, current);
@@ -59,14 +59,16 @@ pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
 
 /// Shuts down the older tasks of a slot. The one that ran before the current task goes on until
 /// that one runs, if the new one was started first or the node of the older one is lost.
-fn decide_surplus(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
+fn decide_surplus(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
     let serving = slot.serving(turn.now).filter(|task| {
         let node = turn.view.node_of(task);
         match node {
             None => false,
-            Some(node) if node.is_lost() => away::may_return(turn, task),
-            Some(_) if away::is_back(turn, slot) => true,
-            Some(_) => !blocks(turn, slot, current) && away::may_overlap(turn),
+            Some(node) if node.is_lost() => lost_nodes::may_return(turn, task),
+            Some(_) if lost_nodes::predecessor_is_back(turn, slot) => true,
+            Some(_) => {
+                !is_blocked_by_predecessor(turn, slot, current) && lost_nodes::may_overlap(turn)
+            }
         }
     });
     let serving = serving.map(|task| task.id);
@@ -80,7 +82,11 @@ fn decide_surplus(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
 
 /// `true` if the current task can't be placed because its predecessor holds a host port or
 /// resources that it needs.
-fn blocks(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
+fn is_blocked_by_predecessor(
+    turn: &mut ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    current: &Task,
+) -> bool {
     let (revision, state) = (turn.revision, current.status.state);
     let has_fixed = revision.host_ports.iter().any(|port| port.published != 0);
     let global = matches!(slot.key, SlotKey::Node(_));
@@ -88,14 +94,14 @@ fn blocks(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
     if !competes || state != TaskState::Pending {
         return false;
     }
-    let due = current.status.at + PLACE_WAIT;
+    let due = current.status.at + PLACEMENT_WAIT;
     if due > turn.now {
         turn.plan.wake(due);
     }
     due <= turn.now
 }
 
-fn decide_ended(turn: &mut Turn<'_>, slot: &SlotView<'_>, ended: &Task) {
+fn decide_exited(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended: &Task) {
     let key = slot.key;
     // Losing a task with its node doesn't count as a failure of the task.
     if ended.status.state == TaskState::Orphaned {
@@ -105,37 +111,37 @@ fn decide_ended(turn: &mut Turn<'_>, slot: &SlotView<'_>, ended: &Task) {
         return;
     }
     let policy = &turn.revision.spec.restart;
-    let tally = turn.view.tally(turn.service.id, key);
-    let fresh = Tally { revision: turn.revision.number, ..Tally::default() };
-    let tally = match tally {
-        Some(tally) if tally.revision == turn.revision.number => (**tally).clone(),
+    let history = turn.view.restart_history(turn.service.id, key);
+    let fresh = RestartHistory { revision: turn.revision.number, ..RestartHistory::default() };
+    let history = match history {
+        Some(history) if history.revision == turn.revision.number => (**history).clone(),
         _ => fresh,
     };
-    if !is_restarted(policy, ended) || is_exhausted(policy, &tally, turn.now) {
+    if !should_restart(policy, ended) || is_exhausted(policy, &history, turn.now) {
         return;
     }
     // It failed while being prepared, before its own delay had passed. Prepare the next one when
     // this one would have started, or a missing image would be pulled in a tight loop.
-    if tally.resume_at > turn.now {
-        turn.plan.wake(tally.resume_at);
+    if history.resume_at > turn.now {
+        turn.plan.wake(history.resume_at);
         return;
     }
-    let tally = count_restart(policy, tally, ended, turn.now);
-    let waits = tally.resume_at > turn.now || away::is_awaited(turn, slot);
+    let history = count_restart(policy, history, ended, turn.now);
+    let waits = history.resume_at > turn.now || lost_nodes::predecessor_may_return(turn, slot);
     let desired = if waits { TaskState::Ready } else { TaskState::Running };
     if turn.replace(key, ended, desired) {
-        turn.plan.wake(tally.resume_at);
-        turn.set_tally(key, Some(tally));
+        turn.plan.wake(history.resume_at);
+        turn.set_restart_history(key, Some(history));
     }
 }
 
 /// `true` for a global slot whose node is down.
-fn waits_for_node(turn: &Turn<'_>, slot: SlotKey) -> bool {
+fn waits_for_node(turn: &ServiceDecision<'_>, slot: SlotKey) -> bool {
     let SlotKey::Node(id) = slot else { return false };
     turn.view.node(id).is_some_and(|node| node.is_lost())
 }
 
-fn is_restarted(policy: &RestartPolicy, ended: &Task) -> bool {
+fn should_restart(policy: &RestartPolicy, ended: &Task) -> bool {
     match policy.condition {
         RestartCondition::None => false,
         RestartCondition::OnFailure => ended.status.state > TaskState::Complete,
@@ -143,54 +149,63 @@ fn is_restarted(policy: &RestartPolicy, ended: &Task) -> bool {
     }
 }
 
-fn is_exhausted(policy: &RestartPolicy, tally: &Tally, now: Timestamp) -> bool {
+fn is_exhausted(policy: &RestartPolicy, history: &RestartHistory, now: Timestamp) -> bool {
     if policy.max_attempts == 0 {
         return false;
     }
     let window = policy.window.as_millis();
     let counts = |at: &&Timestamp| window == Millis::ZERO || now.since(**at) <= window;
-    let used = tally.times.iter().filter(counts).count() as u64;
-    used >= policy.max_attempts.min(limits::TALLY_TIMES_MAX as u64)
+    let used = history.times.iter().filter(counts).count() as u64;
+    used >= policy.max_attempts.min(limits::RESTART_TIMES_MAX as u64)
 }
 
 /// Returns the restart history with one more restart, decided now.
-fn count_restart(policy: &RestartPolicy, mut tally: Tally, ended: &Task, now: Timestamp) -> Tally {
+fn count_restart(
+    policy: &RestartPolicy,
+    mut history: RestartHistory,
+    ended: &Task,
+    now: Timestamp,
+) -> RestartHistory {
     if now.since(ended.meta.created) >= STABLE_RUN {
-        tally.attempts = 0;
+        history.attempts = 0;
     }
-    tally.attempts = tally.attempts.saturating_add(1);
-    tally.times.push(now);
-    let past = tally.times.len().saturating_sub(limits::TALLY_TIMES_MAX);
-    tally.times.drain(..past);
-    tally.resume_at = now + backoff(policy.delay.as_millis(), tally.attempts);
-    tally
+    history.attempts = history.attempts.saturating_add(1);
+    history.times.push(now);
+    let past = history.times.len().saturating_sub(limits::RESTART_TIMES_MAX);
+    history.times.drain(..past);
+    history.resume_at = now + backoff(policy.delay.as_millis(), history.attempts);
+    history
 }
 
 /// Resets the back-off when a running task has to leave its node. Otherwise host crashes would add
 /// up, and delay the restart on the next node by minutes.
-pub(crate) fn reset_backoff(turn: &mut Turn<'_>, slot: SlotKey, leaving: &Task) {
-    let tally = turn.view.tally(turn.service.id, slot).filter(|tally| tally.attempts > 0);
-    if let Some(tally) = tally.filter(|_| leaving.status.state == TaskState::Running) {
-        turn.set_tally(slot, Some(Tally { attempts: 0, ..Tally::clone(tally) }));
+pub(crate) fn reset_backoff(turn: &mut ServiceDecision<'_>, slot: SlotKey, leaving: &Task) {
+    let history =
+        turn.view.restart_history(turn.service.id, slot).filter(|history| history.attempts > 0);
+    if let Some(history) = history.filter(|_| leaving.status.state == TaskState::Running) {
+        turn.set_restart_history(
+            slot,
+            Some(RestartHistory { attempts: 0, ..RestartHistory::clone(history) }),
+        );
     }
 }
 
 /// The delay before the n-th restart in a row.
 fn backoff(delay: Millis, attempts: u32) -> Millis {
-    let doublings = attempts.saturating_sub(PLAIN_RESTARTS).min(16);
+    let doublings = attempts.saturating_sub(RESTARTS_BEFORE_BACKOFF).min(16);
     let longest = delay.max(limits::RESTART_BACKOFF_MAX);
     delay.saturating_mul(1 << doublings).min(longest)
 }
 
 /// Lets a waiting replacement run when its time has come and its predecessor has stopped.
-fn decide_release(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
-    if current.status.state < TaskState::Ready && away::is_awaited(turn, slot) {
+fn decide_release(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
+    if current.status.state < TaskState::Ready && lost_nodes::predecessor_may_return(turn, slot) {
         return;
     }
-    let tally = turn.view.tally(turn.service.id, slot.key);
-    let resume_at = tally
-        .filter(|tally| tally.revision == current.revision)
-        .map_or(Timestamp::ZERO, |tally| tally.resume_at);
+    let history = turn.view.restart_history(turn.service.id, slot.key);
+    let resume_at = history
+        .filter(|history| history.revision == current.revision)
+        .map_or(Timestamp::ZERO, |history| history.resume_at);
     if resume_at > turn.now {
         turn.plan.wake(resume_at);
         return;
@@ -212,7 +227,7 @@ fn decide_release(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
 }
 
 /// A task on a lost node won't report that it stopped, so nothing waits for it.
-fn still_runs(turn: &Turn<'_>, task: &Task) -> bool {
+fn still_runs(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     let node = turn.view.node_of(task);
     node.is_some_and(|node| !node.is_lost())
 }

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use types::{Availability, NodeId, NodeState, Revision, ServiceMode, SlotKey, TaskState};
 
-use crate::moves::may_have;
+use crate::decision::{KeptSlots, ServiceDecision, TASKS_PER_PLAN_MAX};
+use crate::dependencies::may_start;
+use crate::drain_and_rebalance::is_eligible;
 use crate::slots::SlotView;
-use crate::turn::{KeptSlots, TASKS_PER_PLAN_MAX, Turn};
-use crate::waits::may_start;
 
 /// Creates and removes slots. Returns those that stay.
 pub(crate) fn decide_slots<'a>(
-    turn: &mut Turn<'_>,
+    turn: &mut ServiceDecision<'_>,
     slots: &'a BTreeMap<SlotKey, SlotView<'a>>,
 ) -> KeptSlots<'a> {
     let live: KeptSlots<'a> = slots.values().filter(|slot| slot.current().is_some()).collect();
@@ -22,7 +22,7 @@ pub(crate) fn decide_slots<'a>(
         for task in live.iter().flat_map(|slot| &slot.tasks) {
             turn.desire(task, TaskState::Shutdown);
         }
-        live.iter().for_each(|slot| turn.set_tally_cleared(slot.key));
+        live.iter().for_each(|slot| turn.clear_restart_history(slot.key));
         return KeptSlots::new();
     }
     // Dependencies only delay the first start. A running service doesn't need them.
@@ -37,7 +37,11 @@ pub(crate) fn decide_slots<'a>(
     }
 }
 
-fn decide_replicated<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, replicas: u64) -> KeptSlots<'a> {
+fn decide_replicated<'a>(
+    turn: &mut ServiceDecision<'_>,
+    live: KeptSlots<'a>,
+    replicas: u64,
+) -> KeptSlots<'a> {
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     if live.len() > wanted {
         return scale_down(turn, live, wanted);
@@ -59,7 +63,11 @@ fn decide_replicated<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, replicas: u64
 
 /// Keeps `wanted` slots: those that do not run go first, then those on crowded nodes, then high
 /// numbers. The slot on the node with the service's data goes last.
-fn scale_down<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, wanted: usize) -> KeptSlots<'a> {
+fn scale_down<'a>(
+    turn: &mut ServiceDecision<'_>,
+    live: KeptSlots<'a>,
+    wanted: usize,
+) -> KeptSlots<'a> {
     let had = live.len();
     let mut rank: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
     // The n-th slot of a node: higher is more crowded. Running ones count first, so they stay.
@@ -85,14 +93,14 @@ fn scale_down<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, wanted: usize) -> Ke
         for task in slot.tasks.iter().filter(|task| task.desired < TaskState::Remove) {
             turn.desire(task, TaskState::Remove);
         }
-        turn.set_tally_cleared(slot.key);
+        turn.clear_restart_history(slot.key);
     }
     let name = &turn.service.spec.name;
     turn.note("scaled-down", format!("{name} {had} -> {wanted}"));
     order.into_iter().map(|(_, _, _, slot)| slot).collect()
 }
 
-fn decide_global<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> {
+fn decide_global<'a>(turn: &mut ServiceDecision<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> {
     let revision = turn.revision;
     let mut kept = KeptSlots::with_capacity(live.len());
     for slot in live {
@@ -108,13 +116,13 @@ fn decide_global<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> 
         for task in &slot.tasks {
             turn.desire(task, to);
         }
-        turn.set_tally_cleared(slot.key);
+        turn.clear_restart_history(slot.key);
     }
     let has: std::collections::BTreeSet<SlotKey> = kept.iter().map(|slot| slot.key).collect();
     let view = turn.view;
     for node in view.nodes() {
         let key = SlotKey::Node(node.id);
-        let eligible = may_have(revision, node) && !has.contains(&key);
+        let eligible = is_eligible(revision, node) && !has.contains(&key);
         if eligible && !turn.create(key, TaskState::Running) {
             break;
         }
@@ -122,10 +130,10 @@ fn decide_global<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> 
     kept
 }
 
-impl Turn<'_> {
-    pub(crate) fn set_tally_cleared(&mut self, slot: SlotKey) {
-        if self.view.tally(self.service.id, slot).is_some() {
-            self.set_tally(slot, None);
+impl ServiceDecision<'_> {
+    pub(crate) fn clear_restart_history(&mut self, slot: SlotKey) {
+        if self.view.restart_history(self.service.id, slot).is_some() {
+            self.set_restart_history(slot, None);
         }
     }
 }

@@ -9,7 +9,7 @@ use state::Snapshot;
 use types::{ServiceId, SlotKey, Task, TaskState};
 
 /// How long a start-first replacement must run before its predecessor is stopped.
-pub(crate) const STEADY: Millis = Millis::from_secs(1);
+pub(crate) const STEADY_TIME: Millis = Millis::from_secs(1);
 
 /// The tasks of one slot.
 pub(crate) struct SlotView<'a> {
@@ -65,7 +65,7 @@ impl<'a> SlotView<'a> {
 
 /// When a task has run long enough to take over from another. Broken tasks often exit immediately.
 pub(crate) fn steady_from(task: &Task) -> Option<Timestamp> {
-    (task.status.state == TaskState::Running).then(|| task.status.at + STEADY)
+    (task.status.state == TaskState::Running).then(|| task.status.at + STEADY_TIME)
 }
 
 /// `true` if the node has the task, since it may be further along than its last report.

@@ -1,14 +1,14 @@
 //! Orchestrator tests, written as a text fixture and the expected plan.
 
-mod away;
-mod contents;
+mod dependencies;
+mod drain_and_rebalance;
 mod jobs;
-mod moves;
+mod lost_nodes;
+mod secrets;
 mod updates;
-mod waits;
 
-use base::{IdSource, Timestamp};
-use state::{Ctx, Decider, Plan, Snapshot};
+use base::{IdGenerator, Timestamp};
+use state::{Decider, DecisionContext, Plan, Snapshot};
 use testkit::{assert_text, fixture, print_plan, service_id};
 
 use crate::Orchestrator;
@@ -23,8 +23,8 @@ fn decided(text: &str) -> String {
 }
 
 fn plan(view: &Snapshot, now: Timestamp) -> Plan {
-    let mut ids = IdSource::new(1);
-    let mut ctx = Ctx { view, now, silent: &Default::default(), ids: &mut ids };
+    let mut ids = IdGenerator::new(1);
+    let mut ctx = DecisionContext { view, now, silent: &Default::default(), ids: &mut ids };
     Orchestrator::decide(&mut ctx, service_id("web"))
 }
 
@@ -166,7 +166,7 @@ fn failures_in_a_row_wait_longer_each_time() {
 }
 
 #[test]
-fn a_task_that_may_not_restart_stays_and_the_service_says_so() {
+fn a_task_that_may_not_restart_is_reported_on_the_service() {
     check(
         "now 12:00:00
          node a ready
@@ -431,7 +431,7 @@ fn a_reason_of_the_same_code_is_rewritten_every_five_seconds_at_most() {
 }
 
 #[test]
-fn a_reason_goes_when_the_task_has_run_for_a_while() {
+fn a_reason_is_cleared_once_the_task_has_run_for_a_while() {
     let text = |age: &str| {
         format!(
             "now 12:00:00

@@ -10,25 +10,25 @@ use types::{
     UpdateStatus,
 };
 
-use crate::away;
-use crate::pace::{Pace, config_of};
+use crate::decision::{KeptSlots, ServiceDecision};
+use crate::lost_nodes;
+use crate::parallelism::{ReplacementBudget, active_config};
 use crate::reason::slot_text;
 use crate::slots::SlotView;
-use crate::turn::{KeptSlots, Turn};
 
-pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
+pub(crate) fn decide_update(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
     let known = turn.service.update.clone();
     if known.as_ref().is_some_and(|status| status.state.is_paused()) {
         return;
     }
     // A node that accepts no tasks keeps the one it has, and the update doesn't wait for it.
     let takes = |key: SlotKey| match key {
-        SlotKey::Node(id) => turn.view.node(id).is_some_and(|node| node.takes_tasks()),
+        SlotKey::Node(id) => turn.view.node(id).is_some_and(|node| node.is_schedulable()),
         SlotKey::Replica(_) => true,
     };
     let kept: &KeptSlots<'_> = &kept.iter().copied().filter(|slot| takes(slot.key)).collect();
-    let dirty: Vec<&&SlotView<'_>> = kept.iter().filter(|slot| is_dirty(turn, slot)).collect();
-    let known = known.filter(|status| status.state.is_under_way());
+    let dirty: Vec<&&SlotView<'_>> = kept.iter().filter(|slot| is_outdated(turn, slot)).collect();
+    let known = known.filter(|status| status.state.is_in_progress());
     if dirty.is_empty() && known.is_none() {
         return;
     }
@@ -38,7 +38,7 @@ pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
         completed: Timestamp::ZERO,
         message: "update in progress".into(),
     });
-    let config = config_of(&turn.service.spec, Some(status.state));
+    let config = active_config(&turn.service.spec, Some(status.state));
     let failures = find_failures(turn, kept, &config, status.started);
     // The ratio is over all slots, not just those that have been updated so far.
     let ratio = failures.len() as f64 / kept.len().max(1) as f64;
@@ -50,7 +50,7 @@ pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
         return;
     }
     if dirty.is_empty() {
-        decide_end(turn, kept, status, &config, failures.len());
+        decide_completion(turn, kept, status, &config, failures.len());
         return;
     }
     turn.set_update(Some(status));
@@ -58,30 +58,30 @@ pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
 }
 
 fn replace_some(
-    turn: &mut Turn<'_>,
+    turn: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     mut dirty: Vec<&&SlotView<'_>>,
     config: &UpdateConfig,
 ) {
-    let mut pace = Pace::of(turn, kept, config);
+    let mut pace = ReplacementBudget::new(turn, kept, config);
     // Replace tasks that aren't running first, since that costs no capacity.
     dirty.sort_by_key(|slot| slot.is_running());
-    let (left, mut begun) = (dirty.len(), false);
+    let (left, mut started) = (dirty.len(), false);
     for slot in dirty {
-        begun |= match slot.current().filter(|_| is_done_by_older(turn, slot)) {
+        started |= match slot.current().filter(|_| older_task_is_current(turn, slot)) {
             Some(current) => turn.desire(current, TaskState::Shutdown),
             None => pace.replace(turn, slot),
         };
     }
-    if begun {
+    if started {
         let name = &turn.service.spec.name;
         turn.note("updating", format!("{name} {left} slots left"));
     }
 }
 
 /// Completes the update once all slots are up to date and have run for the monitor period.
-fn decide_end(
-    turn: &mut Turn<'_>,
+fn decide_completion(
+    turn: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     mut status: UpdateStatus,
     config: &UpdateConfig,
@@ -122,40 +122,44 @@ fn decide_end(
 const ROLLED_BACK: &str = "update rolled back";
 
 /// A new task that exited too soon or failed to start in time.
-struct Failure {
+struct UpdateFailure {
     text: String,
     /// Other failures keep Docker's message.
-    is_late: bool,
+    missed_deadline: bool,
 }
 
 /// Returns one failure for each slot whose new task exited too soon or failed to start in time.
 fn find_failures(
-    turn: &mut Turn<'_>,
+    turn: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     config: &UpdateConfig,
-    begun: Timestamp,
-) -> Vec<Failure> {
+    started: Timestamp,
+) -> Vec<UpdateFailure> {
     let (monitor, deadline) = (config.monitor.as_millis(), turn.service.spec.update_deadline());
     let ends_by_itself = turn.revision.spec.restart.condition != RestartCondition::Any;
     let number = turn.revision.number;
     let mut found = Vec::new();
     for slot in kept {
-        let made = slot.tasks.iter().filter(|t| t.revision == number && t.meta.created >= begun);
-        for task in made {
+        let created =
+            slot.tasks.iter().filter(|t| t.revision == number && t.meta.created >= started);
+        for task in created {
             let status = &task.status;
             let ended =
                 status.has_failed() || status.state == TaskState::Complete && !ends_by_itself;
             let soon =
                 status.ran_since == Timestamp::ZERO || status.at.since(status.ran_since) < monitor;
             if ended && soon {
-                found.push(Failure { text: task.id.to_string(), is_late: false });
+                found.push(UpdateFailure { text: task.id.to_string(), missed_deadline: false });
                 break;
             }
             let waits = status.state < TaskState::Running && task.desired == TaskState::Running;
             let due = deadline.filter(|_| waits).map(|limit| task.meta.created + limit);
             match due {
                 Some(due) if due <= turn.now => {
-                    found.push(Failure { text: late(turn, slot, task), is_late: true });
+                    found.push(UpdateFailure {
+                        text: why_not_running(turn, slot, task),
+                        missed_deadline: true,
+                    });
                     break;
                 }
                 Some(due) => turn.plan.wake(due),
@@ -167,23 +171,28 @@ fn find_failures(
 }
 
 /// Explains why a task has not started, as far as that is known.
-fn late(turn: &Turn<'_>, slot: &SlotView<'_>, task: &Task) -> String {
+fn why_not_running(turn: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) -> String {
     let slot = format!("{}.{}", turn.service.spec.name, slot_text(turn, slot));
     let waits_for = turn.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
-    let why = match (&task.status.error, waits_for) {
+    let cause = match (&task.status.error, waits_for) {
         (Some(error), _) => format!(": {error}"),
         (None, Some(reason)) if task.status.state < TaskState::Assigned => {
             format!(": {}", reason.message)
         }
         _ => String::new(),
     };
-    format!("task {slot} is still {}{why}", task.status.state.name())
+    format!("task {slot} is still {}{cause}", task.status.state.name())
 }
 
-fn fail(turn: &mut Turn<'_>, mut status: UpdateStatus, config: &UpdateConfig, failure: &Failure) {
+fn fail(
+    turn: &mut ServiceDecision<'_>,
+    mut status: UpdateStatus,
+    config: &UpdateConfig,
+    failure: &UpdateFailure,
+) {
     let rolls_back = status.state == UpdateState::RollbackStarted;
     let what = if rolls_back { "rollback" } else { "update" };
-    let why = match failure.is_late {
+    let reason = match failure.missed_deadline {
         true => format!(": {}", failure.text),
         false => format!(" due to failure or early termination of task {}", failure.text),
     };
@@ -194,48 +203,48 @@ fn fail(turn: &mut Turn<'_>, mut status: UpdateStatus, config: &UpdateConfig, fa
                     state: UpdateState::RollbackStarted,
                     started: turn.now,
                     completed: Timestamp::ZERO,
-                    message: format!("{ROLLED_BACK}{why}"),
+                    message: format!("{ROLLED_BACK}{reason}"),
                 });
                 return;
             }
-            Err(refusal) => {
+            Err(rejection) => {
                 status.state = UpdateState::Paused;
                 status.message =
-                    format!("update paused{why} (it cannot be rolled back: {refusal})");
+                    format!("update paused{reason} (it cannot be rolled back: {rejection})");
                 turn.set_update(Some(status));
                 return;
             }
         }
     }
     status.state = if rolls_back { UpdateState::RollbackPaused } else { UpdateState::Paused };
-    status.message = format!("{what} paused{why}");
+    status.message = format!("{what} paused{reason}");
     turn.set_update(Some(status));
 }
 
 /// `true` if the slot's task differs from the service's template in a way that matters.
-fn is_dirty(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
-    slot.current().is_some_and(|task| !serves(turn, task))
+fn is_outdated(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    slot.current().is_some_and(|task| !is_up_to_date(turn, task))
 }
 
 /// `true` if an older task still runs and matches the spec again, so only its replacement has to
 /// stop.
-pub(crate) fn is_done_by_older(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
-    slot.serving(turn.now).is_some_and(|task| away::does_work(turn, task))
+pub(crate) fn older_task_is_current(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    slot.serving(turn.now).is_some_and(|task| lost_nodes::is_serving(turn, task))
 }
 
 /// `true` if the task matches the service's current spec.
-pub(crate) fn serves(turn: &Turn<'_>, task: &Task) -> bool {
+pub(crate) fn is_up_to_date(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     if task.revision == turn.revision.number {
         return true;
     }
     let node = turn.view.node_of(task).map(|node| &**node);
     let old = turn.view.revision(task.service, task.revision);
-    old.is_some_and(|old| old.serves_as(turn.revision, node)) && has_contents(turn, task)
+    old.is_some_and(|old| old.satisfies(turn.revision, node)) && has_current_secrets(turn, task)
 }
 
 /// `true` if the task has the current content of its secrets and configs. New content creates a
 /// revision with the same template.
-fn has_contents(turn: &Turn<'_>, task: &Task) -> bool {
+fn has_current_secrets(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     let mut files = turn.revision.spec.container.files().filter(|file| !file.in_place);
     files.all(|file| {
         let object = turn.view.data(file.id);

@@ -3,16 +3,19 @@
 
 use types::{Task, TaskState};
 
-use crate::moves::may_have;
+use crate::decision::ServiceDecision;
+use crate::drain_and_rebalance::is_eligible;
 use crate::restart::reset_backoff;
 use crate::slots::SlotView;
-use crate::turn::Turn;
 
 /// Stops the slot's tasks whose volumes are elsewhere. Returns `true` if there were any.
-pub(crate) fn decide_parted(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
+pub(crate) fn stop_for_volumes(
+    turn: &mut ServiceDecision<'_>,
+    slot: &SlotView<'_>,
+    current: &Task,
+) -> bool {
     let (view, mut any) = (turn.view, false);
-    for task in
-        slot.tasks.iter().filter(|task| task.is_active() && view.is_parted_from_volume(task))
+    for task in slot.tasks.iter().filter(|task| task.is_active() && view.must_stop_for_volume(task))
     {
         any = true;
         if task.id != current.id {
@@ -25,15 +28,17 @@ pub(crate) fn decide_parted(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &
 }
 
 /// `true` if the task has to leave its node, and its volume's move will say when.
-pub(crate) fn leaves_with_volume(turn: &Turn<'_>, task: &Task) -> bool {
+pub(crate) fn leaves_with_volume(turn: &ServiceDecision<'_>, task: &Task) -> bool {
     let view = turn.view;
-    let has_volume = view.volumes_of(task).any(|volume| volume.home == task.node);
+    let has_volume = view.volumes_of(task).any(|volume| volume.primary == task.node);
     has_volume
         && task.is_active()
         && view.node_of(task).is_some_and(|node| {
             let can_move = || {
                 node.is_peer()
-                    && view.nodes().any(|other| other.is_peer() && may_have(turn.revision, other))
+                    && view
+                        .nodes()
+                        .any(|other| other.is_peer() && is_eligible(turn.revision, other))
             };
             !node.is_lost() && (node.is_drained() || !turn.revision.allows(node) && can_move())
         })

@@ -8,22 +8,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use state::Snapshot;
-use types::{ImageName, Labels, Matchable, Node, NodeId, Platform, Revision, TaskId};
+use types::{ImageName, Labels, Node, NodeAttributes, NodeId, Platform, Revision, TaskId};
 
-use crate::nodes::Nodes;
+use crate::nodes::NodeTable;
 
 /// Nodes that pass the filters which do not depend on placements.
 pub(crate) struct AllowedNodes {
     pub nodes: Vec<bool>,
     /// The number of soft constraints that each node fails.
-    pub disliked: Vec<u8>,
+    pub soft_misses: Vec<u8>,
     pub count: usize,
-    pub misses: Misses,
+    pub misses: FilterMisses,
 }
 
 /// The number of nodes that failed each filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Misses {
+pub(crate) struct FilterMisses {
     pub not_ready: usize,
     pub resources: usize,
     pub constraints: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Misses {
     pub volume: Option<String>,
 }
 
-impl Misses {
+impl FilterMisses {
     /// The message in Swarm's wording.
     pub(crate) fn text(&self) -> String {
         let nodes =
@@ -70,37 +70,37 @@ impl Misses {
 }
 
 /// Constraints, platforms and devices.
-type Key = (Vec<String>, Vec<Platform>, String);
+type FilterKey = (Vec<String>, Vec<Platform>, String);
 
 /// Filter results for one plan, by distinct list.
 #[derive(Default)]
-pub(crate) struct Filters {
-    allowed: BTreeMap<Key, Rc<AllowedNodes>>,
+pub(crate) struct FilterCache {
+    allowed: BTreeMap<FilterKey, Rc<AllowedNodes>>,
     /// The last key asked for: most services have no constraints at all.
     plain: Option<Rc<AllowedNodes>>,
-    images: BTreeMap<String, Rc<Images>>,
+    images: BTreeMap<String, Rc<ImagePresence>>,
 }
 
 /// Which nodes are known to have an image.
-pub(crate) struct Images {
+pub(crate) struct ImagePresence {
     pub has: Vec<bool>,
     /// All have it, or none: the image makes no difference.
     pub uniform: bool,
 }
 
-impl Filters {
-    pub(crate) fn of(
+impl FilterCache {
+    pub(crate) fn allowed_nodes(
         &mut self,
         view: &Snapshot,
-        nodes: &Nodes<'_>,
+        nodes: &NodeTable<'_>,
         revision: &Revision,
         pairs: &[(TaskId, NodeId)],
     ) -> Rc<AllowedNodes> {
         let placement = &revision.spec.placement;
         let devices = &revision.spec.container.host.device_requests;
-        let compute = || Rc::new(compute(nodes, revision, &Services { view, pairs }));
+        let compute = || Rc::new(compute(nodes, revision, &ServicePlacements { view, pairs }));
         // The result of these constraints changes with every placement.
-        if revision.minds_services() {
+        if revision.depends_on_other_services() {
             return compute();
         }
         if placement.constraints.is_empty() && placement.platforms.is_empty() && devices.is_empty()
@@ -113,7 +113,7 @@ impl Filters {
     }
 
     /// Nodes that are known to have the image.
-    pub(crate) fn with_image(&mut self, nodes: &Nodes<'_>, image: &str) -> Rc<Images> {
+    pub(crate) fn with_image(&mut self, nodes: &NodeTable<'_>, image: &str) -> Rc<ImagePresence> {
         if let Some(known) = self.images.get(image) {
             return Rc::clone(known);
         }
@@ -123,19 +123,23 @@ impl Filters {
         };
         let has: Vec<bool> = nodes.list.iter().map(has).collect();
         let uniform = has.iter().all(|has| *has) || !has.iter().any(|has| *has);
-        let known = Rc::new(Images { has, uniform });
+        let known = Rc::new(ImagePresence { has, uniform });
         self.images.insert(image.to_owned(), Rc::clone(&known));
         known
     }
 }
 
-fn compute(nodes: &Nodes<'_>, revision: &Revision, services: &Services<'_>) -> AllowedNodes {
+fn compute(
+    nodes: &NodeTable<'_>,
+    revision: &Revision,
+    services: &ServicePlacements<'_>,
+) -> AllowedNodes {
     let count = nodes.list.len();
     let mut allowed = AllowedNodes {
         nodes: vec![false; count],
-        disliked: vec![0; count],
+        soft_misses: vec![0; count],
         count: 0,
-        misses: Misses::default(),
+        misses: FilterMisses::default(),
     };
     let requests = &revision.spec.container.host.device_requests;
     for (at, candidate) in nodes.list.iter().enumerate() {
@@ -145,13 +149,13 @@ fn compute(nodes: &Nodes<'_>, revision: &Revision, services: &Services<'_>) -> A
             allowed.misses.not_ready += 1;
         } else if !revision.hard_constraints().all(|constraint| constraint.matches(&place)) {
             allowed.misses.constraints += 1;
-        } else if !revision.platform_fits(candidate.node) {
+        } else if !revision.supports_platform(candidate.node) {
             allowed.misses.platform += 1;
-        } else if !requests.iter().all(|request| request.devices(devices()).is_ok()) {
+        } else if !requests.iter().all(|request| request.resolve(devices()).is_ok()) {
             allowed.misses.devices += 1;
         } else {
             let unmet = revision.soft_constraints().filter(|soft| !soft.matches(&place)).count();
-            allowed.disliked[at] = u8::try_from(unmet).unwrap_or(u8::MAX).min(DISLIKES_MAX);
+            allowed.soft_misses[at] = u8::try_from(unmet).unwrap_or(u8::MAX).min(SOFT_MISSES_MAX);
             allowed.nodes[at] = true;
             allowed.count += 1;
         }
@@ -160,10 +164,10 @@ fn compute(nodes: &Nodes<'_>, revision: &Revision, services: &Services<'_>) -> A
 }
 
 /// More failed soft constraints don't lower a node's rank further.
-const DISLIKES_MAX: u8 = 15;
+const SOFT_MISSES_MAX: u8 = 15;
 
 /// Placement of services on nodes, including the tasks that this plan has placed so far.
-struct Services<'a> {
+struct ServicePlacements<'a> {
     view: &'a Snapshot,
     pairs: &'a [(TaskId, NodeId)],
 }
@@ -171,15 +175,15 @@ struct Services<'a> {
 /// A node with its neighbours, as constraints see it.
 struct NodeContext<'a> {
     node: &'a Node,
-    services: &'a Services<'a>,
+    services: &'a ServicePlacements<'a>,
 }
 
-impl Matchable for NodeContext<'_> {
+impl NodeAttributes for NodeContext<'_> {
     fn id_text(&self) -> String {
         self.node.id_text()
     }
     fn hostname(&self) -> &str {
-        Matchable::hostname(self.node)
+        NodeAttributes::hostname(self.node)
     }
     fn role_name(&self) -> &str {
         self.node.role_name()
@@ -199,8 +203,8 @@ impl Matchable for NodeContext<'_> {
     fn engine_labels(&self) -> &Labels {
         self.node.engine_labels()
     }
-    fn runs(&self, service: &str) -> Option<bool> {
-        let Services { view, pairs } = self.services;
+    fn runs_service(&self, service: &str) -> Option<bool> {
+        let ServicePlacements { view, pairs } = self.services;
         let Some(service) = view.service_by_name(service) else { return Some(false) };
         let own = |(task, node): &(TaskId, NodeId)| {
             *node == self.node.id && view.task(*task).is_some_and(|task| task.service == service.id)

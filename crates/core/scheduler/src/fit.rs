@@ -6,14 +6,14 @@
 use state::Snapshot;
 use types::{Node, NodeId, Revision, TaskId};
 
-use crate::amounts::Amounts;
-use crate::filter::Filters;
-use crate::nodes::Nodes;
+use crate::filter::FilterCache;
+use crate::generic_resources::GenericResourceUsage;
+use crate::nodes::NodeTable;
 use crate::ports::HostPorts;
 
 /// The first filter that a node fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum FailedFilter {
     NotReady,
     Constraints,
     Platform,
@@ -35,27 +35,27 @@ pub fn check_fit(
     node: &Node,
     revisions: &[&Revision],
     arriving: &[TaskId],
-) -> Result<(), Misfit> {
-    let mut nodes = Nodes::only(view, node);
+) -> Result<(), FailedFilter> {
+    let mut nodes = NodeTable::only(view, node);
     let mut ports = HostPorts::default();
-    let mut amounts = Amounts::default();
+    let mut amounts = GenericResourceUsage::default();
     for revision in revisions {
         let is_neighbour =
             |id: &&TaskId| view.task(**id).is_some_and(|task| task.service != revision.service);
         let pairs: Vec<(TaskId, NodeId)> =
             arriving.iter().filter(is_neighbour).map(|task| (*task, node.id)).collect();
-        let allowed = Filters::default().of(view, &nodes, revision, &pairs);
+        let allowed = FilterCache::default().allowed_nodes(view, &nodes, revision, &pairs);
         let reservations = &revision.spec.resources.reservations;
         let own = view.placed(revision.service).find(|(id, _)| *id == node.id);
         let failed = [
-            (allowed.misses.not_ready > 0, Misfit::NotReady),
-            (allowed.misses.constraints > 0, Misfit::Constraints),
-            (allowed.misses.platform > 0, Misfit::Platform),
-            (allowed.count == 0, Misfit::Devices),
-            (!nodes.list[0].has_room(reservations), Misfit::Resources),
-            (!amounts.has_room(view, &nodes, revision, 0), Misfit::Resources),
-            (is_full(revision, own.map_or(0, |(_, count)| count)), Misfit::MaxReplicas),
-            (!ports.free(view, &nodes, revision, 0), Misfit::HostPorts),
+            (allowed.misses.not_ready > 0, FailedFilter::NotReady),
+            (allowed.misses.constraints > 0, FailedFilter::Constraints),
+            (allowed.misses.platform > 0, FailedFilter::Platform),
+            (allowed.count == 0, FailedFilter::Devices),
+            (!nodes.list[0].has_room(reservations), FailedFilter::Resources),
+            (!amounts.has_room(view, &nodes, revision, 0), FailedFilter::Resources),
+            (is_full(revision, own.map_or(0, |(_, count)| count)), FailedFilter::MaxReplicas),
+            (!ports.are_free(view, &nodes, revision, 0), FailedFilter::HostPorts),
         ];
         if let Some((_, misfit)) = failed.into_iter().find(|(has_failed, _)| *has_failed) {
             return Err(misfit);

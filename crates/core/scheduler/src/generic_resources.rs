@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 use state::Snapshot;
 use types::Revision;
 
-use crate::nodes::Nodes;
+use crate::nodes::NodeTable;
 
 /// Usage by kind and node.
 #[derive(Default)]
-pub(crate) struct Amounts {
+pub(crate) struct GenericResourceUsage {
     taken: Option<BTreeMap<(String, usize), u64>>,
 }
 
-impl Amounts {
+impl GenericResourceUsage {
     /// `true` if the node has the generic resources that a task of this template reserves.
     pub(crate) fn has_room(
         &mut self,
         view: &Snapshot,
-        nodes: &Nodes<'_>,
+        nodes: &NodeTable<'_>,
         revision: &Revision,
         at: usize,
     ) -> bool {
@@ -48,7 +48,7 @@ impl Amounts {
     }
 }
 
-fn read(view: &Snapshot, nodes: &Nodes<'_>) -> BTreeMap<(String, usize), u64> {
+fn read(view: &Snapshot, nodes: &NodeTable<'_>) -> BTreeMap<(String, usize), u64> {
     let mut taken = BTreeMap::new();
     for revision in view.revisions() {
         let wanted = &revision.spec.resources.reservations.generic;
@@ -57,7 +57,7 @@ fn read(view: &Snapshot, nodes: &Nodes<'_>) -> BTreeMap<(String, usize), u64> {
         }
         let tasks = view.tasks_of_service(revision.service);
         let tasks = tasks.filter(|task| task.revision == revision.number && task.holds_resources());
-        for at in tasks.filter_map(|task| nodes.number(task.node?)) {
+        for at in tasks.filter_map(|task| nodes.index_of(task.node?)) {
             for (kind, count) in wanted {
                 *taken.entry((kind.clone(), at)).or_default() += *count;
             }

@@ -3,13 +3,13 @@
 //! A plan never overcommits a node, counting its own placements too. The scheduler runs again at
 //! once if a plan was cut short, and otherwise when a task or node changes.
 
-mod ahead;
-mod amounts;
 mod filter;
 mod fit;
+mod generic_resources;
 mod nodes;
 mod place;
 mod ports;
+mod prefetch;
 mod reason;
 mod volumes;
 
@@ -18,15 +18,17 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use state::{Author, Change, ChangeSet, Ctx, Decider, Event, Plan, Snapshot};
+use state::{
+    Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Plan, Snapshot, StateEvent,
+};
 use types::{NodeId, Revision, Service, ServiceId, TaskId};
 
-use ahead::Ahead;
-use amounts::Amounts;
-use filter::{Filters, Misses};
-pub use fit::{Misfit, check_fit};
-use nodes::Nodes;
+use filter::{FilterCache, FilterMisses};
+pub use fit::{FailedFilter, check_fit};
+use generic_resources::GenericResourceUsage;
+use nodes::NodeTable;
 use ports::HostPorts;
+use prefetch::Prefetcher;
 
 /// Tasks that one plan places at most: a log entry of some 600 KB.
 pub const PLACEMENTS_PER_PLAN_MAX: usize = 20_000;
@@ -43,35 +45,35 @@ impl Decider for Scheduler {
         dirty.insert(());
     }
 
-    fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<()>) {
+    fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<()>) {
         let concerns = match event {
-            Event::Node(_) | Event::Service(_) | Event::Volume(_) => true,
+            StateEvent::Node(_) | StateEvent::Service(_) | StateEvent::Volume(_) => true,
             // The last pending task may be gone, in which case its service's reason is cleared.
-            Event::Task { service, .. } => {
+            StateEvent::Task { service, .. } => {
                 view.pending_count() > 0
-                    || view.service(*service).is_some_and(|service| reason::stands(service))
+                    || view.service(*service).is_some_and(|service| reason::has_reason(service))
             }
-            Event::Cluster
-            | Event::Network(_)
-            | Event::Data(_)
-            | Event::Guest(_)
-            | Event::Images => false,
+            StateEvent::Cluster
+            | StateEvent::Network(_)
+            | StateEvent::SecretOrConfig(_)
+            | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Images => false,
         };
         if concerns {
             dirty.insert(());
         }
     }
 
-    fn decide(ctx: &mut Ctx<'_>, (): ()) -> Plan {
+    fn decide(ctx: &mut DecisionContext<'_>, (): ()) -> Plan {
         decide_queue(ctx, PLACEMENTS_PER_PLAN_MAX)
     }
 }
 
 /// The host ports and generic resources that are in use. Few services ask for them.
-type ScarceResources<'a> = (&'a mut HostPorts, &'a mut Amounts);
+type ScarceResources<'a> = (&'a mut HostPorts, &'a mut GenericResourceUsage);
 
 /// The pending tasks of one service and revision.
-pub(crate) struct Group<'a> {
+pub(crate) struct TaskGroup<'a> {
     pub service: &'a Service,
     pub revision: &'a Revision,
     pub tasks: &'a [TaskId],
@@ -79,7 +81,7 @@ pub(crate) struct Group<'a> {
 
 /// Works through the queue, making at most `limit` placements.
 #[must_use]
-pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
+pub fn decide_queue(ctx: &mut DecisionContext<'_>, limit: usize) -> Plan {
     let mut plan = Plan::default();
     let view = ctx.view;
     let mut queue = view.pending_tasks().peekable();
@@ -87,10 +89,10 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
         reason::clear_settled(view, &BTreeSet::new(), &mut plan);
         return plan;
     }
-    let mut ahead = Ahead::new(view, view.pending_tasks());
-    let mut nodes = Nodes::of(view);
-    let mut filters = Filters::default();
-    let (mut ports, mut claims) = (HostPorts::default(), Amounts::default());
+    let mut ahead = Prefetcher::new(view, view.pending_tasks());
+    let mut nodes = NodeTable::new(view);
+    let mut filters = FilterCache::default();
+    let (mut ports, mut claims) = (HostPorts::default(), GenericResourceUsage::default());
     // Allocate both once at full size, since growing them would cost more than the placement.
     let most = limit.min(view.pending_count());
     let mut pairs: Vec<(TaskId, NodeId)> = Vec::with_capacity(most);
@@ -112,7 +114,7 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
         let room = if global { usize::MAX } else { limit - pairs.len() };
         tasks.clear();
         tasks.extend(std::iter::from_fn(&mut of_group).take(room));
-        let group = Group { service, revision, tasks: &tasks };
+        let group = TaskGroup { service, revision, tasks: &tasks };
         if let Some((count, misses)) = decide_group(
             view,
             &group,
@@ -131,7 +133,8 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
         reason::clear_settled(view, &waiting, &mut plan);
     }
     if !pairs.is_empty() {
-        plan.atoms.insert(0, ChangeSet::one(Author::Scheduler, Change::AssignTasks(pairs)));
+        plan.change_sets
+            .insert(0, ChangeSet::one(ChangeAuthor::Scheduler, Change::AssignTasks(pairs)));
     }
     plan
 }
@@ -139,15 +142,15 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
 /// Places as many tasks as possible, and counts the rest with their reasons.
 fn decide_group(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
-    filters: &mut Filters,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
     taken: ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
-) -> Option<(usize, Misses)> {
-    let allowed = filters.of(view, nodes, group.revision, pairs);
+) -> Option<(usize, FilterMisses)> {
+    let allowed = filters.allowed_nodes(view, nodes, group.revision, pairs);
     if group.service.spec.mode.is_global() {
-        return place::confirm(view, group, nodes, &allowed, taken, pairs);
+        return place::confirm_global(view, group, nodes, &allowed, taken, pairs);
     }
     if view.follows_volumes(group.service) {
         return volumes::place(view, group, nodes, filters, &allowed, taken, pairs);
@@ -156,7 +159,7 @@ fn decide_group(
         let scarce = (&mut *taken.0, &mut *taken.1);
         let allowed = (&*allowed, anchor);
         let rest = volumes::place_first(view, group, nodes, filters, allowed, scarce, pairs);
-        let rest = Group { tasks: &rest, ..*group };
+        let rest = TaskGroup { tasks: &rest, ..*group };
         return place::spread(view, &rest, nodes, filters, allowed.0, taken, pairs);
     }
     place::spread(view, group, nodes, filters, &allowed, taken, pairs)

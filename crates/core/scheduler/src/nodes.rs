@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use state::{Snapshot, Usage};
+use state::{NodeUsage, Snapshot};
 use types::{Node, NodeId, Resources};
 
 /// One node.
@@ -17,19 +17,19 @@ pub(crate) struct Candidate<'a> {
     cpu_free: u64,
     memory_free: u64,
     /// The task count under which the node is listed in `by_load`.
-    filed: u32,
+    sorted_under: u32,
 }
 
 impl<'a> Candidate<'a> {
-    fn new(node: &'a Node, usage: Usage) -> Self {
+    fn new(node: &'a Node, usage: NodeUsage) -> Self {
         let has = &node.description.resources;
         Self {
             node,
-            ready: node.takes_tasks(),
+            ready: node.is_schedulable(),
             tasks: usage.tasks,
             cpu_free: has.cpu_nanos.saturating_sub(usage.cpu_nanos),
             memory_free: has.memory_bytes.saturating_sub(usage.memory_bytes),
-            filed: usage.tasks,
+            sorted_under: usage.tasks,
         }
     }
 
@@ -39,7 +39,7 @@ impl<'a> Candidate<'a> {
 }
 
 /// All nodes, ordered by ID and addressed by index.
-pub(crate) struct Nodes<'a> {
+pub(crate) struct NodeTable<'a> {
     pub list: Vec<Candidate<'a>>,
     /// Nodes that take tasks, the least loaded first; made when it is first asked for.
     by_load: Option<BTreeSet<(u32, usize)>>,
@@ -47,8 +47,8 @@ pub(crate) struct Nodes<'a> {
     moved: Vec<usize>,
 }
 
-impl<'a> Nodes<'a> {
-    pub(crate) fn of(view: &'a Snapshot) -> Self {
+impl<'a> NodeTable<'a> {
+    pub(crate) fn new(view: &'a Snapshot) -> Self {
         let mut usages = view.usages().peekable();
         let candidate = |node: &'a std::sync::Arc<Node>| {
             Candidate::new(node, value_at(&mut usages, node.id).unwrap_or_default())
@@ -63,7 +63,7 @@ impl<'a> Nodes<'a> {
         Self { list, by_load: None, moved: Vec::new() }
     }
 
-    pub(crate) fn number(&self, id: NodeId) -> Option<usize> {
+    pub(crate) fn index_of(&self, id: NodeId) -> Option<usize> {
         self.list.binary_search_by_key(&id, |candidate| candidate.node.id).ok()
     }
 
@@ -74,32 +74,32 @@ impl<'a> Nodes<'a> {
         held: &Resources,
         allowed: &[bool],
     ) -> Vec<usize> {
-        self.refile();
+        self.refresh_order();
         let order = self.by_load.iter().flatten().map(|(_, at)| *at);
         order.filter(|at| allowed[*at] && self.list[*at].has_room(held)).take(count).collect()
     }
 
     /// Updates the order by load. Groups that keep their own order never pay for this.
-    fn refile(&mut self) {
+    fn refresh_order(&mut self) {
         let Some(by_load) = &mut self.by_load else {
-            self.list.iter_mut().for_each(|candidate| candidate.filed = candidate.tasks);
+            self.list.iter_mut().for_each(|candidate| candidate.sorted_under = candidate.tasks);
             let ready = self.list.iter().enumerate().filter(|(_, c)| c.ready);
-            self.by_load = Some(ready.map(|(at, c)| (c.filed, at)).collect());
+            self.by_load = Some(ready.map(|(at, c)| (c.sorted_under, at)).collect());
             return;
         };
         for at in self.moved.drain(..) {
             let candidate = &mut self.list[at];
-            if by_load.remove(&(candidate.filed, at)) {
+            if by_load.remove(&(candidate.sorted_under, at)) {
                 by_load.insert((candidate.tasks, at));
             }
-            candidate.filed = candidate.tasks;
+            candidate.sorted_under = candidate.tasks;
         }
     }
 
     /// Counts one more task on the node.
     pub(crate) fn place(&mut self, at: usize, held: &Resources) {
         let candidate = &mut self.list[at];
-        if self.by_load.is_some() && candidate.filed == candidate.tasks {
+        if self.by_load.is_some() && candidate.sorted_under == candidate.tasks {
             self.moved.push(at);
         }
         candidate.tasks += 1;

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use state::Snapshot;
 use types::{Labels, NodeId, TaskId, TaskState};
 
-use crate::filter::{AllowedNodes, Filters, Misses};
-use crate::nodes::{Nodes, value_at};
-use crate::{Group, ScarceResources};
+use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
+use crate::nodes::{NodeTable, value_at};
+use crate::{ScarceResources, TaskGroup};
 
 /// A node's rank, packed so that one integer comparison orders nodes; the lowest wins. From the
 /// highest bit: whether a task of this revision failed there, failed soft constraints, active tasks
@@ -25,19 +25,26 @@ impl Rank {
     const OWN: u32 = 65;
     const TASKS: u32 = 32;
 
-    fn new(burnt: bool, disliked: u8, own: u32, lacks_image: bool, tasks: u32, at: u32) -> Self {
+    fn new(
+        has_failed: bool,
+        disliked: u8,
+        own: u32,
+        lacks_image: bool,
+        tasks: u32,
+        at: u32,
+    ) -> Self {
         let disliked = u128::from(disliked) << 97;
         let own = u128::from(own) << Self::OWN;
         let lacks_image = u128::from(lacks_image) << 64;
         let tasks = u128::from(tasks) << Self::TASKS;
-        Self(u128::from(burnt) << 101 | disliked | own | lacks_image | tasks | u128::from(at))
+        Self(u128::from(has_failed) << 101 | disliked | own | lacks_image | tasks | u128::from(at))
     }
 
-    fn own(self) -> u32 {
+    fn service_tasks(self) -> u32 {
         (self.0 >> Self::OWN) as u32
     }
 
-    fn at(self) -> usize {
+    fn node_index(self) -> usize {
         self.0 as u32 as usize
     }
 
@@ -48,23 +55,23 @@ impl Rank {
 }
 
 /// Global tasks are created with their node, which only has to be checked.
-pub(crate) fn confirm(
+pub(crate) fn confirm_global(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
     allowed: &AllowedNodes,
     (ports, amounts): ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
-) -> Option<(usize, Misses)> {
+) -> Option<(usize, FilterMisses)> {
     let held = &group.revision.spec.resources.reservations;
-    let (mut count, mut misses) = (0, Misses::default());
+    let (mut count, mut misses) = (0, FilterMisses::default());
     for task in group.tasks {
         let Some(node) = view.task(*task).and_then(|task| task.node) else { continue };
-        let at = nodes.number(node);
+        let at = nodes.index_of(node);
         match at.map(|at| (at, &nodes.list[at])) {
             Some((at, candidate)) if allowed.nodes[at] && candidate.has_room(held) => {
                 let taken = (&mut *ports, &mut *amounts);
-                if !free(view, group, nodes, taken, at, &mut misses) {
+                if !has_scarce_resources(view, group, nodes, taken, at, &mut misses) {
                     count += 1;
                     continue;
                 }
@@ -86,13 +93,13 @@ pub(crate) fn confirm(
 /// Spreads the tasks of a replicated service.
 pub(crate) fn spread(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
-    filters: &mut Filters,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
     allowed: &AllowedNodes,
     (ports, amounts): ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
-) -> Option<(usize, Misses)> {
+) -> Option<(usize, FilterMisses)> {
     let spec = &group.revision.spec;
     let images = filters.with_image(nodes, &spec.container.image);
     let fresh = view.placed(group.service.id).next().is_none() && !has_history(view, group);
@@ -103,17 +110,17 @@ pub(crate) fn spread(
         && spec.resources.reservations.generic.is_empty()
         && group.revision.soft_constraints().next().is_none()
         && group.tasks.len() * 2 <= allowed.count
-        && walk(group, nodes, allowed, pairs)
+        && place_on_least_loaded(group, nodes, allowed, pairs)
     {
         return None;
     }
-    let mut tree = plant(view, group, nodes, allowed, &images.has, pairs);
+    let mut tree = build_tree(view, group, nodes, allowed, &images.has, pairs);
     let mut misses = allowed.misses.clone();
     for (done, task) in group.tasks.iter().enumerate() {
         let fits = |rank: Rank| {
             let taken = (&mut *ports, &mut *amounts);
             fits(group, nodes, rank, &mut misses)
-                && free(view, group, nodes, taken, rank.at(), &mut misses)
+                && has_scarce_resources(view, group, nodes, taken, rank.node_index(), &mut misses)
         };
         let Some(at) = tree.place(fits) else {
             return Some((group.tasks.len() - done, misses));
@@ -127,29 +134,29 @@ pub(crate) fn spread(
 }
 
 /// Builds the preference tree from the allowed nodes.
-fn plant(
+fn build_tree(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &Nodes<'_>,
+    group: &TaskGroup<'_>,
+    nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
     has_image: &[bool],
     pairs: &[(TaskId, NodeId)],
-) -> Tree {
+) -> SpreadTree {
     let descriptors = &group.revision.spec.placement.spread;
     let mut placed = view.placed(group.service.id).peekable();
-    let burnt = burnt_nodes(view, group);
+    let has_failed = failed_nodes(view, group);
     let just_placed = just_placed(view, group, pairs);
-    let mut tree = Tree::new(descriptors.len(), allowed.count);
+    let mut tree = SpreadTree::new(descriptors.len(), allowed.count);
     for (at, candidate) in nodes.list.iter().enumerate() {
         let own = value_at(&mut placed, candidate.node.id).unwrap_or(0)
             + just_placed.get(&candidate.node.id).copied().unwrap_or(0);
         if !allowed.nodes[at] {
             continue;
         }
-        let burnt = burnt.contains(&candidate.node.id);
+        let has_failed = has_failed.contains(&candidate.node.id);
         let number = u32::try_from(at).unwrap_or(u32::MAX);
-        let disliked = allowed.disliked[at];
-        let rank = Rank::new(burnt, disliked, own, !has_image[at], candidate.tasks, number);
+        let disliked = allowed.soft_misses[at];
+        let rank = Rank::new(has_failed, disliked, own, !has_image[at], candidate.tasks, number);
         tree.add(path_of(candidate.node, descriptors), rank);
     }
     tree.order();
@@ -160,7 +167,7 @@ fn plant(
 /// template: they follow one another in the queue.
 fn just_placed(
     view: &Snapshot,
-    group: &Group<'_>,
+    group: &TaskGroup<'_>,
     pairs: &[(TaskId, NodeId)],
 ) -> BTreeMap<NodeId, u32> {
     let is_own = |(task, _): &&(TaskId, NodeId)| {
@@ -174,13 +181,18 @@ fn just_placed(
 }
 
 /// A node that is full is counted under the filter it fails, and not considered again.
-fn fits(group: &Group<'_>, nodes: &Nodes<'_>, rank: Rank, misses: &mut Misses) -> bool {
+fn fits(
+    group: &TaskGroup<'_>,
+    nodes: &NodeTable<'_>,
+    rank: Rank,
+    misses: &mut FilterMisses,
+) -> bool {
     let spec = &group.revision.spec;
-    if !nodes.list[rank.at()].has_room(&spec.resources.reservations) {
+    if !nodes.list[rank.node_index()].has_room(&spec.resources.reservations) {
         misses.resources += 1;
         return false;
     }
-    if crate::fit::is_full(group.revision, rank.own()) {
+    if crate::fit::is_full(group.revision, rank.service_tasks()) {
         misses.max_replicas += 1;
         return false;
     }
@@ -188,15 +200,15 @@ fn fits(group: &Group<'_>, nodes: &Nodes<'_>, rank: Rank, misses: &mut Misses) -
 }
 
 /// A node whose ports or generic resources are taken is counted, and not considered again.
-fn free(
+fn has_scarce_resources(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &Nodes<'_>,
+    group: &TaskGroup<'_>,
+    nodes: &NodeTable<'_>,
     (ports, amounts): ScarceResources<'_>,
     at: usize,
-    misses: &mut Misses,
+    misses: &mut FilterMisses,
 ) -> bool {
-    if !ports.free(view, nodes, group.revision, at) {
+    if !ports.are_free(view, nodes, group.revision, at) {
         misses.host_ports += 1;
         return false;
     }
@@ -207,9 +219,9 @@ fn free(
 
 /// The fast path for a small, new service: one task on each of the least loaded nodes. Returns
 /// `false`, having placed nothing, if too few nodes fit.
-fn walk(
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
+fn place_on_least_loaded(
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
     allowed: &AllowedNodes,
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> bool {
@@ -225,12 +237,12 @@ fn walk(
     true
 }
 
-fn has_history(view: &Snapshot, group: &Group<'_>) -> bool {
-    view.tallies_of_service(group.service.id).next().is_some()
+fn has_history(view: &Snapshot, group: &TaskGroup<'_>) -> bool {
+    view.restart_histories_of(group.service.id).next().is_some()
 }
 
 /// Nodes where a task of this revision was rejected or failed. They are tried last.
-fn burnt_nodes(view: &Snapshot, group: &Group<'_>) -> BTreeSet<NodeId> {
+fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
     if !has_history(view, group) {
         return BTreeSet::new();
     }
@@ -248,7 +260,7 @@ fn path_of<'a>(
 ) -> impl Iterator<Item = &'a str> + 'a {
     let value = |labels: &'a Labels, key: &str| labels.get(key).map_or("", String::as_str);
     // A descriptor that names no label is the same on all nodes.
-    let one = move |descriptor: &'a String| {
+    let item = move |descriptor: &'a String| {
         let after = |prefix: &str| {
             let head = descriptor.get(..prefix.len())?;
             head.eq_ignore_ascii_case(prefix).then(|| &descriptor[prefix.len()..])
@@ -259,12 +271,12 @@ fn path_of<'a>(
             (None, None) => "",
         }
     };
-    descriptors.iter().map(one)
+    descriptors.iter().map(item)
 }
 
 /// Nodes grouped by label values, one level per preference. Without preferences it is a single
 /// leaf.
-struct Tree {
+struct SpreadTree {
     depth: usize,
     branches: Vec<Branch>,
 }
@@ -275,12 +287,12 @@ struct Branch {
     tasks: u64,
     children: BTreeMap<String, usize>,
     /// The children that still have nodes, the one with the fewest tasks first.
-    poorest: BinaryHeap<Reverse<(u64, usize)>>,
+    by_task_count: BinaryHeap<Reverse<(u64, usize)>>,
     /// A leaf's nodes.
     nodes: BinaryHeap<Reverse<Rank>>,
 }
 
-impl Tree {
+impl SpreadTree {
     fn new(depth: usize, nodes: usize) -> Self {
         let leaf = if depth == 0 { nodes } else { 0 };
         let root = Branch { nodes: BinaryHeap::with_capacity(leaf), ..Branch::default() };
@@ -290,7 +302,7 @@ impl Tree {
     fn add<'a>(&mut self, path: impl Iterator<Item = &'a str>, rank: Rank) {
         let mut at = 0;
         for value in path {
-            self.branches[at].tasks += u64::from(rank.own());
+            self.branches[at].tasks += u64::from(rank.service_tasks());
             at = match self.branches[at].children.get(value) {
                 Some(child) => *child,
                 None => {
@@ -301,7 +313,7 @@ impl Tree {
                 }
             };
         }
-        self.branches[at].tasks += u64::from(rank.own());
+        self.branches[at].tasks += u64::from(rank.service_tasks());
         self.branches[at].nodes.push(Reverse(rank));
     }
 
@@ -310,7 +322,7 @@ impl Tree {
         for at in 0..self.branches.len() {
             let children = self.branches[at].children.values();
             let counted = children.map(|child| Reverse((self.branches[*child].tasks, *child)));
-            self.branches[at].poorest = counted.collect();
+            self.branches[at].by_task_count = counted.collect();
         }
     }
 
@@ -329,9 +341,9 @@ impl Tree {
         if level == self.depth {
             return place_on_first(&mut self.branches[at].nodes, fits);
         }
-        while let Some(Reverse((tasks, child))) = self.branches[at].poorest.pop() {
+        while let Some(Reverse((tasks, child))) = self.branches[at].by_task_count.pop() {
             if let Some(node) = self.place_below(child, level + 1, fits) {
-                self.branches[at].poorest.push(Reverse((tasks + 1, child)));
+                self.branches[at].by_task_count.push(Reverse((tasks + 1, child)));
                 return Some(node);
             }
         }
@@ -347,7 +359,7 @@ fn place_on_first(
         let rank = first.0;
         if fits(rank) {
             *first = Reverse(rank.placed());
-            return Some(rank.at());
+            return Some(rank.node_index());
         }
         PeekMut::pop(first);
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use state::Snapshot;
 use types::{PortProtocol, PortSpec, Revision};
 
-use crate::nodes::Nodes;
+use crate::nodes::NodeTable;
 
 /// By port: the nodes that have it taken, and on which address or interface.
 #[derive(Default)]
@@ -18,10 +18,10 @@ pub(crate) struct HostPorts {
 
 impl HostPorts {
     /// `true` if the ports that a task of this template publishes are free on the node.
-    pub(crate) fn free(
+    pub(crate) fn are_free(
         &mut self,
         view: &Snapshot,
-        nodes: &Nodes<'_>,
+        nodes: &NodeTable<'_>,
         revision: &Revision,
         at: usize,
     ) -> bool {
@@ -60,13 +60,13 @@ fn hold(taken: &mut UsedPorts, ports: &[PortSpec], at: usize) {
     }
 }
 
-fn read(view: &Snapshot, nodes: &Nodes<'_>) -> UsedPorts {
+fn read(view: &Snapshot, nodes: &NodeTable<'_>) -> UsedPorts {
     let mut taken = UsedPorts::new();
     let publishing = view.revisions().filter(|r| fixed(&r.host_ports).next().is_some());
     for revision in publishing {
         let tasks = view.tasks_of_service(revision.service);
         let tasks = tasks.filter(|task| task.revision == revision.number && task.holds_resources());
-        for at in tasks.filter_map(|task| nodes.number(task.node?)) {
+        for at in tasks.filter_map(|task| nodes.index_of(task.node?)) {
             hold(&mut taken, &revision.host_ports, at);
         }
     }

@@ -10,7 +10,7 @@ use std::iter::Peekable;
 use state::Snapshot;
 use types::{Revision, Service, ServiceId, TaskId};
 
-const GROUPS: usize = 64;
+const GROUPS_PER_BATCH: usize = 64;
 /// Prefetching gains nothing for large groups, so it scans at most this many tasks.
 const TASKS_MAX: usize = 1_024;
 
@@ -18,19 +18,19 @@ type Key = (ServiceId, u64);
 type NextRevision<'a> = Option<(&'a Service, &'a Revision)>;
 
 /// The upcoming groups. `Q` is a second iterator over the queue.
-pub(crate) struct Ahead<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> {
+pub(crate) struct Prefetcher<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> {
     view: &'a Snapshot,
     queue: Peekable<Q>,
     next: VecDeque<(Key, NextRevision<'a>)>,
     gave_up: bool,
 }
 
-impl<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> Ahead<'a, Q> {
+impl<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> Prefetcher<'a, Q> {
     pub(crate) fn new(view: &'a Snapshot, queue: Q) -> Self {
         Self {
             view,
             queue: queue.peekable(),
-            next: VecDeque::with_capacity(GROUPS),
+            next: VecDeque::with_capacity(GROUPS_PER_BATCH),
             gave_up: false,
         }
     }
@@ -58,11 +58,11 @@ impl<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> Ahead<'a, Q> {
             if self.next.back().is_none_or(|(last, _)| *last != key) {
                 self.next.push_back((key, find(self.view, key)));
             }
-            if self.next.len() >= GROUPS {
+            if self.next.len() >= GROUPS_PER_BATCH {
                 break;
             }
         }
-        self.gave_up = self.next.len() < GROUPS;
+        self.gave_up = self.next.len() < GROUPS_PER_BATCH;
         // Level by level, so that no look waits for the one before.
         let found = || self.next.iter().filter_map(|(_, found)| found.as_ref());
         found().for_each(|(service, revision)| {
@@ -96,8 +96,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_ahead_is_what_is_there() {
-        for services in [1, GROUPS - 1, GROUPS, GROUPS * 2 + 3] {
+    fn prefetched_values_equal_plain_lookups() {
+        for services in [1, GROUPS_PER_BATCH - 1, GROUPS_PER_BATCH, GROUPS_PER_BATCH * 2 + 3] {
             let mut text = String::from("now 12:00:00\nnode a ready\n");
             for number in 0..services {
                 text += &format!("service s{number} replicas=1\ntask s{number}.1 pending\n");
@@ -108,7 +108,7 @@ mod tests {
                 text += &format!("task many.{slot} pending\n");
             }
             let view = fixture(&text).view;
-            let mut ahead = Ahead::new(&view, view.pending_tasks());
+            let mut ahead = Prefetcher::new(&view, view.pending_tasks());
             let mut keys: Vec<Key> = view.pending_tasks().map(|(s, r, _)| (s, r)).collect();
             keys.dedup();
             assert_eq!(keys.len(), services + 1);
@@ -125,7 +125,7 @@ mod tests {
     fn a_group_whose_service_is_gone_is_none() {
         let view = fixture("now 12:00:00\nservice web replicas=1\ntask web.1 pending").view;
         let (service, revision, _) = view.pending_tasks().next().unwrap();
-        let mut ahead = Ahead::new(&view, view.pending_tasks());
+        let mut ahead = Prefetcher::new(&view, view.pending_tasks());
         assert!(ahead.get((service, revision + 1)).is_none());
     }
 }

@@ -5,44 +5,44 @@
 use std::collections::BTreeSet;
 
 use base::Timestamp;
-use state::{Author, Change, ChangeSet, Plan, Snapshot};
-use types::{Reason, Service, ServiceId};
+use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot};
+use types::{Service, ServiceId, ServiceReason};
 
-use crate::filter::Misses;
+use crate::filter::FilterMisses;
 
 pub(crate) fn set_unplaced(
     plan: &mut Plan,
     now: Timestamp,
     service: &Service,
     count: usize,
-    misses: &Misses,
+    misses: &FilterMisses,
 ) {
     let message = misses.text();
     let name = &service.spec.name;
     plan.note("unplaced", Some(service.id), format!("{name} {count} tasks: {message}"));
-    let decider = Author::Scheduler.name().to_owned();
+    let decider = ChangeAuthor::Scheduler.name().to_owned();
     let (code, count) = ("no-suitable-node".to_owned(), count as u64);
-    let reason = Some(Reason { decider: decider.clone(), code, message, count, since: now });
-    if plan.rewrites_reason(now, known(service), reason.as_ref()) {
+    let reason = Some(ServiceReason { decider: decider.clone(), code, message, count, since: now });
+    if plan.should_update_reason(now, current(service), reason.as_ref()) {
         let change = Change::SetReason { service: service.id, decider, reason };
-        plan.atoms.push(ChangeSet::one(Author::Scheduler, change));
+        plan.change_sets.push(ChangeSet::one(ChangeAuthor::Scheduler, change));
     }
 }
 
 /// Clears the reason of services that have no pending tasks left.
 pub(crate) fn clear_settled(view: &Snapshot, waiting: &BTreeSet<ServiceId>, plan: &mut Plan) {
-    for service in view.services().filter(|s| known(s).is_some() && !waiting.contains(&s.id)) {
-        let decider = Author::Scheduler.name().to_owned();
+    for service in view.services().filter(|s| current(s).is_some() && !waiting.contains(&s.id)) {
+        let decider = ChangeAuthor::Scheduler.name().to_owned();
         let change = Change::SetReason { service: service.id, decider, reason: None };
-        plan.atoms.push(ChangeSet::one(Author::Scheduler, change));
+        plan.change_sets.push(ChangeSet::one(ChangeAuthor::Scheduler, change));
     }
 }
 
 /// `true` if the service has a reason that the scheduler has set.
-pub(crate) fn stands(service: &Service) -> bool {
-    known(service).is_some()
+pub(crate) fn has_reason(service: &Service) -> bool {
+    current(service).is_some()
 }
 
-fn known(service: &Service) -> Option<&Reason> {
-    service.reasons.iter().find(|reason| reason.decider == Author::Scheduler.name())
+fn current(service: &Service) -> Option<&ServiceReason> {
+    service.reasons.iter().find(|reason| reason.decider == ChangeAuthor::Scheduler.name())
 }

@@ -1,16 +1,20 @@
 //! Scheduler tests, written as a text fixture and the expected placements.
 
-use base::IdSource;
-use state::{Ctx, Decider};
+use base::IdGenerator;
+use state::{Decider, DecisionContext};
 use testkit::{assert_text, fixture, print_plan};
 
 use crate::Scheduler;
 
 fn check(text: &str, want: &str) {
     let fixture = fixture(&format!("now 12:00:00\n{text}"));
-    let mut ids = IdSource::new(1);
-    let mut ctx =
-        Ctx { view: &fixture.view, now: fixture.now, silent: &Default::default(), ids: &mut ids };
+    let mut ids = IdGenerator::new(1);
+    let mut ctx = DecisionContext {
+        view: &fixture.view,
+        now: fixture.now,
+        silent: &Default::default(),
+        ids: &mut ids,
+    };
     let plan = Scheduler::decide(&mut ctx, ());
     assert_text(&print_plan(&fixture.view, &plan), want);
 }
@@ -159,7 +163,7 @@ fn an_empty_queue_is_no_work() {
 }
 
 #[test]
-fn no_nodes_at_all_is_said_so() {
+fn an_empty_cluster_is_reported() {
     check(
         "service web replicas=1\ntask web.1 pending",
         "reason web no-suitable-node x1 no suitable node (the cluster has no nodes)
@@ -177,9 +181,13 @@ fn replicas_that_cannot_be_placed_do_not_ask_again_at_once() {
          task web.3 pending
          task web.4 pending",
     );
-    let mut ids = base::IdSource::new(1);
-    let mut ctx =
-        Ctx { view: &fixture.view, now: fixture.now, silent: &Default::default(), ids: &mut ids };
+    let mut ids = base::IdGenerator::new(1);
+    let mut ctx = DecisionContext {
+        view: &fixture.view,
+        now: fixture.now,
+        silent: &Default::default(),
+        ids: &mut ids,
+    };
     let plan = crate::decide_queue(&mut ctx, 2);
     assert!(!plan.more, "the other replicas lack the same");
     assert!(plan.notes.iter().any(|note| note.text.starts_with("web 4 tasks:")), "{plan:?}");
@@ -214,7 +222,7 @@ fn a_reason_is_written_once_rewritten_rarely_and_taken_back() {
 }
 
 #[test]
-fn the_reason_of_a_service_without_waiting_tasks_goes() {
+fn the_reason_is_cleared_when_no_task_is_pending() {
     check(
         "node a ready
          service web replicas=1
@@ -279,7 +287,7 @@ fn tasks_go_where_their_devices_are() {
 }
 
 #[test]
-fn services_may_seek_and_avoid_each_other() {
+fn service_affinity_and_anti_affinity_are_honoured() {
     let text = |constraint: &str| {
         format!(
             "now 12:00:00

@@ -5,14 +5,14 @@
 use state::Snapshot;
 use types::{NodeId, Slot, Task, TaskId, Volume, VolumePhase};
 
-use crate::filter::{AllowedNodes, Filters, Misses};
-use crate::nodes::Nodes;
-use crate::{Group, ScarceResources, place};
+use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
+use crate::nodes::NodeTable;
+use crate::{ScarceResources, TaskGroup, place};
 
-enum Place {
+enum VolumePlacement {
     Anywhere,
     /// On the primary of the named volume.
-    Home(NodeId, String),
+    Primary(NodeId, String),
     /// Not yet: the volume is being recorded or moved.
     Later,
     Nowhere(String),
@@ -20,28 +20,35 @@ enum Place {
 
 pub(crate) fn place(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
-    filters: &mut Filters,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
     allowed: &AllowedNodes,
     (ports, amounts): ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
-) -> Option<(usize, Misses)> {
+) -> Option<(usize, FilterMisses)> {
     let mut unplaced = Vec::new();
     for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
         let narrowed = match place_of(view, group, task, pairs) {
-            Place::Anywhere => None,
-            Place::Home(home, name) => Some(only(view, nodes, allowed, home, &name)),
-            Place::Later => continue,
-            Place::Nowhere(why) => {
-                unplaced.push(Misses { volume: Some(why), ..Misses::default() });
+            VolumePlacement::Anywhere => None,
+            VolumePlacement::Primary(home, name) => Some(only(view, nodes, allowed, home, &name)),
+            VolumePlacement::Later => continue,
+            VolumePlacement::Nowhere(reason) => {
+                unplaced.push(FilterMisses { volume: Some(reason), ..FilterMisses::default() });
                 continue;
             }
         };
-        let (one, allowed) =
-            (Group { tasks: &[task.id], ..*group }, narrowed.as_ref().unwrap_or(allowed));
-        let missed =
-            place::spread(view, &one, nodes, filters, allowed, (&mut *ports, &mut *amounts), pairs);
+        let (item, allowed) =
+            (TaskGroup { tasks: &[task.id], ..*group }, narrowed.as_ref().unwrap_or(allowed));
+        let missed = place::spread(
+            view,
+            &item,
+            nodes,
+            filters,
+            allowed,
+            (&mut *ports, &mut *amounts),
+            pairs,
+        );
         unplaced.extend(missed.map(|(_, misses)| misses));
     }
     Some((unplaced.len(), unplaced.into_iter().next()?))
@@ -50,9 +57,9 @@ pub(crate) fn place(
 /// Places replica 1 on `anchor` if it fits there, and returns the tasks that are left.
 pub(crate) fn place_first(
     view: &Snapshot,
-    group: &Group<'_>,
-    nodes: &mut Nodes<'_>,
-    filters: &mut Filters,
+    group: &TaskGroup<'_>,
+    nodes: &mut NodeTable<'_>,
+    filters: &mut FilterCache,
     (allowed, anchor): (&AllowedNodes, NodeId),
     taken: ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
@@ -60,7 +67,7 @@ pub(crate) fn place_first(
     let mut rest = group.tasks.to_vec();
     let is_first = |id: &TaskId| view.task(*id).is_some_and(|task| task.slot == Slot::Replica(1));
     if let Some(at) = rest.iter().position(is_first) {
-        let first = Group { tasks: &[rest[at]], ..*group };
+        let first = TaskGroup { tasks: &[rest[at]], ..*group };
         let narrowed = only(view, nodes, allowed, anchor, "");
         if place::spread(view, &first, nodes, filters, &narrowed, taken, pairs).is_none() {
             rest.remove(at);
@@ -69,28 +76,33 @@ pub(crate) fn place_first(
     rest
 }
 
-fn place_of(view: &Snapshot, group: &Group<'_>, task: &Task, pairs: &[(TaskId, NodeId)]) -> Place {
-    let mut place = Place::Anywhere;
+fn place_of(
+    view: &Snapshot,
+    group: &TaskGroup<'_>,
+    task: &Task,
+    pairs: &[(TaskId, NodeId)],
+) -> VolumePlacement {
+    let mut place = VolumePlacement::Anywhere;
     for (name, _) in group.service.spec.followed_volumes(task.slot) {
-        let Some(volume) = view.volume(&name) else { return Place::Later };
-        if volume.apart.contains(&task.service) {
+        let Some(volume) = view.volume(&name) else { return VolumePlacement::Later };
+        if volume.unrelated_services.contains(&task.service) {
             continue;
         }
         if volume.phase == VolumePhase::Missing {
-            return Place::Nowhere(format!("the data of its volume {name} is missing"));
+            return VolumePlacement::Nowhere(format!("the data of its volume {name} is missing"));
         }
         // A node prepares the task while the volume opens.
         let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
         if !is_usable || !volume.services.contains(&task.service) {
-            return Place::Later;
+            return VolumePlacement::Later;
         }
-        match (volume.home.or_else(|| first_node(view, volume, pairs)), &place) {
-            (Some(home), Place::Home(other, first)) if home != *other => {
-                return Place::Nowhere(format!(
+        match (volume.primary.or_else(|| first_node(view, volume, pairs)), &place) {
+            (Some(home), VolumePlacement::Primary(other, first)) if home != *other => {
+                return VolumePlacement::Nowhere(format!(
                     "its volumes {first} and {name} are on different nodes"
                 ));
             }
-            (Some(home), _) => place = Place::Home(home, name),
+            (Some(home), _) => place = VolumePlacement::Primary(home, name),
             (None, _) => {}
         }
     }
@@ -109,24 +121,24 @@ fn first_node(view: &Snapshot, volume: &Volume, pairs: &[(TaskId, NodeId)]) -> O
 
 fn only(
     view: &Snapshot,
-    nodes: &Nodes<'_>,
+    nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
     home: NodeId,
     name: &str,
 ) -> AllowedNodes {
-    let at = nodes.number(home).filter(|at| allowed.nodes[*at]);
-    let why = match view.node(home) {
+    let at = nodes.index_of(home).filter(|at| allowed.nodes[*at]);
+    let reason = match view.node(home) {
         _ if at.is_some() => "",
         None => ", which was removed",
         Some(node) if node.is_lost() => ", which is down",
-        Some(node) if !node.takes_tasks() => ", which takes no tasks",
+        Some(node) if !node.is_schedulable() => ", which takes no tasks",
         Some(_) => ", which does not fit the service",
     };
-    let volume = Some(format!("its volume {name} is on {}{why}", view.node_name(home)));
+    let volume = Some(format!("its volume {name} is on {}{reason}", view.node_name(home)));
     AllowedNodes {
         nodes: (0..nodes.list.len()).map(|number| Some(number) == at).collect(),
-        disliked: allowed.disliked.clone(),
+        soft_misses: allowed.soft_misses.clone(),
         count: usize::from(at.is_some()),
-        misses: Misses { volume, ..Misses::default() },
+        misses: FilterMisses { volume, ..FilterMisses::default() },
     }
 }

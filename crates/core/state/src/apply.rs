@@ -4,26 +4,26 @@
 //! handles the cluster, nodes and tasks; the submodules handle the rest.
 
 mod connection;
-mod data;
 pub(crate) mod encryption;
 pub(crate) mod network;
+mod recovery;
+mod secret_or_config;
 mod service;
-mod survival;
 
 use std::sync::Arc;
 
-use base::{IdSource, Timestamp};
+use base::{IdGenerator, Timestamp};
 use types::{
-    Claims, Cluster, ClusterSpec, Meta, Node, NodeId, NodeSpec, ServiceId, Slot, Task, TaskId,
-    TaskState, TaskStatus, limits,
+    Cluster, ClusterSpec, Node, NodeId, NodeSpec, ObjectMeta, ResourceClaims, ServiceId, Slot,
+    Task, TaskId, TaskState, TaskStatus, limits,
 };
 
 use crate::change::{Change, ChangeSet};
-use crate::{Event, Proposal, Refusal, Snapshot};
+use crate::{ApplyError, Proposal, Snapshot, StateEvent};
 
 /// The log position and time at which a change is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct EntryStamp {
     /// Raft index of the entry.
     pub index: u64,
     /// Store time: never before the state's.
@@ -36,10 +36,14 @@ impl Snapshot {
         &mut self,
         index: u64,
         proposal: &Proposal,
-        events: &mut Vec<Event>,
-    ) -> Vec<Result<(), Refusal>> {
-        let stamp = Stamp { index, time: proposal.time.max(self.time) };
-        let results = proposal.atoms.iter().map(|atom| self.apply(stamp, atom, events)).collect();
+        events: &mut Vec<StateEvent>,
+    ) -> Vec<Result<(), ApplyError>> {
+        let stamp = EntryStamp { index, time: proposal.time.max(self.time) };
+        let results = proposal
+            .change_sets
+            .iter()
+            .map(|change_set| self.apply(stamp, change_set, events))
+            .collect();
         self.index = self.index.max(index);
         self.time = stamp.time;
         results
@@ -48,20 +52,20 @@ impl Snapshot {
     /// Applies one change set. Events are only appended if it succeeds.
     pub fn apply(
         &mut self,
-        stamp: Stamp,
-        atom: &ChangeSet,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        stamp: EntryStamp,
+        change_set: &ChangeSet,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let mut next = self.clone();
         let before = events.len();
-        for change in &atom.changes {
-            if !atom.author.may_make(change) {
+        for change in &change_set.changes {
+            if !change_set.author.may_make(change) {
                 events.truncate(before);
-                return Err(Refusal::NotTheWriter { author: atom.author.name() });
+                return Err(ApplyError::NotTheWriter { author: change_set.author.name() });
             }
-            if let Err(refusal) = next.apply_one(stamp, change, events) {
+            if let Err(rejection) = next.apply_one(stamp, change, events) {
                 events.truncate(before);
-                return Err(refusal);
+                return Err(rejection);
             }
         }
         next.index = stamp.index.max(self.index);
@@ -72,10 +76,10 @@ impl Snapshot {
 
     fn apply_one(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         change: &Change,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         match change {
             Change::CreateCluster(cluster) => self.create_cluster(stamp, cluster, events),
             Change::UpdateCluster { expect, spec } => {
@@ -97,11 +101,11 @@ impl Snapshot {
             Change::SetUnlockKey(key) => {
                 self.with_cluster(stamp, events, |c| c.unlock_key.clone_from(key))
             }
-            Change::BeginSuccession(next) => self.with_cluster(stamp, events, |c| {
+            Change::BeginCaRotation(next) => self.with_cluster(stamp, events, |c| {
                 c.trust.clone_from(&next.trust_both);
-                c.succession = Some(next.clone());
+                c.ca_rotation = Some(next.clone());
             }),
-            Change::EndSuccession { trust } => self.end_succession(stamp, trust, events),
+            Change::FinishCaRotation { trust } => self.finish_ca_rotation(stamp, trust, events),
             Change::CreateNode(node) => self.create_node(stamp, node, events),
             Change::UpdateNode { id, expect, spec } => {
                 self.update_node(stamp, *id, *expect, spec, events)
@@ -110,7 +114,7 @@ impl Snapshot {
                 self.describe_node(stamp, *id, description, events)
             }
             Change::SetNodeStatus { id, status } => {
-                self.with_node(stamp, *id, events, |n| n.take_status(status, stamp.time))
+                self.with_node(stamp, *id, events, |n| n.set_status(status, stamp.time))
             }
             Change::SetNodeRole { id, role } => {
                 self.with_node(stamp, *id, events, |n| n.role = *role)
@@ -118,7 +122,9 @@ impl Snapshot {
             Change::SetNodeManager { id, manager } => {
                 self.with_node(stamp, *id, events, |n| n.manager.clone_from(manager))
             }
-            Change::SetNodeNumber { id, number } => self.set_number(stamp, *id, *number, events),
+            Change::SetNodeNumber { id, number } => {
+                self.set_node_number(stamp, *id, *number, events)
+            }
             Change::SetNodeCertificate { id, expires } => {
                 self.with_node(stamp, *id, events, |n| n.certificate_expires = *expires)
             }
@@ -129,10 +135,10 @@ impl Snapshot {
 
     fn apply_service_change(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         change: &Change,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         match change {
             Change::CreateService { id, spec } => self.create_service(stamp, *id, spec, events),
             Change::UpdateService { id, expect, spec } => {
@@ -147,64 +153,70 @@ impl Snapshot {
             }
             Change::RunJob(id) => self.run_job(stamp, *id, events),
             Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
-            Change::SetBalance { id, balance } => self.set_balance(stamp, *id, *balance, events),
+            Change::SetRebalance { id, balance } => {
+                self.set_rebalance(stamp, *id, *balance, events)
+            }
             Change::SetReason { service, decider, reason } => {
                 self.set_reason(stamp, *service, decider, reason.as_ref(), events)
             }
             Change::CreateTasks { service, revision, seed, desired, slots, nodes } => {
-                let batch = Batch { service: *service, revision: *revision, desired: *desired };
+                let batch = TaskBatch { service: *service, revision: *revision, desired: *desired };
                 self.create_tasks(stamp, batch, *seed, slots, nodes, events)
             }
             Change::AdmitTasks(ids) => ids.iter().try_for_each(|id| {
-                self.move_task(stamp, *id, (TaskState::New, TaskState::Pending), None, events)
+                self.advance_task(stamp, *id, (TaskState::New, TaskState::Pending), None, events)
             }),
             Change::AssignTasks(pairs) => pairs.iter().try_for_each(|(id, node)| {
                 self.node(*node).ok_or_else(|| missing("node", node))?;
                 let step = (TaskState::Pending, TaskState::Assigned);
-                self.move_task(stamp, *id, step, Some(*node), events)
+                self.advance_task(stamp, *id, step, Some(*node), events)
             }),
-            Change::DesireTasks { desired, tasks } => tasks.iter().try_for_each(|id| {
+            Change::SetDesiredState { desired, tasks } => tasks.iter().try_for_each(|id| {
                 self.with_task(stamp, *id, events, |t| t.desired = t.desired.max(*desired))
             }),
             Change::ReportTasks(reports) => {
-                reports.iter().for_each(|(id, status)| self.report(stamp, *id, status, events));
+                reports
+                    .iter()
+                    .for_each(|(id, status)| self.report_task_status(stamp, *id, status, events));
                 Ok(())
             }
             Change::RemoveTasks(ids) => {
                 ids.iter().try_for_each(|id| self.remove_task(stamp, *id, events))
             }
-            Change::SetTally { service, slot, tally } => {
-                self.set_tally(*service, *slot, tally.as_ref());
+            Change::SetRestartHistory { service, slot, tally } => {
+                self.set_restart_history(*service, *slot, tally.as_ref());
                 Ok(())
             }
-            Change::CreateData { .. } | Change::UpdateData { .. } | Change::RemoveData(_) => {
-                self.apply_data_change(stamp, change, events)
+            Change::CreateSecretOrConfig { .. }
+            | Change::UpdateSecretOrConfig { .. }
+            | Change::RemoveSecretOrConfig(_) => {
+                self.apply_secret_or_config_change(stamp, change, events)
             }
-            other => self.apply_survival_change(stamp, other, events),
+            other => self.apply_recovery_change(stamp, other, events),
         }
     }
 
     fn create_cluster(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         cluster: &Cluster,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if self.cluster.is_some() {
-            return Err(Refusal::Exists { what: "the cluster".into() });
+            return Err(ApplyError::Exists { what: "the cluster".into() });
         }
-        self.cluster = Some(Arc::new(Cluster { meta: born(stamp), ..cluster.clone() }));
-        events.push(Event::Cluster);
+        self.cluster = Some(Arc::new(Cluster { meta: new_meta(stamp), ..cluster.clone() }));
+        events.push(StateEvent::Cluster);
         Ok(())
     }
 
     fn update_cluster(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         expect: u64,
         spec: &ClusterSpec,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let found = self.cluster.as_ref().map(|c| c.meta.spec_version);
         check_version("the cluster", found, expect)?;
         self.with_cluster(stamp, events, |c| {
@@ -214,17 +226,17 @@ impl Snapshot {
     }
 
     /// Does nothing if another rotation has replaced this one.
-    fn end_succession(
+    fn finish_ca_rotation(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         trust: &str,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         self.with_cluster(stamp, events, |cluster| {
             if cluster.trust != trust {
                 return;
             }
-            let Some(next) = cluster.succession.take() else { return };
+            let Some(next) = cluster.ca_rotation.take() else { return };
             cluster.ca_certificate = next.certificate;
             cluster.ca_key = next.key;
             cluster.worker_token = next.worker_token;
@@ -235,64 +247,65 @@ impl Snapshot {
 
     fn add_pools(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         pools: &[String],
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let known = self.cluster.as_ref().map(|c| (c.address_pools.clone(), c.address_pool_mask));
         let (mut all, mask) = known.unwrap_or_default();
         all.extend_from_slice(pools);
-        types::check_address_pools(&all, mask).map_err(Refusal::Invalid)?;
+        types::validate_address_pools(&all, mask).map_err(ApplyError::Invalid)?;
         self.with_cluster(stamp, events, |c| c.address_pools = all)
     }
 
     pub(crate) fn with_cluster(
         &mut self,
-        stamp: Stamp,
-        events: &mut Vec<Event>,
+        stamp: EntryStamp,
+        events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Cluster),
-    ) -> Result<(), Refusal> {
-        let what = || Refusal::Missing { what: "the cluster".into() };
+    ) -> Result<(), ApplyError> {
+        let what = || ApplyError::Missing { what: "the cluster".into() };
         let mut cluster = (**self.cluster.as_ref().ok_or_else(what)?).clone();
         change(&mut cluster);
         touch(&mut cluster.meta, stamp);
         self.cluster = Some(Arc::new(cluster));
-        events.push(Event::Cluster);
+        events.push(StateEvent::Cluster);
         Ok(())
     }
 
     fn create_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         node: &Node,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if self.nodes.contains_key(&node.id) || self.is_removed(node.id) {
-            return Err(Refusal::Exists { what: format!("node {}", node.id) });
+            return Err(ApplyError::Exists { what: format!("node {}", node.id) });
         }
         if self.nodes.len() >= limits::NODES_MAX {
-            return Err(Refusal::Full { what: "nodes", max: limits::NODES_MAX });
+            return Err(ApplyError::Full { what: "nodes", max: limits::NODES_MAX });
         }
-        let mut node = Node { meta: born(stamp), ..node.clone() };
+        let mut node = Node { meta: new_meta(stamp), ..node.clone() };
         let encryption = node.description.data_path.encryption.take();
-        node.description.data_path.encryption = encryption.and_then(|e| self.fitting(node.id, e));
+        node.description.data_path.encryption =
+            encryption.and_then(|e| self.accepted_encryption(node.id, e));
         self.net.reindex_node(node.id, Some(&node));
         self.reindex_keys(None, Some(&node));
         let id = node.id;
         self.nodes.insert(id, Arc::new(node));
-        events.push(Event::Node(id));
+        events.push(StateEvent::Node(id));
         Ok(())
     }
 
     fn update_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
         expect: u64,
         spec: &NodeSpec,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        types::check_node_spec(spec).map_err(Refusal::Invalid)?;
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        types::validate_node_spec(spec).map_err(ApplyError::Invalid)?;
         let found = self.nodes.get(&id).map(|n| n.meta.spec_version);
         check_version(&format!("node {id}"), found, expect)?;
         let keeps_time = self.format_level() >= 2;
@@ -307,11 +320,11 @@ impl Snapshot {
 
     pub(crate) fn with_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
-        events: &mut Vec<Event>,
+        events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Node),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.nodes.get(&id).ok_or_else(|| missing("node", &id))?);
         let mut node = (*old).clone();
         change(&mut node);
@@ -319,19 +332,19 @@ impl Snapshot {
         self.net.reindex_node(id, Some(&node));
         self.reindex_keys(Some(&old), Some(&node));
         self.nodes.insert(id, Arc::new(node));
-        events.push(Event::Node(id));
+        events.push(StateEvent::Node(id));
         Ok(())
     }
 
-    fn set_number(
+    fn set_node_number(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
         number: u32,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if self.nodes.values().any(|n| n.number == number && n.id != id) {
-            return Err(Refusal::Exists { what: format!("node number {number}") });
+            return Err(ApplyError::Exists { what: format!("node number {number}") });
         }
         self.with_cluster(stamp, events, |c| c.next_node_number = number.wrapping_add(1))?;
         self.with_node(stamp, id, events, |n| n.number = number)
@@ -339,13 +352,13 @@ impl Snapshot {
 
     fn remove_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let node = self.nodes.remove(&id).ok_or_else(|| missing("node", &id))?;
         self.net.reindex_node(id, None);
-        self.remove_guests_of(stamp, id, events);
+        self.remove_external_endpoints_of(stamp, id, events);
         self.reindex_keys(Some(&node), None);
         let past: Vec<NodeId> = self
             .removed
@@ -356,49 +369,49 @@ impl Snapshot {
         for id in past {
             self.removed.remove(&id);
         }
-        self.removed.insert(id, stamp.time + limits::REMOVED_NODE_MEMORY);
-        events.push(Event::Node(id));
+        self.removed.insert(id, stamp.time + limits::REMOVED_NODE_RETENTION);
+        events.push(StateEvent::Node(id));
         Ok(())
     }
 
     fn create_tasks(
         &mut self,
-        stamp: Stamp,
-        batch: Batch,
+        stamp: EntryStamp,
+        batch: TaskBatch,
         seed: u128,
         slots: &[(u32, u32)],
         nodes: &[NodeId],
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let key = (batch.service, batch.revision);
         if !self.services.contains_key(&batch.service) || !self.revisions.contains_key(&key) {
             return Err(missing("service or revision", &batch.service));
         }
-        let mut ids = IdSource::new(seed);
+        let mut ids = IdGenerator::new(seed);
         for slot in slots.iter().flat_map(|(first, last)| *first..=*last) {
-            self.create_task(stamp, batch, ids.mint(), (Slot::Replica(slot), None), events)?;
+            self.create_task(stamp, batch, ids.generate(), (Slot::Replica(slot), None), events)?;
         }
         for node in nodes {
             self.node(*node).ok_or_else(|| missing("node", node))?;
-            self.create_task(stamp, batch, ids.mint(), (Slot::Node, Some(*node)), events)?;
+            self.create_task(stamp, batch, ids.generate(), (Slot::Node, Some(*node)), events)?;
         }
         Ok(())
     }
 
     fn create_task(
         &mut self,
-        stamp: Stamp,
-        batch: Batch,
+        stamp: EntryStamp,
+        batch: TaskBatch,
         id: base::Id,
         (slot, node): (Slot, Option<NodeId>),
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if self.tasks.len() >= limits::TASKS_MAX {
-            return Err(Refusal::Full { what: "tasks", max: limits::TASKS_MAX });
+            return Err(ApplyError::Full { what: "tasks", max: limits::TASKS_MAX });
         }
         let task = Task {
             id: TaskId(id),
-            meta: born(stamp),
+            meta: new_meta(stamp),
             service: batch.service,
             revision: batch.revision,
             slot,
@@ -409,28 +422,28 @@ impl Snapshot {
             claims: None,
         };
         if self.tasks.contains_key(&task.id) {
-            return Err(Refusal::Exists { what: format!("task {}", task.id) });
+            return Err(ApplyError::Exists { what: format!("task {}", task.id) });
         }
         self.store_task(None, task, events);
         Ok(())
     }
 
     /// Advances a task that its node has not accepted yet.
-    fn move_task(
+    fn advance_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: TaskId,
         (from, to): (TaskState, TaskState),
         node: Option<NodeId>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let old = self.tasks.get(&id).ok_or_else(|| missing("task", &id))?;
         if old.status.state != from || (node.is_some() && old.node.is_some_and(|n| Some(n) != node))
         {
             let state = old.status.state.name();
-            return Err(Refusal::WrongState { task: id, state, wanted: from.name() });
+            return Err(ApplyError::WrongState { task: id, state, wanted: from.name() });
         }
-        let claims = node.map_or(Ok(None), |node| self.claims_of(old, node))?;
+        let claims = node.map_or(Ok(None), |node| self.claim_resources(old, node))?;
         self.with_task(stamp, id, events, |task| {
             task.node = task.node.or(node);
             task.claims = claims;
@@ -440,28 +453,39 @@ impl Snapshot {
 
     pub(crate) fn with_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: TaskId,
-        events: &mut Vec<Event>,
+        events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Task),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.tasks.get(&id).ok_or_else(|| missing("task", &id))?);
         let mut task = (*old).clone();
         change(&mut task);
         touch(&mut task.meta, stamp);
-        self.net.rest_of_task(stamp.time, &old, Some(&task));
+        self.net.quarantine_freed_by_task(stamp.time, &old, Some(&task));
         self.store_task(Some(&old), task, events);
         Ok(())
     }
 
-    pub(crate) fn store_task(&mut self, old: Option<&Task>, task: Task, events: &mut Vec<Event>) {
+    pub(crate) fn store_task(
+        &mut self,
+        old: Option<&Task>,
+        task: Task,
+        events: &mut Vec<StateEvent>,
+    ) {
         self.reindex(old, Some(&task));
-        events.push(Event::Task { task: task.id, service: task.service, node: task.node });
+        events.push(StateEvent::Task { task: task.id, service: task.service, node: task.node });
         self.tasks.insert(task.id, Arc::new(task));
     }
 
     /// Ignores reports that are older than the stored status, or repeat it.
-    fn report(&mut self, stamp: Stamp, id: TaskId, status: &TaskStatus, events: &mut Vec<Event>) {
+    fn report_task_status(
+        &mut self,
+        stamp: EntryStamp,
+        id: TaskId,
+        status: &TaskStatus,
+        events: &mut Vec<StateEvent>,
+    ) {
         let Some(known) = self.tasks.get(&id).map(|task| &task.status) else { return };
         let runs = TaskState::Running;
         let begins = self.format_level() >= 2 && status.state == runs && known.state < runs;
@@ -477,13 +501,17 @@ impl Snapshot {
     }
 
     /// Picks the first free named resources on the node for a task.
-    fn claims_of(&self, task: &Task, node: NodeId) -> Result<Option<Box<Claims>>, Refusal> {
+    fn claim_resources(
+        &self,
+        task: &Task,
+        node: NodeId,
+    ) -> Result<Option<Box<ResourceClaims>>, ApplyError> {
         let revision = self.revisions.get(&(task.service, task.revision));
         let Some(wanted) = revision.map(|r| &r.spec.resources.reservations.generic) else {
             return Ok(None);
         };
         let named = self.nodes.get(&node).map(|node| &node.description.named);
-        let mut claims = Claims::new();
+        let mut claims = ResourceClaims::new();
         for (kind, count) in wanted {
             let Some(names) = named.and_then(|named| named.get(kind)) else { continue };
             let held = |name: &&String| {
@@ -498,7 +526,7 @@ impl Snapshot {
                 names.iter().filter(|name| !held(name)).take(count).cloned().collect();
             if free.len() < count {
                 let what = format!("{count} {kind} of node {node}");
-                return Err(Refusal::Unfit { what, why: "some are somebody else's" });
+                return Err(ApplyError::NotAllocatable { what, why: "some are somebody else's" });
             }
             claims.insert(kind.clone(), free);
         }
@@ -507,45 +535,45 @@ impl Snapshot {
 
     fn remove_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: TaskId,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let task = self.tasks.remove(&id).ok_or_else(|| missing("task", &id))?;
-        self.net.rest_of_task(stamp.time, &task, None);
+        self.net.quarantine_freed_by_task(stamp.time, &task, None);
         self.reindex(Some(&task), None);
         self.release_revision((task.service, task.revision));
-        events.push(Event::Task { task: id, service: task.service, node: task.node });
+        events.push(StateEvent::Task { task: id, service: task.service, node: task.node });
         Ok(())
     }
 }
 
 /// Fields that all tasks of one `CreateTasks` share.
 #[derive(Clone, Copy)]
-struct Batch {
+struct TaskBatch {
     service: ServiceId,
     revision: u64,
     desired: TaskState,
 }
 
-pub(crate) fn born(stamp: Stamp) -> Meta {
+pub(crate) fn new_meta(stamp: EntryStamp) -> ObjectMeta {
     let (at, index) = (stamp.time, stamp.index);
-    Meta { created: at, updated: at, version: index, spec_version: index }
+    ObjectMeta { created: at, updated: at, version: index, spec_version: index }
 }
 
-pub(crate) fn touch(meta: &mut Meta, stamp: Stamp) {
+pub(crate) fn touch(meta: &mut ObjectMeta, stamp: EntryStamp) {
     meta.updated = stamp.time;
     meta.version = stamp.index;
 }
 
-pub(crate) fn missing(kind: &str, id: &impl std::fmt::Display) -> Refusal {
-    Refusal::Missing { what: format!("{kind} {id}") }
+pub(crate) fn missing(kind: &str, id: &impl std::fmt::Display) -> ApplyError {
+    ApplyError::Missing { what: format!("{kind} {id}") }
 }
 
-pub(crate) fn check_version(what: &str, found: Option<u64>, expect: u64) -> Result<(), Refusal> {
+pub(crate) fn check_version(what: &str, found: Option<u64>, expect: u64) -> Result<(), ApplyError> {
     match found {
-        None => Err(Refusal::Missing { what: what.to_owned() }),
-        Some(version) if version != expect => Err(Refusal::OutOfDate { what: what.to_owned() }),
+        None => Err(ApplyError::Missing { what: what.to_owned() }),
+        Some(version) if version != expect => Err(ApplyError::OutOfDate { what: what.to_owned() }),
         Some(_) => Ok(()),
     }
 }

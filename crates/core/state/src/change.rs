@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest,
-    ImageKey, JobRun, ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId,
-    NodeRole, NodeSpec, NodeStatus, Reason, ServiceId, ServiceSpec, SharedImage, SlotKey, Subnet,
-    Succession, Tally, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
+    CaRotation, Cluster, ClusterSpec, ExternalEndpoint, ImageKey, JobRun, ManagerStatus,
+    NetworkConnection, NetworkId, NetworkSpec, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
+    NodeStatus, Rebalance, RestartHistory, SecretOrConfigId, SecretOrConfigKind,
+    SecretOrConfigSpec, ServiceEndpoint, ServiceId, ServiceReason, ServiceSpec, SharedImage,
+    SlotKey, Subnet, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
 /// One change. Task changes take lists, so that changing thousands of tasks stays compact.
@@ -35,9 +36,9 @@ pub enum Change {
     /// Empty: managers are not locked any more.
     SetUnlockKey(String),
     /// Starts a CA rotation, replacing any that is under way.
-    BeginSuccession(Box<Succession>),
+    BeginCaRotation(Box<CaRotation>),
     /// Every node trusts both CAs, so only the new one counts from now on.
-    EndSuccession {
+    FinishCaRotation {
         trust: String,
     },
     CreateNode(Box<Node>),
@@ -101,14 +102,14 @@ pub enum Change {
         id: ServiceId,
         run: JobRun,
     },
-    SetBalance {
+    SetRebalance {
         id: ServiceId,
-        balance: Option<Balance>,
+        balance: Option<Rebalance>,
     },
     SetReason {
         service: ServiceId,
         decider: String,
-        reason: Option<Reason>,
+        reason: Option<ServiceReason>,
     },
     /// Creates one task for every slot in the inclusive ranges and for every node, with IDs
     /// generated from `seed` in that order.
@@ -125,7 +126,7 @@ pub enum Change {
     /// Pending → Assigned.
     AssignTasks(Vec<(TaskId, NodeId)>),
     /// Raises the desired state. A higher one is left alone.
-    DesireTasks {
+    SetDesiredState {
         desired: TaskState,
         tasks: Vec<TaskId>,
     },
@@ -133,10 +134,10 @@ pub enum Change {
     /// or if its task is gone.
     ReportTasks(Vec<(TaskId, TaskStatus)>),
     RemoveTasks(Vec<TaskId>),
-    SetTally {
+    SetRestartHistory {
         service: ServiceId,
         slot: SlotKey,
-        tally: Option<Tally>,
+        tally: Option<RestartHistory>,
     },
     CreateNetwork {
         id: NetworkId,
@@ -152,32 +153,32 @@ pub enum Change {
     },
     SetEndpoint {
         service: ServiceId,
-        endpoint: Option<Arc<Endpoint>>,
+        endpoint: Option<Arc<ServiceEndpoint>>,
     },
     /// New → Pending, with the tasks' network attachments.
     AttachTasks(Vec<(TaskId, TaskNetwork)>),
     /// Connects a running task to another network.
     ConnectTask {
         task: TaskId,
-        connection: Box<Connection>,
+        connection: Box<NetworkConnection>,
     },
-    CreateData {
-        id: DataId,
-        kind: DataKind,
-        spec: Arc<DataSpec>,
+    CreateSecretOrConfig {
+        id: SecretOrConfigId,
+        kind: SecretOrConfigKind,
+        spec: Arc<SecretOrConfigSpec>,
     },
-    UpdateData {
-        id: DataId,
+    UpdateSecretOrConfig {
+        id: SecretOrConfigId,
         expect: u64,
-        spec: Arc<DataSpec>,
+        spec: Arc<SecretOrConfigSpec>,
     },
-    RemoveData(DataId),
+    RemoveSecretOrConfig(SecretOrConfigId),
     /// Replaces an external endpoint, or removes it if it has no connections. From format level 3
     /// on.
-    SetGuest(Box<Guest>),
+    SetExternalEndpoint(Box<ExternalEndpoint>),
     /// Stores a record; a current one takes the name from the others. From level 3 on.
     SetImage(Box<SharedImage>),
-    KeepImage {
+    SetImageReplicas {
         key: ImageKey,
         keepers: Vec<NodeId>,
     },
@@ -190,7 +191,7 @@ pub enum Change {
         version: u64,
     },
     /// Has no effect once there is one.
-    SetBackupKey(types::Secret),
+    SetBackupKey(types::RedactedString),
     /// Replaces the scheduled cluster backup. With `expect`, it has no effect unless the present
     /// one was configured at that time. From level 4 on.
     SetClusterBackup {
@@ -217,7 +218,7 @@ pub enum Change {
 
 /// The component that made a change set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Author {
+pub enum ChangeAuthor {
     /// A user, through the control API; and joining, through the certificate service.
     Api = 1,
     Allocator = 2,
@@ -229,7 +230,7 @@ pub enum Author {
     Cluster = 6,
 }
 
-impl Author {
+impl ChangeAuthor {
     pub const ALL: [Self; 6] = [
         Self::Api,
         Self::Allocator,
@@ -267,7 +268,7 @@ impl Author {
             | Change::SetJoinTokens { .. }
             | Change::SetUnlockKey(_)
             | Change::SetClusterBackup { .. }
-            | Change::BeginSuccession(_)
+            | Change::BeginCaRotation(_)
             | Change::CreateNode(_)
             | Change::UpdateNode { .. }
             | Change::RemoveNode(_)
@@ -276,42 +277,42 @@ impl Author {
             | Change::RemoveService(_)
             | Change::CreateNetwork { .. }
             | Change::RemoveNetwork(_)
-            | Change::CreateData { .. }
-            | Change::UpdateData { .. }
+            | Change::CreateSecretOrConfig { .. }
+            | Change::UpdateSecretOrConfig { .. }
             | Change::SetImage(_)
-            | Change::RemoveData(_) => self == Self::Api,
+            | Change::RemoveSecretOrConfig(_) => self == Self::Api,
             Change::SetNodeNumber { .. }
             | Change::AdmitTasks(_)
             | Change::AllocateNetwork { .. }
             | Change::SetEndpoint { .. }
             | Change::AttachTasks(_)
             | Change::ConnectTask { .. }
-            | Change::SetGuest(_)
+            | Change::SetExternalEndpoint(_)
             | Change::DisconnectTask { .. } => self == Self::Allocator,
-            Change::RollBack { .. } | Change::SetBalance { .. } => {
+            Change::RollBack { .. } | Change::SetRebalance { .. } => {
                 matches!(self, Self::Api | Self::Orchestrator)
             }
             Change::SetUpdateStatus { .. }
             | Change::RunJob(_)
             | Change::SetJobRun { .. }
             | Change::CreateTasks { .. }
-            | Change::DesireTasks { .. }
+            | Change::SetDesiredState { .. }
             | Change::RemoveTasks(_)
-            | Change::SetTally { .. } => self == Self::Orchestrator,
+            | Change::SetRestartHistory { .. } => self == Self::Orchestrator,
             Change::AdoptTask { .. } | Change::SetVolume(_) => {
                 matches!(self, Self::Api | Self::Dispatch)
             }
             Change::AssignTasks(_) => self == Self::Scheduler,
             Change::DescribeNode { .. }
             | Change::SetNodeStatus { .. }
-            | Change::KeepImage { .. }
+            | Change::SetImageReplicas { .. }
             | Change::RemoveImage(_)
             | Change::RemoveVolume { .. }
             | Change::SetBackupKey(_)
             | Change::SettleNode { .. }
             | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)
-            | Change::EndSuccession { .. }
+            | Change::FinishCaRotation { .. }
             | Change::SetNodeRole { .. }
             | Change::SetNodeManager { .. }
             | Change::SetNodeCertificate { .. } => self == Self::Cluster,
@@ -323,13 +324,13 @@ impl Author {
 /// Changes that are applied together or not at all.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChangeSet {
-    pub author: Author,
+    pub author: ChangeAuthor,
     pub changes: Vec<Change>,
 }
 
 impl ChangeSet {
     #[must_use]
-    pub fn one(author: Author, change: Change) -> Self {
+    pub fn one(author: ChangeAuthor, change: Change) -> Self {
         Self { author, changes: vec![change] }
     }
 }
@@ -338,7 +339,7 @@ impl ChangeSet {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proposal {
     pub time: Timestamp,
-    pub atoms: Vec<ChangeSet>,
+    pub change_sets: Vec<ChangeSet>,
     /// Name of the caller who asked for the changes; empty when nobody did. From level 3 on.
     pub caller: String,
 }
@@ -346,7 +347,7 @@ pub struct Proposal {
 impl Proposal {
     /// Creates a proposal without a caller.
     #[must_use]
-    pub fn new(time: Timestamp, atoms: Vec<ChangeSet>) -> Self {
-        Self { time, atoms, caller: String::new() }
+    pub fn new(time: Timestamp, change_sets: Vec<ChangeSet>) -> Self {
+        Self { time, change_sets, caller: String::new() }
     }
 }

@@ -7,30 +7,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use base::{IdSource, Millis, Timestamp};
-use types::{NodeId, Reason, ServiceId};
+use base::{IdGenerator, Millis, Timestamp};
+use types::{NodeId, ServiceId, ServiceReason};
 
-use crate::{ChangeSet, Event, Snapshot};
+use crate::{ChangeSet, Snapshot, StateEvent};
 
 /// How often the text of a reason may change while its code stays.
 const REASON_REWRITE_PERIOD: Millis = Millis::from_secs(5);
 
 /// The inputs of a decision.
-pub struct Ctx<'a> {
+pub struct DecisionContext<'a> {
     pub view: &'a Snapshot,
     pub now: Timestamp,
     /// Since when the leader has seen nodes as down or removed, corrected for jumps of its clock
     /// and restarted by each leader. For other nodes, the view applies.
     pub silent: &'a BTreeMap<NodeId, Timestamp>,
-    pub ids: &'a mut IdSource,
+    pub ids: &'a mut IdGenerator,
 }
 
 /// The result of a decision: changes to write, when to run again, and notes that explain it.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    pub atoms: Vec<ChangeSet>,
+    pub change_sets: Vec<ChangeSet>,
     pub wake_at: Option<Timestamp>,
-    pub notes: Vec<Note>,
+    pub notes: Vec<DecisionNote>,
     /// The plan reached its size limit, so the decider must run again at once.
     pub more: bool,
 }
@@ -42,18 +42,18 @@ impl Plan {
     }
 
     pub fn note(&mut self, code: &'static str, service: Option<ServiceId>, text: String) {
-        self.notes.push(Note { code, service, text });
+        self.notes.push(DecisionNote { code, service, text });
     }
 
     /// `true` if the stored reason should be replaced now. A new code or a cleared reason is
     /// written at once. Other changes are written at most every five seconds, and the next run is
     /// scheduled for then.
     #[must_use]
-    pub fn rewrites_reason(
+    pub fn should_update_reason(
         &mut self,
         now: Timestamp,
-        known: Option<&Reason>,
-        wanted: Option<&Reason>,
+        known: Option<&ServiceReason>,
+        wanted: Option<&ServiceReason>,
     ) -> bool {
         match (known, wanted) {
             (None, None) => false,
@@ -71,13 +71,13 @@ impl Plan {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.atoms.is_empty() && self.wake_at.is_none() && !self.more
+        self.change_sets.is_empty() && self.wake_at.is_none() && !self.more
     }
 }
 
 /// Why something was decided, or could not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct DecisionNote {
     /// From a closed list of the decider.
     pub code: &'static str,
     pub service: Option<ServiceId>,
@@ -93,8 +93,8 @@ pub trait Decider {
     fn mark_all(view: &Snapshot, dirty: &mut BTreeSet<Self::Key>);
 
     /// Adds the keys an event touches. The event is used for nothing else.
-    fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<Self::Key>);
+    fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<Self::Key>);
 
     /// Must be deterministic, and must accept a key whose object no longer exists.
-    fn decide(ctx: &mut Ctx<'_>, key: Self::Key) -> Plan;
+    fn decide(ctx: &mut DecisionContext<'_>, key: Self::Key) -> Plan;
 }

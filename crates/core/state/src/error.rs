@@ -4,7 +4,7 @@ use types::{ErrorCode, Fault, TaskId};
 
 /// Why a change set was rejected. None of its changes were applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ApplyError {
     /// The decision was based on a stale state. Decide again.
     #[error("{what} does not exist")]
     Missing { what: String },
@@ -29,13 +29,13 @@ pub enum Refusal {
     Taken { what: String, by: String },
     /// A bug, or a decision based on a stale state. Decide again.
     #[error("{what} cannot be given out: {why}")]
-    Unfit { what: String, why: &'static str },
+    NotAllocatable { what: String, why: &'static str },
     /// Invalid value that the API's checks would have refused.
     #[error("{0}")]
     Invalid(Fault),
 }
 
-impl Refusal {
+impl ApplyError {
     /// Converts it into an error for the user.
     #[must_use]
     pub fn to_fault(&self) -> Fault {
@@ -45,7 +45,7 @@ impl Refusal {
                 ErrorCode::Conflict
             }
             Self::OutOfDate { .. } | Self::WrongState { .. } => ErrorCode::OutOfDate,
-            Self::NotTheWriter { .. } | Self::Unfit { .. } => ErrorCode::Internal,
+            Self::NotTheWriter { .. } | Self::NotAllocatable { .. } => ErrorCode::Internal,
             Self::Full { .. } => ErrorCode::FailedPrecondition,
             Self::Invalid(fault) => return fault.clone(),
         };

@@ -1,19 +1,19 @@
 //! The events that applying a change emits. An event names the object that changed, but carries
 //! none of its data.
 
-use types::{DataId, NetworkId, NodeId, ServiceId, TaskId};
+use types::{NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId};
 
 /// Names an object that has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Event {
+pub enum StateEvent {
     Cluster,
     Node(NodeId),
     Service(ServiceId),
     /// A network or its own allocations, but not the addresses allocated on it.
     Network(NetworkId),
-    Data(DataId),
+    SecretOrConfig(SecretOrConfigId),
     /// A standalone container on networks of the cluster.
-    Guest(TaskId),
+    ExternalEndpoint(TaskId),
     /// The table of shared images.
     Images,
     /// A volume, once for each service that mounts it.

@@ -5,69 +5,81 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, Guest, Network, NetworkId, NodeId, TaskId, is_servable_name, limits,
+    ErrorCode, ExternalEndpoint, Fault, Network, NetworkId, NodeId, TaskId, is_valid_endpoint_name,
+    limits,
 };
 
-use crate::apply::network::{Cursors, check_apart, conflict};
-use crate::apply::{Stamp, missing};
-use crate::{Event, Refusal, Resting, Snapshot};
+use crate::apply::network::{Cursors, check_no_overlap, conflict};
+use crate::apply::{EntryStamp, missing};
+use crate::{ApplyError, Quarantined, Snapshot, StateEvent};
 
 /// The first format level that supports external endpoints.
-const GUESTS_LEVEL: u32 = 3;
+const EXTERNAL_ENDPOINTS_LEVEL: u32 = 3;
 
 impl Snapshot {
     #[must_use]
-    pub fn guest(&self, id: TaskId) -> Option<&Arc<Guest>> {
-        self.net.guests.get(&id)
+    pub fn external_endpoint(&self, id: TaskId) -> Option<&Arc<ExternalEndpoint>> {
+        self.net.external.get(&id)
     }
 
-    pub fn guests(&self) -> impl Iterator<Item = &Arc<Guest>> {
-        self.net.guests.values()
+    pub fn external_endpoints(&self) -> impl Iterator<Item = &Arc<ExternalEndpoint>> {
+        self.net.external.values()
     }
 
-    pub fn guests_on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Guest>> {
+    pub fn external_endpoints_on_node(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = &Arc<ExternalEndpoint>> {
         let range = (node, TaskId::MIN)..=(node, TaskId::MAX);
-        self.net.guests_by_node.range(range).filter_map(|(_, id)| self.guest(*id))
+        self.net.external_by_node.range(range).filter_map(|(_, id)| self.external_endpoint(*id))
     }
 
-    pub fn guests_on_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Guest>> {
+    pub fn external_endpoints_on_network(
+        &self,
+        network: NetworkId,
+    ) -> impl Iterator<Item = &Arc<ExternalEndpoint>> {
         let range = (network, TaskId::MIN)..=(network, TaskId::MAX);
-        self.net.attached.range(range).filter_map(|(_, id)| self.guest(*id))
+        self.net.attached.range(range).filter_map(|(_, id)| self.external_endpoint(*id))
     }
 
     /// Checks everything but the addresses. Call this before proposing, because an older manager
     /// stops at such an entry even if it is rejected.
-    pub fn check_guest(&self, guest: &Guest) -> Result<(), Refusal> {
-        let refuse = |code, message: String| Err(Refusal::Invalid(Fault::new(code, message)));
-        if self.format_level() < GUESTS_LEVEL {
+    pub fn check_external_endpoint(&self, guest: &ExternalEndpoint) -> Result<(), ApplyError> {
+        let refuse = |code, message: String| Err(ApplyError::Invalid(Fault::new(code, message)));
+        if self.format_level() < EXTERNAL_ENDPOINTS_LEVEL {
             let message = "standalone containers can join networks of the cluster once all \
                            managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());
         }
-        let (id, node, known) = (guest.id, guest.node, self.guest(guest.id));
+        let (id, node, known) = (guest.id, guest.node, self.external_endpoint(guest.id));
         self.node(node).ok_or_else(|| missing("node", &node))?;
         if self.task(id).is_some() || known.is_some_and(|known| known.node != node) {
             let message = format!("{id} is no standalone container of node {node}");
             return refuse(ErrorCode::PermissionDenied, message);
         }
-        let names = guest.names.iter().chain(guest.connections.iter().flat_map(|one| &one.aliases));
-        let guests = self.guests_on_node(node).count() + usize::from(known.is_none());
+        let names =
+            guest.names.iter().chain(guest.connections.iter().flat_map(|item| &item.aliases));
+        let guests = self.external_endpoints_on_node(node).count() + usize::from(known.is_none());
         for (what, count, max) in [
-            ("guests of a node", guests, limits::GUESTS_PER_NODE_MAX),
+            ("guests of a node", guests, limits::EXTERNAL_ENDPOINTS_PER_NODE_MAX),
             ("names of a container", names.clone().count(), limits::NAMES_PER_CONTAINER_MAX),
-            ("networks of a container", guest.held().count(), limits::NETWORKS_PER_CONTAINER_MAX),
+            (
+                "networks of a container",
+                guest.attachments().count(),
+                limits::NETWORKS_PER_CONTAINER_MAX,
+            ),
         ] {
             if count > max {
-                return Err(Refusal::Full { what, max });
+                return Err(ApplyError::Full { what, max });
             }
         }
-        if let Some(name) = names.into_iter().find(|name| !is_servable_name(name)) {
+        if let Some(name) = names.into_iter().find(|name| !is_valid_endpoint_name(name)) {
             return refuse(ErrorCode::Invalid, format!("{name:?} is no name for a container"));
         }
         let mut others: Vec<&Network> = Vec::new();
-        for one in guest.held() {
+        for item in guest.attachments() {
             let network =
-                self.network(one.network).ok_or_else(|| missing("network", &one.network))?;
+                self.network(item.network).ok_or_else(|| missing("network", &item.network))?;
             let name = &network.spec.name;
             if !network.spec.attachable {
                 let message = format!("network {name} not manually attachable");
@@ -76,59 +88,72 @@ impl Snapshot {
             if others.iter().any(|other| other.id == network.id) {
                 return refuse(ErrorCode::Invalid, format!("network {name} is named twice"));
             }
-            check_apart(network, others.iter().copied())?;
+            check_no_overlap(network, others.iter().copied())?;
             others.push(network);
         }
         Ok(())
     }
 
-    pub(crate) fn set_guest(
+    pub(crate) fn set_external_endpoint(
         &mut self,
-        stamp: Stamp,
-        guest: &Guest,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        self.check_guest(guest)?;
-        self.remove_guest(stamp, guest.id, events);
+        stamp: EntryStamp,
+        guest: &ExternalEndpoint,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        self.check_external_endpoint(guest)?;
+        self.remove_external_endpoint(stamp, guest.id, events);
         if guest.connections.is_empty() {
             return Ok(());
         }
         let mut cursors = Cursors::new();
-        for one in guest.held() {
-            self.check_attachment(guest.id, one, &mut cursors)?;
+        for item in guest.attachments() {
+            self.check_attachment(guest.id, item, &mut cursors)?;
         }
         self.move_cursors(&cursors);
-        self.net.index_guest(&Arc::new(Guest { version: stamp.index, ..guest.clone() }), true);
-        events.push(Event::Guest(guest.id));
+        self.net.index_external_endpoint(
+            &Arc::new(ExternalEndpoint { version: stamp.index, ..guest.clone() }),
+            true,
+        );
+        events.push(StateEvent::ExternalEndpoint(guest.id));
         Ok(())
     }
 
-    fn remove_guest(&mut self, stamp: Stamp, id: TaskId, events: &mut Vec<Event>) {
-        let Some(guest) = self.guest(id).cloned() else { return };
-        self.net.index_guest(&guest, false);
-        for one in guest.held() {
-            for address in one.addresses() {
-                self.net.rest_now(stamp.time, Resting::Address(one.network, address));
+    fn remove_external_endpoint(
+        &mut self,
+        stamp: EntryStamp,
+        id: TaskId,
+        events: &mut Vec<StateEvent>,
+    ) {
+        let Some(guest) = self.external_endpoint(id).cloned() else { return };
+        self.net.index_external_endpoint(&guest, false);
+        for item in guest.attachments() {
+            for address in item.addresses() {
+                self.net.start_quarantine(stamp.time, Quarantined::Address(item.network, address));
             }
         }
-        events.push(Event::Guest(id));
+        events.push(StateEvent::ExternalEndpoint(id));
     }
 
-    pub(crate) fn remove_guests_of(&mut self, stamp: Stamp, node: NodeId, events: &mut Vec<Event>) {
-        for id in self.guests_on_node(node).map(|guest| guest.id).collect::<Vec<_>>() {
-            self.remove_guest(stamp, id, events);
+    pub(crate) fn remove_external_endpoints_of(
+        &mut self,
+        stamp: EntryStamp,
+        node: NodeId,
+        events: &mut Vec<StateEvent>,
+    ) {
+        for id in self.external_endpoints_on_node(node).map(|guest| guest.id).collect::<Vec<_>>() {
+            self.remove_external_endpoint(stamp, id, events);
         }
     }
 
     /// Detaches the endpoints of lost nodes from a network that is being removed. Any other
     /// endpoint blocks the removal.
-    pub(crate) fn evict_guests(
+    pub(crate) fn evict_external_endpoints(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         network: &Network,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        for guest in self.guests_on_network(network.id).cloned().collect::<Vec<_>>() {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        for guest in self.external_endpoints_on_network(network.id).cloned().collect::<Vec<_>>() {
             if !self.node(guest.node).is_some_and(|node| node.is_lost()) {
                 let (name, container, node) =
                     (&network.spec.name, guest.name(), self.node_name(guest.node));
@@ -136,9 +161,9 @@ impl Snapshot {
                     format!("network {name} is in use by container {container} on node {node}");
                 return Err(conflict("", message));
             }
-            let mut rest = Guest::clone(&guest);
-            rest.connections.retain(|one| one.attachment.network != network.id);
-            self.set_guest(stamp, &rest, events)?;
+            let mut rest = ExternalEndpoint::clone(&guest);
+            rest.connections.retain(|item| item.attachment.network != network.id);
+            self.set_external_endpoint(stamp, &rest, events)?;
         }
         Ok(())
     }

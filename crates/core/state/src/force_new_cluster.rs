@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{ManagerStatus, NodeId, NodeRole, Restoration, limits};
+use types::{ManagerStatus, NodeId, NodeRole, RestoreInfo, limits};
 
 use crate::Snapshot;
 
@@ -25,7 +25,7 @@ impl Snapshot {
         if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
             cluster.format_level = limits::FORMAT_LEVEL;
             cluster.restored =
-                Some(Restoration { incarnation, at: now, index: state.index, awaited });
+                Some(RestoreInfo { incarnation, at: now, index: state.index, awaited });
         }
         // Now, while the file's managers still have their role.
         state.enforce_image_trust(&mut Vec::new());
@@ -33,21 +33,21 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn restoration(&self) -> Option<&Restoration> {
+    pub fn restore_info(&self) -> Option<&RestoreInfo> {
         self.cluster.as_ref()?.restored.as_ref()
     }
 
     /// Workers that a restore still waits for.
     #[must_use]
-    pub fn awaited(&self) -> &[NodeId] {
-        self.restoration().map_or(&[], |restored| &restored.awaited)
+    pub fn awaited_workers(&self) -> &[NodeId] {
+        self.restore_info().map_or(&[], |restored| &restored.awaited)
     }
 
     /// `true` while no task may be made or ended, because workers may run newer ones.
     #[must_use]
     pub fn is_settling(&self, now: Timestamp) -> bool {
-        self.restoration().is_some_and(|restored| {
-            !restored.awaited.is_empty() && now < restored.at + limits::SETTLING
+        self.restore_info().is_some_and(|restored| {
+            !restored.awaited.is_empty() && now < restored.at + limits::RESTORE_SETTLE_TIME
         })
     }
 

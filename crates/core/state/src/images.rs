@@ -8,7 +8,7 @@ use imbl::ordmap::DiffItem;
 use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
 
 use crate::apply::missing;
-use crate::{Event, Refusal, Snapshot};
+use crate::{ApplyError, Snapshot, StateEvent};
 
 /// Longer than any name of an architecture.
 const ARCHITECTURE_BYTES_MAX: usize = 32;
@@ -56,7 +56,7 @@ impl Snapshot {
     /// The role that named an image. Records below format level 4 don't store it, so the node's
     /// role is used, and a builder counts as a manager.
     #[must_use]
-    pub fn namer_of(&self, image: &SharedImage) -> NodeRole {
+    pub fn image_named_by(&self, image: &SharedImage) -> NodeRole {
         image.named_by.unwrap_or_else(|| match self.node(image.node) {
             Some(node) if node.spec.is_builder() => NodeRole::Manager,
             Some(node) => node.role,
@@ -66,7 +66,7 @@ impl Snapshot {
 
     /// Explains why a worker may not give this whole name to an image, whoever holds it.
     #[must_use]
-    pub fn ban_on_worker_name(&self, name: &str) -> Option<&'static str> {
+    pub fn why_worker_cannot_name(&self, name: &str) -> Option<&'static str> {
         if self.cluster().is_some_and(|cluster| !cluster.spec.allows_worker_images()) {
             return Some("this cluster does not take images from workers");
         }
@@ -76,15 +76,15 @@ impl Snapshot {
 
     /// Records who named each image, and ends the names that workers may not hold. Services that
     /// pin such an image keep it. Called whenever the format level or the settings change.
-    pub(crate) fn enforce_image_trust(&mut self, events: &mut Vec<Event>) {
+    pub(crate) fn enforce_image_trust(&mut self, events: &mut Vec<StateEvent>) {
         if self.format_level() < limits::IMAGE_TRUST_LEVEL {
             return;
         }
         let table = self.images.clone();
         for image in table.0.values() {
-            let namer = self.namer_of(image);
+            let namer = self.image_named_by(image);
             let is_banned =
-                namer == NodeRole::Worker && self.ban_on_worker_name(&image.name).is_some();
+                namer == NodeRole::Worker && self.why_worker_cannot_name(&image.name).is_some();
             let is_current = image.is_current && !is_banned;
             if (Some(namer), is_current) != (image.named_by, image.is_current) {
                 let named_by = Some(namer);
@@ -92,61 +92,64 @@ impl Snapshot {
             }
         }
         if self.images != table {
-            events.push(Event::Images);
+            events.push(StateEvent::Images);
         }
     }
 
     pub(crate) fn set_image(
         &mut self,
         image: &SharedImage,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let SharedImage { name, id, .. } = image;
-        ImageName::parse(&format!("{name}@{id}")).map_err(Refusal::Invalid)?;
-        let whole = ImageName::parse(name).map_err(Refusal::Invalid)?.tagged();
+        ImageName::parse(&format!("{name}@{id}")).map_err(ApplyError::Invalid)?;
+        let whole = ImageName::parse(name).map_err(ApplyError::Invalid)?.tagged();
         if whole.as_ref() != Some(name) || image.architecture.len() > ARCHITECTURE_BYTES_MAX {
-            return Err(Refusal::Invalid(Fault::invalid(
+            return Err(ApplyError::Invalid(Fault::invalid(
                 "image",
                 "needs a whole name and a known architecture",
             )));
         }
         // The setting may have changed since the leader checked the name.
         let is_worker_name = image.is_current && image.is_from_worker();
-        if let Some(ban) = self.ban_on_worker_name(name).filter(|_| is_worker_name) {
-            return Err(Refusal::Invalid(Fault::new(ErrorCode::Invalid, ban)));
+        if let Some(ban) = self.why_worker_cannot_name(name).filter(|_| is_worker_name) {
+            return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, ban)));
         }
         if let Some(old) = self.image_named(name).filter(|_| image.is_current).cloned() {
             self.images.insert(SharedImage { is_current: false, ..(*old).clone() });
         }
         self.images.insert(image.clone());
         if self.images.0.len() > limits::SHARED_IMAGES_MAX {
-            return Err(Refusal::Full { what: "names of images", max: limits::SHARED_IMAGES_MAX });
+            return Err(ApplyError::Full {
+                what: "names of images",
+                max: limits::SHARED_IMAGES_MAX,
+            });
         }
-        events.push(Event::Images);
+        events.push(StateEvent::Images);
         Ok(())
     }
 
-    pub(crate) fn keep_image(
+    pub(crate) fn set_image_replicas(
         &mut self,
         key: &ImageKey,
         keepers: &[NodeId],
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let image = self.images.0.get_mut(key).ok_or_else(|| missing("image", &key.0))?;
-        Arc::make_mut(image).keepers = keepers.to_vec();
-        events.push(Event::Images);
+        Arc::make_mut(image).replicas = keepers.to_vec();
+        events.push(StateEvent::Images);
         Ok(())
     }
 
     pub(crate) fn remove_image(
         &mut self,
         key: &ImageKey,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if self.images.0.remove(key).ok_or_else(|| missing("image", &key.0))?.is_current {
-            return Err(Refusal::OutOfDate { what: format!("image {}", key.0) });
+            return Err(ApplyError::OutOfDate { what: format!("image {}", key.0) });
         }
-        events.push(Event::Images);
+        events.push(StateEvent::Images);
         Ok(())
     }
 }

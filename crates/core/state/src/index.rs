@@ -8,7 +8,7 @@ use crate::Snapshot;
 
 /// The resources reserved on a node by its tasks that have not exited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct NodeUsage {
     pub tasks: u32,
     pub cpu_nanos: u64,
     pub memory_bytes: u64,
@@ -48,7 +48,7 @@ impl Snapshot {
     }
 
     fn reindex_queues(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let (was, is) = (old.is_some_and(is_fresh), new.is_some_and(is_fresh));
+        let (was, is) = (old.is_some_and(is_new), new.is_some_and(is_new));
         if let (Some(task), true, false) = (old, was, is) {
             self.fresh.remove(&(task.service, task.id));
         }
@@ -99,7 +99,7 @@ impl Snapshot {
             usage.cpu_nanos = usage.cpu_nanos.saturating_sub(held.cpu_nanos);
             usage.memory_bytes = usage.memory_bytes.saturating_sub(held.memory_bytes);
         }
-        if usage == Usage::default() {
+        if usage == NodeUsage::default() {
             self.usage.remove(&node);
         } else {
             self.usage.insert(node, usage);
@@ -136,7 +136,7 @@ impl Snapshot {
     }
 }
 
-pub(crate) fn is_fresh(task: &Task) -> bool {
+pub(crate) fn is_new(task: &Task) -> bool {
     task.status.state == TaskState::New && task.desired <= TaskState::Running
 }
 

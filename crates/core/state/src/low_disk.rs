@@ -5,26 +5,27 @@
 
 use types::{Availability, ServiceMode};
 
-use crate::{Author, Change, Proposal, Snapshot};
+use crate::{Change, ChangeAuthor, Proposal, Snapshot};
 
 impl Proposal {
     /// `true` if the proposal may be stored when little disk space is left. Changes by deciders and
     /// nodes always may, since they are small or lead to a removal.
     #[must_use]
-    pub fn needs_little_room(&self, view: &Snapshot) -> bool {
-        self.atoms.iter().all(|atom| {
-            atom.author != Author::Api || atom.changes.iter().all(|change| is_remedy(view, change))
+    pub fn is_allowed_on_low_disk(&self, view: &Snapshot) -> bool {
+        self.change_sets.iter().all(|atom| {
+            atom.author != ChangeAuthor::Api
+                || atom.changes.iter().all(|change| frees_space(view, change))
         })
     }
 }
 
-fn is_remedy(view: &Snapshot, change: &Change) -> bool {
+fn frees_space(view: &Snapshot, change: &Change) -> bool {
     match change {
         Change::RemoveService(_)
         | Change::RemoveNetwork(_)
         | Change::RemoveNode(_)
         | Change::SetVolume(_)
-        | Change::DesireTasks { .. }
+        | Change::SetDesiredState { .. }
         | Change::DisconnectTask { .. } => true,
         Change::SetImage(image) => !image.is_current,
         Change::UpdateNode { spec, .. } => spec.availability == Availability::Drain,

@@ -2,7 +2,7 @@
 
 /// One member of the Raft group, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct RaftMember {
     pub raft_id: u64,
     pub voter: bool,
     /// Has all that is committed, or nearly.

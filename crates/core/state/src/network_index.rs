@@ -7,34 +7,34 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Attachment, ConditionCode, Guest, NetworkId, Node, NodeId, Service, Task, TaskId, TaskState,
-    limits,
+    Attachment, ConditionCode, ExternalEndpoint, NetworkId, Node, NodeId, Service, Task, TaskId,
+    TaskState, limits,
 };
 
-use crate::networks::Networks;
-use crate::{Holder, Resting};
+use crate::networks::NetworkTables;
+use crate::{AddressOwner, Quarantined};
 
-impl Networks {
+impl NetworkTables {
     /// Replaces the index entries of `old` with those of `new`.
     pub(crate) fn reindex_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         let same_spec = matches!((old, new), (Some(a), Some(b)) if Arc::ptr_eq(&a.spec, &b.spec));
         if let Some(service) = old {
             if !same_spec {
-                self.wanted(service, false);
+                self.index_requested(service, false);
             }
-            self.given(service, false);
+            self.index_allocated(service, false);
         }
         if let Some(service) = new {
             if !same_spec {
-                self.wanted(service, true);
+                self.index_requested(service, true);
             }
-            self.given(service, true);
+            self.index_allocated(service, true);
         }
     }
 
     /// Adds or removes the index entries of the networks, fixed addresses and ports that a
     /// service's spec asks for.
-    fn wanted(&mut self, service: &Service, add: bool) {
+    fn index_requested(&mut self, service: &Service, add: bool) {
         let (spec, id) = (&service.spec, service.id);
         let ingress = self.ingress.filter(|_| spec.needs_ingress());
         for network in spec.networks().map(|(network, _)| network).chain(ingress) {
@@ -43,8 +43,8 @@ impl Networks {
                 false => drop(self.users.remove(&(network, id))),
             }
         }
-        for (network, one) in spec.networks() {
-            for address in one.addresses.iter().chain(&one.vips) {
+        for (network, item) in spec.networks() {
+            for address in item.addresses.iter().chain(&item.vips) {
                 match add {
                     true => drop(self.fixed.insert((network, *address), id)),
                     false => drop(self.fixed.remove(&(network, *address))),
@@ -54,16 +54,16 @@ impl Networks {
         for port in spec.ports().iter().filter(|port| port.published != 0) {
             let key = (port.protocol, port.published, port.mode, id);
             match add {
-                true => drop(self.asked_ports.insert(key)),
-                false => drop(self.asked_ports.remove(&key)),
+                true => drop(self.requested_ports.insert(key)),
+                false => drop(self.requested_ports.remove(&key)),
             }
         }
     }
 
     /// Adds or removes the index entries of the addresses and mesh ports that a service was given.
-    fn given(&mut self, service: &Service, add: bool) {
-        for (network, address) in service.held().flat_map(addresses_of) {
-            self.hold(network, address, Holder::Service(service.id), add);
+    fn index_allocated(&mut self, service: &Service, add: bool) {
+        for (network, address) in service.virtual_addresses().flat_map(addresses_of) {
+            self.index_owner(network, address, AddressOwner::Service(service.id), add);
         }
         for port in service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports()) {
             let key = (port.protocol, port.published);
@@ -74,10 +74,16 @@ impl Networks {
         }
     }
 
-    fn hold(&mut self, network: NetworkId, address: IpAddr, holder: Holder, add: bool) {
+    fn index_owner(
+        &mut self,
+        network: NetworkId,
+        address: IpAddr,
+        standby: AddressOwner,
+        add: bool,
+    ) {
         match add {
-            true => drop(self.held.insert((network, address), holder)),
-            false => drop(self.held.remove(&(network, address))),
+            true => drop(self.owners.insert((network, address), standby)),
+            false => drop(self.owners.remove(&(network, address))),
         }
     }
 
@@ -95,12 +101,12 @@ impl Networks {
         if matches!((old, new), (Some(a), Some(b)) if same(a, b)) {
             return;
         }
-        old.into_iter().for_each(|task| self.take_part(task, false));
-        new.into_iter().for_each(|task| self.take_part(task, true));
+        old.into_iter().for_each(|task| self.index_task(task, false));
+        new.into_iter().for_each(|task| self.index_task(task, true));
     }
 
-    fn take_part(&mut self, task: &Task, add: bool) {
-        self.index_attachments(task.id, task.node, task.held(), add);
+    fn index_task(&mut self, task: &Task, add: bool) {
+        self.index_attachments(task.id, task.node, task.held_network(), add);
     }
 
     fn index_attachments<'a>(
@@ -110,30 +116,30 @@ impl Networks {
         held: impl Iterator<Item = &'a Attachment>,
         add: bool,
     ) {
-        for one in held {
-            for (network, address) in addresses_of(one) {
-                self.hold(network, address, Holder::Task(id), add);
+        for item in held {
+            for (network, address) in addresses_of(item) {
+                self.index_owner(network, address, AddressOwner::Task(id), add);
             }
             let fresh = match add {
-                true => self.attached.insert((one.network, id)).is_none(),
-                false => self.attached.remove(&(one.network, id)).is_some(),
+                true => self.attached.insert((item.network, id)).is_none(),
+                false => self.attached.remove(&(item.network, id)).is_some(),
             };
             if let (Some(node), true) = (node, fresh) {
-                self.count_present(one.network, node, add);
+                self.count_present(item.network, node, add);
             }
         }
     }
 
     /// Adds an external endpoint to the table and all indexes, or removes it.
-    pub(crate) fn index_guest(&mut self, guest: &Arc<Guest>, add: bool) {
+    pub(crate) fn index_external_endpoint(&mut self, guest: &Arc<ExternalEndpoint>, add: bool) {
         if add {
-            self.guests.insert(guest.id, Arc::clone(guest));
-            self.guests_by_node.insert((guest.node, guest.id));
+            self.external.insert(guest.id, Arc::clone(guest));
+            self.external_by_node.insert((guest.node, guest.id));
         } else {
-            self.guests.remove(&guest.id);
-            self.guests_by_node.remove(&(guest.node, guest.id));
+            self.external.remove(&guest.id);
+            self.external_by_node.remove(&(guest.node, guest.id));
         }
-        self.index_attachments(guest.id, Some(guest.node), guest.held(), add);
+        self.index_attachments(guest.id, Some(guest.node), guest.attachments(), add);
     }
 
     fn count_present(&mut self, network: NetworkId, node: NodeId, add: bool) {
@@ -147,24 +153,35 @@ impl Networks {
     }
 
     /// Quarantines the addresses that `old` had and `new` doesn't.
-    pub(crate) fn rest_of_task(&mut self, now: Timestamp, old: &Task, new: Option<&Task>) {
+    pub(crate) fn quarantine_freed_by_task(
+        &mut self,
+        now: Timestamp,
+        old: &Task,
+        new: Option<&Task>,
+    ) {
         if old.network.is_none() || new.is_some_and(|new| new.status.state <= TaskState::Running) {
             return;
         }
-        for (network, address) in old.held().flat_map(addresses_of) {
-            self.rest_now(now, Resting::Address(network, address));
+        for (network, address) in old.held_network().flat_map(addresses_of) {
+            self.start_quarantine(now, Quarantined::Address(network, address));
         }
     }
 
     /// Quarantines the addresses and ports that `old` had and `new` doesn't.
-    pub(crate) fn rest_of_service(&mut self, now: Timestamp, old: &Service, new: Option<&Service>) {
+    pub(crate) fn quarantine_freed_by_service(
+        &mut self,
+        now: Timestamp,
+        old: &Service,
+        new: Option<&Service>,
+    ) {
         let kept = |network, address| {
-            let mut held = new.into_iter().flat_map(Service::held).flat_map(addresses_of);
+            let mut held =
+                new.into_iter().flat_map(Service::virtual_addresses).flat_map(addresses_of);
             held.any(|other| other == (network, address))
         };
-        for (network, address) in old.held().flat_map(addresses_of) {
+        for (network, address) in old.virtual_addresses().flat_map(addresses_of) {
             if !kept(network, address) {
-                self.rest_now(now, Resting::Address(network, address));
+                self.start_quarantine(now, Quarantined::Address(network, address));
             }
         }
         for port in old.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports()) {
@@ -175,7 +192,7 @@ impl Networks {
             let kept = ports.any(|endpoint| endpoint.mesh_ports().any(same));
             let dynamic = (limits::MESH_PORT_MIN..=limits::MESH_PORT_MAX).contains(&port.published);
             if dynamic && !kept {
-                self.rest_now(now, Resting::Port(port.protocol, port.published));
+                self.start_quarantine(now, Quarantined::Port(port.protocol, port.published));
             }
         }
     }
@@ -191,34 +208,34 @@ impl Networks {
     }
 
     /// Quarantines something that was just freed, and drops expired entries.
-    pub(crate) fn rest_now(&mut self, now: Timestamp, what: Resting) {
-        while let Some((until, past)) = self.resting_until.get_min().copied()
+    pub(crate) fn start_quarantine(&mut self, now: Timestamp, what: Quarantined) {
+        while let Some((until, past)) = self.quarantine_by_expiry.get_min().copied()
             && until <= now
             && self.behind.is_empty()
         {
-            self.resting_until.remove(&(until, past));
-            self.resting.remove(&past);
+            self.quarantine_by_expiry.remove(&(until, past));
+            self.quarantine.remove(&past);
         }
-        self.rest(what, now + limits::REST_PERIOD);
+        self.quarantine_until(what, now + limits::QUARANTINE_PERIOD);
     }
 
-    pub(crate) fn rest(&mut self, what: Resting, until: Timestamp) {
-        if let Some(before) = self.resting.insert(what, until) {
-            self.resting_until.remove(&(before, what));
+    pub(crate) fn quarantine_until(&mut self, what: Quarantined, until: Timestamp) {
+        if let Some(before) = self.quarantine.insert(what, until) {
+            self.quarantine_by_expiry.remove(&(before, what));
         }
-        self.resting_until.insert((until, what));
+        self.quarantine_by_expiry.insert((until, what));
     }
 
     /// Called when it gets a new owner.
-    pub(crate) fn wake(&mut self, what: Resting) {
-        if let Some(until) = self.resting.remove(&what) {
-            self.resting_until.remove(&(until, what));
+    pub(crate) fn end_quarantine(&mut self, what: Quarantined) {
+        if let Some(until) = self.quarantine.remove(&what) {
+            self.quarantine_by_expiry.remove(&(until, what));
         }
     }
 }
 
-fn addresses_of(one: &Attachment) -> impl Iterator<Item = (NetworkId, IpAddr)> + use<> {
-    let network = one.network;
-    let one = *one;
-    one.v4.map(IpAddr::V4).into_iter().chain(one.v6.map(IpAddr::V6)).map(move |at| (network, at))
+fn addresses_of(item: &Attachment) -> impl Iterator<Item = (NetworkId, IpAddr)> + use<> {
+    let network = item.network;
+    let item = *item;
+    item.v4.map(IpAddr::V4).into_iter().chain(item.v6.map(IpAddr::V6)).map(move |at| (network, at))
 }

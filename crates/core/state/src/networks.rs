@@ -10,8 +10,8 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use imbl::{OrdMap, OrdSet};
 use types::{
-    Guest, Network, NetworkId, NodeId, PortProtocol, PublishMode, Service, ServiceId, Task, TaskId,
-    limits,
+    ExternalEndpoint, Network, NetworkId, NodeId, PortProtocol, PublishMode, Service, ServiceId,
+    Task, TaskId, limits,
 };
 
 use crate::Snapshot;
@@ -21,7 +21,7 @@ const BEHIND_RETRY_PERIOD: Millis = Millis::from_secs(5);
 
 /// The owner of an address on a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
+pub enum AddressOwner {
     Service(ServiceId),
     /// A task or an external endpoint.
     Task(TaskId),
@@ -29,7 +29,7 @@ pub enum Holder {
 
 /// An address, port or VNI that was freed recently and must not be reused yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Resting {
+pub enum Quarantined {
     Address(NetworkId, IpAddr),
     Port(PortProtocol, u16),
     Vni(u32),
@@ -37,28 +37,28 @@ pub enum Resting {
 
 /// The network part of the state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Networks {
+pub(crate) struct NetworkTables {
     pub(crate) networks: OrdMap<NetworkId, Arc<Network>>,
     /// Freed resources, and when they may be allocated again.
-    pub(crate) resting: OrdMap<Resting, Timestamp>,
-    pub(crate) resting_until: OrdSet<(Timestamp, Resting)>,
+    pub(crate) quarantine: OrdMap<Quarantined, Timestamp>,
+    pub(crate) quarantine_by_expiry: OrdSet<(Timestamp, Quarantined)>,
     /// Live nodes that have not applied their network map. While there are any, no quarantine ends.
     pub(crate) behind: OrdSet<NodeId>,
     pub(crate) names: OrdMap<Arc<str>, NetworkId>,
     pub(crate) vnis: OrdMap<u32, NetworkId>,
     pub(crate) ingress: Option<NetworkId>,
-    pub(crate) held: OrdMap<(NetworkId, IpAddr), Holder>,
+    pub(crate) owners: OrdMap<(NetworkId, IpAddr), AddressOwner>,
     /// Fixed addresses that the specs of services ask for, held or not.
     pub(crate) fixed: OrdMap<(NetworkId, IpAddr), ServiceId>,
     /// Tasks and external endpoints.
     pub(crate) attached: OrdSet<(NetworkId, TaskId)>,
-    pub(crate) guests: OrdMap<TaskId, Arc<Guest>>,
-    pub(crate) guests_by_node: OrdSet<(NodeId, TaskId)>,
+    pub(crate) external: OrdMap<TaskId, Arc<ExternalEndpoint>>,
+    pub(crate) external_by_node: OrdSet<(NodeId, TaskId)>,
     /// The number of attached tasks and external endpoints on each node.
     pub(crate) present: OrdMap<(NetworkId, NodeId), u32>,
     pub(crate) users: OrdSet<(NetworkId, ServiceId)>,
     /// Ports that the specs of services ask for.
-    pub(crate) asked_ports: OrdSet<(PortProtocol, u16, PublishMode, ServiceId)>,
+    pub(crate) requested_ports: OrdSet<(PortProtocol, u16, PublishMode, ServiceId)>,
     /// Ports of the mesh that services were given.
     pub(crate) mesh_ports: OrdMap<(PortProtocol, u16), ServiceId>,
 }
@@ -98,42 +98,45 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn holder(&self, network: NetworkId, address: IpAddr) -> Option<Holder> {
-        self.net.held.get(&(network, address)).copied()
+    pub fn address_owner(&self, network: NetworkId, address: IpAddr) -> Option<AddressOwner> {
+        self.net.owners.get(&(network, address)).copied()
     }
 
     /// The service whose spec requests this address.
     #[must_use]
-    pub fn fixed_for(&self, network: NetworkId, address: IpAddr) -> Option<ServiceId> {
+    pub fn fixed_address_owner(&self, network: NetworkId, address: IpAddr) -> Option<ServiceId> {
         self.net.fixed.get(&(network, address)).copied()
     }
 
     /// `true` if `what` was freed so recently that a node may still send to its last owner.
     #[must_use]
-    pub fn rests(&self, what: Resting, now: Timestamp) -> bool {
-        let until = self.net.resting.get(&what);
+    pub fn is_quarantined(&self, what: Quarantined, now: Timestamp) -> bool {
+        let until = self.net.quarantine.get(&what);
         until.is_some_and(|until| *until > now || !self.net.behind.is_empty())
     }
 
     /// The shorter check, for when nothing else is free.
     #[must_use]
-    pub fn must_rest(&self, what: Resting, now: Timestamp) -> bool {
-        self.rests(what, now + Millis(limits::REST_PERIOD.0 - limits::REST_MIN.0))
+    pub fn is_in_min_quarantine(&self, what: Quarantined, now: Timestamp) -> bool {
+        self.is_quarantined(
+            what,
+            now + Millis(limits::QUARANTINE_PERIOD.0 - limits::QUARANTINE_MIN.0),
+        )
     }
 
     /// All quarantine entries, including expired ones that have not been dropped yet.
-    pub fn resting(&self) -> impl Iterator<Item = (Resting, Timestamp)> {
-        self.net.resting.iter().map(|(what, until)| (*what, *until))
+    pub fn quarantined(&self) -> impl Iterator<Item = (Quarantined, Timestamp)> {
+        self.net.quarantine.iter().map(|(what, until)| (*what, *until))
     }
 
     /// The next time after `now` at which a quarantine may end.
     #[must_use]
-    pub fn next_rested(&self, now: Timestamp) -> Option<Timestamp> {
-        if !self.net.behind.is_empty() && !self.net.resting.is_empty() {
+    pub fn next_quarantine_expiry(&self, now: Timestamp) -> Option<Timestamp> {
+        if !self.net.behind.is_empty() && !self.net.quarantine.is_empty() {
             return Some(now + BEHIND_RETRY_PERIOD);
         }
-        let after = (Excluded((now, Resting::Vni(u32::MAX))), Unbounded);
-        self.net.resting_until.range(after).next().map(|(until, _)| *until)
+        let after = (Excluded((now, Quarantined::Vni(u32::MAX))), Unbounded);
+        self.net.quarantine_by_expiry.range(after).next().map(|(until, _)| *until)
     }
 
     /// Tasks that hold an address of a network, or are on it without one.
@@ -159,7 +162,7 @@ impl Snapshot {
     pub fn is_network_used(&self, network: NetworkId) -> bool {
         self.services_on_network(network).next().is_some()
             || self.tasks_on_network(network).next().is_some()
-            || self.guests_on_network(network).next().is_some()
+            || self.external_endpoints_on_network(network).next().is_some()
     }
 
     /// The service that was given a port of the mesh.
@@ -174,13 +177,13 @@ impl Snapshot {
     }
 
     /// Services whose spec asks for a port, and how it is to be published.
-    pub fn asking_for_port(
+    pub fn services_requesting_port(
         &self,
         protocol: PortProtocol,
         port: u16,
     ) -> impl Iterator<Item = (PublishMode, ServiceId)> {
         let first = (protocol, port, PublishMode::Ingress, ServiceId::MIN);
         let last = (protocol, port, PublishMode::Host, ServiceId::MAX);
-        self.net.asked_ports.range(first..=last).map(|(_, _, mode, id)| (*mode, *id))
+        self.net.requested_ports.range(first..=last).map(|(_, _, mode, id)| (*mode, *id))
     }
 }

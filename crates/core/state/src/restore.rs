@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Cluster, DataFile, Guest, Network, NetworkId, Node, NodeId, Revision, Service, ServiceId,
-    SlotKey, Tally, Task, TaskId,
+    Cluster, ExternalEndpoint, Network, NetworkId, Node, NodeId, RestartHistory, Revision,
+    SecretOrConfig, Service, ServiceId, SlotKey, Task, TaskId,
 };
 
-use crate::apply::encryption::{encryption, is_of_generation};
-use crate::{Holder, Resting, Snapshot};
+use crate::apply::encryption::{encryption, has_only_current_keys};
+use crate::{AddressOwner, Quarantined, Snapshot};
 
 /// Collects records in any order.
 #[derive(Debug, Default)]
-pub struct Restore {
+pub struct SnapshotBuilder {
     state: Snapshot,
     tasks: Vec<Task>,
-    guests: Vec<Guest>,
+    external_endpoints: Vec<ExternalEndpoint>,
 }
 
 /// The records do not fit together: the snapshot is damaged, take another one.
@@ -50,7 +50,7 @@ pub enum RestoreError {
     PortTwice { port: u16 },
 }
 
-impl Restore {
+impl SnapshotBuilder {
     #[must_use]
     pub fn new(index: u64, time: Timestamp) -> Self {
         Self { state: Snapshot { index, time, ..Snapshot::default() }, ..Self::default() }
@@ -77,8 +77,8 @@ impl Restore {
         self.tasks.push(task);
     }
 
-    pub fn guest(&mut self, guest: Guest) {
-        self.guests.push(guest);
+    pub fn external_endpoint(&mut self, guest: ExternalEndpoint) {
+        self.external_endpoints.push(guest);
     }
 
     pub fn image(&mut self, image: types::SharedImage) {
@@ -89,7 +89,7 @@ impl Restore {
         self.state.volumes.insert(volume.name.clone(), Arc::new(volume));
     }
 
-    pub fn tally(&mut self, service: ServiceId, slot: SlotKey, tally: Tally) {
+    pub fn restart_history(&mut self, service: ServiceId, slot: SlotKey, tally: RestartHistory) {
         self.state.tallies.insert((service, slot), Arc::new(tally));
     }
 
@@ -101,33 +101,33 @@ impl Restore {
         self.state.net.networks.insert(network.id, Arc::new(network));
     }
 
-    pub fn data(&mut self, object: DataFile) {
+    pub fn secret_or_config(&mut self, object: SecretOrConfig) {
         self.state.data.insert(object.id, Arc::new(object));
     }
 
-    pub fn resting(&mut self, what: Resting, until: Timestamp) {
-        self.state.net.rest(what, until);
+    pub fn quarantined(&mut self, what: Quarantined, until: Timestamp) {
+        self.state.net.quarantine_until(what, until);
     }
 
     /// Checks the references and derives the indexes.
     pub fn finish(mut self) -> Result<Snapshot, RestoreError> {
         self.finish_nodes()?;
-        self.finish_data()?;
+        self.finish_secrets_and_configs()?;
         self.finish_networks()?;
         self.finish_services()?;
         self.finish_tasks()?;
-        self.finish_guests()?;
+        self.finish_external_endpoints()?;
         Ok(self.state)
     }
 
     fn finish_nodes(&mut self) -> Result<(), RestoreError> {
         let (nodes, generation) = (self.state.nodes.clone(), self.state.generation());
         for node in nodes.values() {
-            let Some(said) = encryption(node) else { continue };
-            if !is_of_generation(said, generation) {
+            let Some(output) = encryption(node) else { continue };
+            if !has_only_current_keys(output, generation) {
                 return Err(RestoreError::NetworkKeyGeneration { node: node.id });
             }
-            if said.keys.values().any(|key| self.state.node_of_network_key(key).is_some()) {
+            if output.keys.values().any(|key| self.state.node_of_network_key(key).is_some()) {
                 return Err(RestoreError::NetworkKeyTwice { node: node.id });
             }
             self.state.reindex_keys(None, Some(node));
@@ -135,7 +135,7 @@ impl Restore {
         Ok(())
     }
 
-    fn finish_data(&mut self) -> Result<(), RestoreError> {
+    fn finish_secrets_and_configs(&mut self) -> Result<(), RestoreError> {
         for object in self.state.data.values() {
             let name: Arc<str> = object.spec.name.as_str().into();
             if self.state.data_names.insert((object.kind, name), object.id).is_some() {
@@ -167,7 +167,7 @@ impl Restore {
     fn finish_services(&mut self) -> Result<(), RestoreError> {
         let services: Vec<Arc<Service>> = self.state.services.values().cloned().collect();
         for service in services {
-            self.check_free(service.held(), Holder::Service(service.id))?;
+            self.check_free(service.virtual_addresses(), AddressOwner::Service(service.id))?;
             let net = &mut self.state.net;
             let mut ports = service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports());
             if let Some(twice) =
@@ -195,7 +195,7 @@ impl Restore {
             if !self.state.revisions.contains_key(&(service, revision)) {
                 return Err(RestoreError::RevisionMissing { task: task.id, service, revision });
             }
-            self.check_free(task.held(), Holder::Task(task.id))?;
+            self.check_free(task.held_network(), AddressOwner::Task(task.id))?;
             self.state.reindex(None, Some(&task));
             if let Some(twice) = self.state.tasks.insert(task.id, Arc::new(task)) {
                 return Err(RestoreError::TaskTwice { task: twice.id });
@@ -204,13 +204,15 @@ impl Restore {
         Ok(())
     }
 
-    fn finish_guests(&mut self) -> Result<(), RestoreError> {
-        for guest in std::mem::take(&mut self.guests) {
-            if self.state.guest(guest.id).is_some() || self.state.task(guest.id).is_some() {
+    fn finish_external_endpoints(&mut self) -> Result<(), RestoreError> {
+        for guest in std::mem::take(&mut self.external_endpoints) {
+            if self.state.external_endpoint(guest.id).is_some()
+                || self.state.task(guest.id).is_some()
+            {
                 return Err(RestoreError::TaskTwice { task: guest.id });
             }
-            self.check_free(guest.held(), Holder::Task(guest.id))?;
-            self.state.net.index_guest(&Arc::new(guest), true);
+            self.check_free(guest.attachments(), AddressOwner::Task(guest.id))?;
+            self.state.net.index_external_endpoint(&Arc::new(guest), true);
         }
         Ok(())
     }
@@ -218,11 +220,12 @@ impl Restore {
     fn check_free<'a>(
         &self,
         held: impl Iterator<Item = &'a types::Attachment>,
-        holder: Holder,
+        standby: AddressOwner,
     ) -> Result<(), RestoreError> {
-        let addresses = held.flat_map(|one| one.addresses().map(|address| (one.network, address)));
+        let addresses =
+            held.flat_map(|item| item.addresses().map(|address| (item.network, address)));
         for (network, address) in addresses {
-            if self.state.holder(network, address).is_some_and(|other| other != holder) {
+            if self.state.address_owner(network, address).is_some_and(|other| other != standby) {
                 return Err(RestoreError::AddressTwice { network, address });
             }
         }

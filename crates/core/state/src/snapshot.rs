@@ -8,12 +8,12 @@ use std::sync::Arc;
 use base::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use types::{
-    Cluster, DataFile, DataId, DataKind, NetworkKey, Node, NodeId, Revision, Service, ServiceId,
-    Slot, SlotKey, Tally, Task, TaskId,
+    Cluster, NetworkKey, Node, NodeId, RestartHistory, Revision, SecretOrConfig, SecretOrConfigId,
+    SecretOrConfigKind, Service, ServiceId, Slot, SlotKey, Task, TaskId,
 };
 
-use crate::index::Usage;
-use crate::networks::Networks;
+use crate::index::NodeUsage;
+use crate::networks::NetworkTables;
 
 /// The whole state at one Raft index. Cloning it bumps about sixty reference counts, whatever its
 /// size.
@@ -26,7 +26,7 @@ pub struct Snapshot {
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     pub(crate) revisions: OrdMap<(ServiceId, u64), Arc<Revision>>,
     pub(crate) tasks: OrdMap<TaskId, Arc<Task>>,
-    pub(crate) tallies: OrdMap<(ServiceId, SlotKey), Arc<Tally>>,
+    pub(crate) tallies: OrdMap<(ServiceId, SlotKey), Arc<RestartHistory>>,
     /// Nodes that were removed: their certificates are refused until then.
     pub(crate) removed: OrdMap<NodeId, Timestamp>,
     pub(crate) names: OrdMap<Arc<str>, ServiceId>,
@@ -34,14 +34,14 @@ pub struct Snapshot {
     pub(crate) by_node: OrdSet<(NodeId, TaskId)>,
     pub(crate) fresh: OrdSet<(ServiceId, TaskId)>,
     pub(crate) pending: OrdSet<(ServiceId, u64, TaskId)>,
-    pub(crate) usage: OrdMap<NodeId, Usage>,
+    pub(crate) usage: OrdMap<NodeId, NodeUsage>,
     pub(crate) placed: OrdMap<(ServiceId, NodeId), u32>,
     pub(crate) revision_users: OrdMap<(ServiceId, u64), u32>,
     /// Owner of each key of encrypted networks.
     pub(crate) network_keys: OrdMap<NetworkKey, NodeId>,
-    pub(crate) net: Networks,
-    pub(crate) data: OrdMap<DataId, Arc<DataFile>>,
-    pub(crate) data_names: OrdMap<(DataKind, Arc<str>), DataId>,
+    pub(crate) net: NetworkTables,
+    pub(crate) data: OrdMap<SecretOrConfigId, Arc<SecretOrConfig>>,
+    pub(crate) data_names: OrdMap<(SecretOrConfigKind, Arc<str>), SecretOrConfigId>,
     pub(crate) images: crate::ImageTable,
     pub(crate) volumes: OrdMap<String, Arc<types::Volume>>,
 }
@@ -72,16 +72,20 @@ impl Snapshot {
 
     /// A secret or a config.
     #[must_use]
-    pub fn data(&self, id: DataId) -> Option<&Arc<DataFile>> {
+    pub fn data(&self, id: SecretOrConfigId) -> Option<&Arc<SecretOrConfig>> {
         self.data.get(&id)
     }
 
-    pub fn data_files(&self) -> impl Iterator<Item = &Arc<DataFile>> {
+    pub fn secrets_and_configs(&self) -> impl Iterator<Item = &Arc<SecretOrConfig>> {
         self.data.values()
     }
 
     #[must_use]
-    pub fn data_by_name(&self, kind: DataKind, name: &str) -> Option<&Arc<DataFile>> {
+    pub fn secret_or_config_by_name(
+        &self,
+        kind: SecretOrConfigKind,
+        name: &str,
+    ) -> Option<&Arc<SecretOrConfig>> {
         self.data.get(self.data_names.get(&(kind, Arc::from(name)))?)
     }
 
@@ -204,12 +208,12 @@ impl Snapshot {
     }
 
     /// A service's tasks in state New.
-    pub fn fresh_tasks(&self, service: ServiceId) -> impl Iterator<Item = TaskId> {
+    pub fn new_tasks(&self, service: ServiceId) -> impl Iterator<Item = TaskId> {
         self.fresh.range((service, TaskId::MIN)..=(service, TaskId::MAX)).map(|(_, id)| *id)
     }
 
     /// Services that have tasks in state New.
-    pub fn fresh_services(&self) -> impl Iterator<Item = ServiceId> {
+    pub fn services_with_new_tasks(&self) -> impl Iterator<Item = ServiceId> {
         let mut last = None;
         self.fresh
             .iter()
@@ -229,12 +233,12 @@ impl Snapshot {
 
     /// Returns the resources of a node that its tasks hold.
     #[must_use]
-    pub fn usage(&self, node: NodeId) -> Usage {
+    pub fn usage(&self, node: NodeId) -> NodeUsage {
         self.usage.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns the resources that tasks hold on each node, in the order of the nodes' ids.
-    pub fn usages(&self) -> impl Iterator<Item = (NodeId, Usage)> {
+    pub fn usages(&self) -> impl Iterator<Item = (NodeId, NodeUsage)> {
         self.usage.iter().map(|(node, usage)| (*node, *usage))
     }
 
@@ -246,18 +250,22 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn tally(&self, service: ServiceId, slot: SlotKey) -> Option<&Arc<Tally>> {
+    pub fn restart_history(
+        &self,
+        service: ServiceId,
+        slot: SlotKey,
+    ) -> Option<&Arc<RestartHistory>> {
         self.tallies.get(&(service, slot))
     }
 
-    pub fn tallies(&self) -> impl Iterator<Item = (ServiceId, SlotKey, &Arc<Tally>)> {
+    pub fn tallies(&self) -> impl Iterator<Item = (ServiceId, SlotKey, &Arc<RestartHistory>)> {
         self.tallies.iter().map(|((service, slot), tally)| (*service, *slot, tally))
     }
 
-    pub fn tallies_of_service(
+    pub fn restart_histories_of(
         &self,
         service: ServiceId,
-    ) -> impl Iterator<Item = (SlotKey, &Arc<Tally>)> {
+    ) -> impl Iterator<Item = (SlotKey, &Arc<RestartHistory>)> {
         let first = (service, SlotKey::Replica(0));
         let last = (service, SlotKey::Node(NodeId::MAX));
         self.tallies.range(first..=last).map(|((_, slot), tally)| (*slot, tally))

@@ -1,11 +1,11 @@
 //! Rebuilds every index from the tables and compares, for tests and the simulation. It takes time
 //! and memory in proportion to the state.
 
-use crate::{Restore, Snapshot};
+use crate::{Snapshot, SnapshotBuilder};
 
 /// Fails with the first index or reference that doesn't match the tables.
 pub fn verify(view: &Snapshot) -> Result<(), String> {
-    let mut restore = Restore::new(view.index, view.time);
+    let mut restore = SnapshotBuilder::new(view.index, view.time);
     if let Some(cluster) = &view.cluster {
         restore.cluster((**cluster).clone());
     }
@@ -14,12 +14,12 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
     view.revisions.values().for_each(|revision| restore.revision((**revision).clone()));
     view.tasks.values().for_each(|task| restore.task((**task).clone()));
     for ((service, slot), tally) in &view.tallies {
-        restore.tally(*service, *slot, (**tally).clone());
+        restore.restart_history(*service, *slot, (**tally).clone());
     }
     view.net.networks.values().for_each(|network| restore.network((**network).clone()));
-    view.guests().for_each(|guest| restore.guest((**guest).clone()));
-    view.net.resting.iter().for_each(|(what, until)| restore.resting(*what, *until));
-    view.data.values().for_each(|object| restore.data((**object).clone()));
+    view.external_endpoints().for_each(|guest| restore.external_endpoint((**guest).clone()));
+    view.net.quarantine.iter().for_each(|(what, until)| restore.quarantined(*what, *until));
+    view.data.values().for_each(|object| restore.secret_or_config((**object).clone()));
     view.removed.iter().for_each(|(id, until)| restore.removed(*id, *until));
     let fresh = restore.finish().map_err(|error| error.to_string())?;
     let same = [

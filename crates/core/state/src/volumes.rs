@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, limits};
 
-use crate::Refusal;
-use crate::{Event, Snapshot};
+use crate::ApplyError;
+use crate::{Snapshot, StateEvent};
 
 impl Snapshot {
     #[must_use]
@@ -32,7 +32,9 @@ impl Snapshot {
             return None;
         }
         let records = service.spec.unslotted_volumes().filter_map(|name| self.volume(&name));
-        records.filter(|volume| !volume.apart.contains(&service.id)).find_map(|volume| volume.home)
+        records
+            .filter(|volume| !volume.unrelated_services.contains(&service.id))
+            .find_map(|volume| volume.primary)
     }
 
     /// Rejects an update that would give each replica its own empty volume in place of one that is
@@ -70,11 +72,11 @@ impl Snapshot {
 
     /// `true` if a task that has a node must end: its volume is elsewhere, or about to change.
     #[must_use]
-    pub fn is_parted_from_volume(&self, task: &Task) -> bool {
+    pub fn must_stop_for_volume(&self, task: &Task) -> bool {
         task.node.is_some()
             && self.volumes_of(task).any(|volume| {
                 let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
-                let is_elsewhere = volume.home.is_some() && volume.home != task.node;
+                let is_elsewhere = volume.primary.is_some() && volume.primary != task.node;
                 // A task from before an update may not have the volume; the update replaces it in
                 // its turn.
                 (is_elsewhere || !is_usable) && self.mounts_volume(task, &volume.name)
@@ -89,7 +91,7 @@ impl Snapshot {
         else {
             return false;
         };
-        let mut wanted = service.spec.followed_volumes(task.slot).filter(|(one, _)| one == name);
+        let mut wanted = service.spec.followed_volumes(task.slot).filter(|(item, _)| item == name);
         wanted.any(|(_, wanted)| {
             revision
                 .spec
@@ -103,19 +105,24 @@ impl Snapshot {
     pub(crate) fn set_volume(
         &mut self,
         volume: &Volume,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let old = self.take_volume(&volume.name, volume.version, events)?;
         let goes_back =
             old.is_some_and(|old| old.id == volume.id && old.generation > volume.generation);
-        if goes_back || volume.holder.is_some() && volume.holder == volume.home {
-            return Err(Refusal::Unfit {
+        if goes_back || volume.standby.is_some() && volume.standby == volume.primary {
+            return Err(ApplyError::NotAllocatable {
                 what: format!("volume {}", volume.name),
                 why: "its generation goes back, or its home holds its copy",
             });
         }
-        events
-            .extend(volume.services.iter().chain(&volume.apart).map(|id| Event::Volume(Some(*id))));
+        events.extend(
+            volume
+                .services
+                .iter()
+                .chain(&volume.unrelated_services)
+                .map(|id| StateEvent::Volume(Some(*id))),
+        );
         let volume = Volume { version: volume.version + 1, ..volume.clone() };
         self.volumes.insert(volume.name.clone(), Arc::new(volume));
         Ok(())
@@ -125,13 +132,13 @@ impl Snapshot {
         &mut self,
         name: &str,
         version: u64,
-        events: &mut Vec<Event>,
-    ) -> Result<Option<Arc<Volume>>, Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<Option<Arc<Volume>>, ApplyError> {
         let old = self.volumes.remove(name);
         if old.as_ref().map_or(0, |old| old.version) != version {
-            return Err(Refusal::OutOfDate { what: format!("volume {name}") });
+            return Err(ApplyError::OutOfDate { what: format!("volume {name}") });
         }
-        events.push(Event::Volume(None));
+        events.push(StateEvent::Volume(None));
         Ok(old)
     }
 }

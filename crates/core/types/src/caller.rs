@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 pub struct Caller {
     pub name: String,
     pub groups: Vec<String>,
-    pub via: Via,
-    pub role: Role,
+    pub via: CallerTransport,
+    pub role: AccessRole,
 }
 
 /// The kind of connection that a caller used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Via {
+pub enum CallerTransport {
     /// The daemon's unix socket, also through ssh.
     Socket,
     /// The port for clients with a certificate.
@@ -24,7 +24,7 @@ pub enum Via {
     Manager,
 }
 
-impl Via {
+impl CallerTransport {
     pub const ALL: [Self; 3] = [Self::Socket, Self::Tls, Self::Manager];
 
     #[must_use]
@@ -39,7 +39,7 @@ impl Via {
 
 /// The permission that a request needs. Each one includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Right {
+pub enum Permission {
     /// No permission: only for pings.
     Open,
     /// Reading lists, logs, reasons and events.
@@ -50,7 +50,7 @@ pub enum Right {
     Admin,
 }
 
-impl Right {
+impl Permission {
     pub const ALL: [Self; 4] = [Self::Open, Self::View, Self::Deploy, Self::Admin];
 
     #[must_use]
@@ -66,12 +66,12 @@ impl Right {
 
 /// A caller's highest permission, and the stacks it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Role {
-    pub right: Right,
+pub struct AccessRole {
+    pub permission: Permission,
     /// `None` means all stacks, and objects outside any stack.
     pub stacks: Option<BTreeSet<String>>,
 }
 
-impl Role {
-    pub const ADMIN: Self = Self { right: Right::Admin, stacks: None };
+impl AccessRole {
+    pub const ADMIN: Self = Self { permission: Permission::Admin, stacks: None };
 }

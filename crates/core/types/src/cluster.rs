@@ -7,7 +7,7 @@ use std::fmt::{self, Debug, Formatter};
 use base::{Millis, Timestamp};
 use ipnet::Ipv6Net;
 
-use crate::{ClusterId, Labels, Meta, Node, NodeId, PortProtocol, limits};
+use crate::{ClusterId, Labels, Node, NodeId, ObjectMeta, PortProtocol, limits};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSpec {
@@ -50,7 +50,7 @@ impl ClusterSpec {
     /// `true` if workers may name images for other nodes.
     #[must_use]
     pub fn allows_worker_images(&self) -> bool {
-        self.labels.get(crate::wishes::WORKER_IMAGES).is_none_or(|value| value != "off")
+        self.labels.get(crate::labels::WORKER_IMAGES).is_none_or(|value| value != "off")
     }
 
     /// The heartbeat period, clamped to the supported range.
@@ -63,7 +63,7 @@ impl ClusterSpec {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Cluster {
     pub id: ClusterId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: ClusterSpec,
     pub ca_certificate: String,
     /// Secret.
@@ -77,7 +77,7 @@ pub struct Cluster {
     /// The trust digest that every node should report. Empty if the CA was never rotated.
     pub trust: String,
     /// Set while the CA is being rotated.
-    pub succession: Option<Box<Succession>>,
+    pub ca_rotation: Option<Box<CaRotation>>,
     pub format_level: u32,
     /// Raised by a restore, so that nodes follow it though its index is lower.
     pub epoch: u64,
@@ -97,16 +97,16 @@ pub struct Cluster {
     /// Where the search for the next free dynamic port begins, by protocol.
     pub next_ports: BTreeMap<PortProtocol, u16>,
     /// The last restore from a file.
-    pub restored: Option<Restoration>,
+    pub restored: Option<RestoreInfo>,
     /// Password of the volumes' backups; empty until one is needed.
-    pub backup_key: crate::Secret,
+    pub backup_key: crate::RedactedString,
     /// The scheduled cluster backup.
     pub backup: Option<Box<crate::ClusterBackup>>,
 }
 
 /// A restore from a backup file. Afterwards, nodes may know more than the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restoration {
+pub struct RestoreInfo {
     /// Drawn at random, never zero: two restores of one file have the same epoch.
     pub incarnation: u64,
     pub at: Timestamp,
@@ -116,7 +116,7 @@ pub struct Restoration {
     pub awaited: Vec<NodeId>,
 }
 
-impl Restoration {
+impl RestoreInfo {
     /// `true` while nodes are believed when they report something newer than the backup file.
     #[must_use]
     pub fn is_recent(&self, now: Timestamp) -> bool {
@@ -126,12 +126,12 @@ impl Restoration {
 
 /// The new CA, which takes over once every node trusts it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Succession {
+pub struct CaRotation {
     pub certificate: String,
     /// Secret.
     pub key: String,
     /// The new CA's key, certified by the current CA for nodes that trust only the current one.
-    pub link: String,
+    pub cross_signed: String,
     /// Secret. Join tokens contain the CA's digest, so both change with it.
     pub worker_token: String,
     /// Secret.
@@ -142,7 +142,7 @@ pub struct Succession {
     pub trust: String,
 }
 
-impl Debug for Succession {
+impl Debug for CaRotation {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.debug_struct("Succession").field("trust", &self.trust).finish_non_exhaustive()
     }
@@ -151,7 +151,7 @@ impl Debug for Succession {
 impl Cluster {
     /// `true` if the node does not yet trust the CAs that it should.
     #[must_use]
-    pub fn is_mistrusted_by(&self, node: &Node) -> bool {
+    pub fn has_stale_trust(&self, node: &Node) -> bool {
         !self.trust.is_empty() && node.description.trust != self.trust
     }
 

@@ -3,7 +3,7 @@
 use base::{Millis, Timestamp};
 
 use crate::volume_policy::{RETRY_FIRST, RETRY_LONGEST, is_bucket, parse_keep};
-use crate::{Attempts, BackupKeep, Fault, Schedule, Secret};
+use crate::{AttemptHistory, BackupRetention, Fault, RedactedString, Schedule};
 
 /// Stored from [`crate::limits::VOLUME_SAFETY_LEVEL`] on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub struct ClusterBackup {
     pub time_zone: String,
     pub keep: String,
     /// Encrypts the files. It is not the password of volume backups, which workers learn.
-    pub key: Secret,
-    pub attempts: Attempts,
+    pub key: RedactedString,
+    pub attempts: AttemptHistory,
     pub done: Option<Timestamp>,
     /// Name of the last file that was written.
     pub file: String,
@@ -30,7 +30,7 @@ const CLOCK_MARGIN: Millis = Millis::from_secs(600);
 
 impl ClusterBackup {
     /// Fails with an error that names the invalid option of `swarm backup`.
-    pub fn check(&self) -> Result<(), Fault> {
+    pub fn validate(&self) -> Result<(), Fault> {
         match (is_bucket("TARGET", &self.target)?, self.secret.is_empty()) {
             (true, true) => {
                 Err(Fault::invalid("--secret", "name the secret that holds the S3 credentials"))
@@ -47,7 +47,7 @@ impl ClusterBackup {
 
     /// # Errors
     /// The text is no retention policy.
-    pub fn parse_keep(&self) -> Result<BackupKeep, Fault> {
+    pub fn parse_keep(&self) -> Result<BackupRetention, Fault> {
         parse_keep("--keep", &self.keep)
     }
 

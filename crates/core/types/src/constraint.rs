@@ -34,40 +34,40 @@ pub enum ConstraintKey {
 pub struct Constraint {
     /// If no node matches, other nodes are used.
     pub soft: bool,
-    pub any: Vec<Comparison>,
+    pub alternatives: Vec<ConstraintComparison>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Comparison {
+pub struct ConstraintComparison {
     pub key: ConstraintKey,
-    pub operator: Operator,
+    pub operator: ConstraintOperator,
     /// As written; compared without case, whole.
     pub value: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operator {
+pub enum ConstraintOperator {
     Equal,
     NotEqual,
     AtLeast,
     AtMost,
-    More,
+    Greater,
     Less,
 }
 
-impl Operator {
+impl ConstraintOperator {
     /// Two-character operators come first, because the others are their prefixes.
     const ALL: [(Self, &str); 6] = [
         (Self::Equal, "=="),
         (Self::NotEqual, "!="),
         (Self::AtLeast, ">="),
         (Self::AtMost, "<="),
-        (Self::More, ">"),
+        (Self::Greater, ">"),
         (Self::Less, "<"),
     ];
 
     fn text(self) -> &'static str {
-        Self::ALL.iter().find(|(one, _)| *one == self).map_or("", |(_, text)| text)
+        Self::ALL.iter().find(|(item, _)| *item == self).map_or("", |(_, text)| text)
     }
 
     fn allows(self, found: Ordering) -> bool {
@@ -76,18 +76,18 @@ impl Operator {
             Self::NotEqual => found.is_ne(),
             Self::AtLeast => found.is_ge(),
             Self::AtMost => found.is_le(),
-            Self::More => found.is_gt(),
+            Self::Greater => found.is_gt(),
             Self::Less => found.is_lt(),
         }
     }
 
-    const fn is_of_order(self) -> bool {
+    const fn is_ordering(self) -> bool {
         !matches!(self, Self::Equal | Self::NotEqual)
     }
 }
 
 /// The attributes of a node that constraints are evaluated against.
-pub trait Matchable {
+pub trait NodeAttributes {
     fn id_text(&self) -> String;
     fn hostname(&self) -> &str;
     fn role_name(&self) -> &str;
@@ -98,10 +98,10 @@ pub trait Matchable {
     fn engine_labels(&self) -> &Labels;
     /// Whether the node runs a task of the service. `None` means unknown, which satisfies the
     /// constraint.
-    fn runs(&self, service: &str) -> Option<bool>;
+    fn runs_service(&self, service: &str) -> Option<bool>;
 }
 
-impl Matchable for Node {
+impl NodeAttributes for Node {
     fn id_text(&self) -> String {
         self.id.to_string()
     }
@@ -126,7 +126,7 @@ impl Matchable for Node {
     fn engine_labels(&self) -> &Labels {
         &self.description.engine_labels
     }
-    fn runs(&self, _: &str) -> Option<bool> {
+    fn runs_service(&self, _: &str) -> Option<bool> {
         None
     }
 }
@@ -138,24 +138,25 @@ impl Constraint {
             Some(rest) => (true, rest),
             None => (false, text),
         };
-        let any = rest.split("||").map(Comparison::parse).collect::<Result<_, _>>()?;
-        Ok(Self { soft, any })
+        let alternatives =
+            rest.split("||").map(ConstraintComparison::parse).collect::<Result<_, _>>()?;
+        Ok(Self { soft, alternatives })
     }
 
     /// `true` if `node` satisfies the constraint; a soft one need not be satisfied.
     #[must_use]
-    pub fn matches(&self, node: &impl Matchable) -> bool {
-        self.any.iter().any(|comparison| comparison.matches(node))
+    pub fn matches(&self, node: &impl NodeAttributes) -> bool {
+        self.alternatives.iter().any(|comparison| comparison.matches(node))
     }
 
     /// `true` if the constraint depends on where other services run.
     #[must_use]
-    pub fn is_about_services(&self) -> bool {
-        self.any.iter().any(|comparison| comparison.key == ConstraintKey::Service)
+    pub fn refers_to_services(&self) -> bool {
+        self.alternatives.iter().any(|comparison| comparison.key == ConstraintKey::Service)
     }
 }
 
-impl Comparison {
+impl ConstraintComparison {
     fn parse(text: &str) -> Result<Self, Fault> {
         let (key, operator, value) = split(text).ok_or_else(|| {
             fault(format!("`{text}` has no operator: constraint expected one operator from ==, !="))
@@ -170,7 +171,7 @@ impl Comparison {
         if key == ConstraintKey::NodeIp && parse_net(value).is_none() {
             return Err(fault(format!("value '{value}' of node.ip must be an address or a CIDR")));
         }
-        if operator.is_of_order() {
+        if operator.is_ordering() {
             if !matches!(key, ConstraintKey::NodeLabel(_) | ConstraintKey::EngineLabel(_)) {
                 let operator = operator.text();
                 return Err(fault(format!("`{text}`: {operator} is for labels only")));
@@ -183,28 +184,30 @@ impl Comparison {
     }
 
     /// A missing label counts as the empty string, and fails every ordering comparison.
-    fn matches(&self, node: &impl Matchable) -> bool {
+    fn matches(&self, node: &impl NodeAttributes) -> bool {
         let found = match &self.key {
             ConstraintKey::NodeId => node.id_text().eq_ignore_ascii_case(&self.value),
-            ConstraintKey::NodeHostname => self.same(node.hostname()),
-            ConstraintKey::NodeRole => self.same(node.role_name()),
+            ConstraintKey::NodeHostname => self.equals(node.hostname()),
+            ConstraintKey::NodeRole => self.equals(node.role_name()),
             ConstraintKey::NodeIp => self.contains(node.address()),
-            ConstraintKey::PlatformOs => self.same(node.os()),
+            ConstraintKey::PlatformOs => self.equals(node.os()),
             ConstraintKey::PlatformArch => self.same_architecture(node.architecture()),
-            ConstraintKey::NodeLabel(key) => return self.fits_label(node.node_labels(), key),
-            ConstraintKey::EngineLabel(key) => return self.fits_label(node.engine_labels(), key),
-            ConstraintKey::Service => match node.runs(&self.value) {
+            ConstraintKey::NodeLabel(key) => return self.matches_label(node.node_labels(), key),
+            ConstraintKey::EngineLabel(key) => {
+                return self.matches_label(node.engine_labels(), key);
+            }
+            ConstraintKey::Service => match node.runs_service(&self.value) {
                 Some(runs) => runs,
                 None => return true,
             },
         };
-        found == (self.operator == Operator::Equal)
+        found == (self.operator == ConstraintOperator::Equal)
     }
 
-    fn fits_label(&self, labels: &Labels, key: &str) -> bool {
+    fn matches_label(&self, labels: &Labels, key: &str) -> bool {
         let label = labels.get(key).map_or("", String::as_str);
-        if !self.operator.is_of_order() {
-            return self.same(label) == (self.operator == Operator::Equal);
+        if !self.operator.is_ordering() {
+            return self.equals(label) == (self.operator == ConstraintOperator::Equal);
         }
         match (parse_version(label), parse_version(&self.value)) {
             (Some(found), Some(wanted)) => self.operator.allows(compare_versions(&found, &wanted)),
@@ -212,13 +215,13 @@ impl Comparison {
         }
     }
 
-    fn same(&self, text: &str) -> bool {
+    fn equals(&self, text: &str) -> bool {
         text.to_lowercase() == self.value.to_lowercase()
     }
 
     fn same_architecture(&self, text: &str) -> bool {
         let normal =
-            |name: &str| crate::Platform::normal_architecture(&name.to_lowercase()).to_owned();
+            |name: &str| crate::Platform::normalize_architecture(&name.to_lowercase()).to_owned();
         normal(text) == normal(&self.value)
     }
 
@@ -233,14 +236,14 @@ impl Comparison {
 impl Display for Constraint {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(if self.soft { "prefer " } else { "" })?;
-        for (at, comparison) in self.any.iter().enumerate() {
+        for (at, comparison) in self.alternatives.iter().enumerate() {
             write!(f, "{}{comparison}", if at > 0 { " || " } else { "" })?;
         }
         Ok(())
     }
 }
 
-impl Display for Comparison {
+impl Display for ConstraintComparison {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match &self.key {
             ConstraintKey::NodeLabel(key) => write!(f, "node.labels.{key}")?,
@@ -263,8 +266,10 @@ fn fault(message: String) -> Fault {
 }
 
 /// At the first operator.
-fn split(text: &str) -> Option<(&str, Operator, &str)> {
-    let found = Operator::ALL.iter().filter_map(|(one, word)| Some((text.find(word)?, *one, word)));
+fn split(text: &str) -> Option<(&str, ConstraintOperator, &str)> {
+    let found = ConstraintOperator::ALL
+        .iter()
+        .filter_map(|(item, word)| Some((text.find(word)?, *item, word)));
     let (at, operator, word) = found.min_by_key(|(at, _, word)| (*at, usize::MAX - word.len()))?;
     Some((text[..at].trim(), operator, text[at + word.len()..].trim()))
 }
@@ -276,11 +281,11 @@ fn parse_version(text: &str) -> Option<Vec<u64>> {
 }
 
 /// Compares two versions number by number; a missing number counts as zero.
-fn compare_versions(one: &[u64], other: &[u64]) -> Ordering {
+fn compare_versions(item: &[u64], other: &[u64]) -> Ordering {
     let part = |version: &[u64], at: usize| version.get(at).copied().unwrap_or(0);
-    let length = one.len().max(other.len());
+    let length = item.len().max(other.len());
     (0..length)
-        .map(|at| part(one, at).cmp(&part(other, at)))
+        .map(|at| part(item, at).cmp(&part(other, at)))
         .find(|o| o.is_ne())
         .unwrap_or(Ordering::Equal)
 }
@@ -329,12 +334,12 @@ fn parse_net(text: &str) -> Option<IpNet> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Meta, NodeDescription, NodeId, NodeRole, NodeSpec, NodeStatus, Platform};
+    use crate::{NodeDescription, NodeId, NodeRole, NodeSpec, NodeStatus, ObjectMeta, Platform};
 
     fn node() -> Node {
         Node {
             id: NodeId::MIN,
-            meta: Meta::default(),
+            meta: ObjectMeta::default(),
             spec: NodeSpec {
                 labels: [("zone", "Eu-1"), ("cores", "16"), ("kernel", "v6.10")]
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -361,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn satisfied_or_not() {
+    fn constraints_are_evaluated() {
         for (text, want) in [
             ("node.hostname==ALPHA", true),
             ("node.hostname != alpha", false),
@@ -396,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_are_refused_with_the_reason() {
+    fn invalid_constraints_are_rejected_with_a_reason() {
         for (text, part) in [
             ("node.role=manager", "expected one operator from ==, !="),
             ("==x", "key '' is invalid"),

@@ -7,7 +7,7 @@ use base::{Millis, Nanos};
 use serde::{Deserialize, Serialize};
 
 use crate::json::{self, is_default};
-use crate::{DataId, DeviceRequest, Fault, Labels, limits, parse_size};
+use crate::{DeviceRequest, Fault, Labels, SecretOrConfigId, limits, parse_size};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -81,7 +81,7 @@ pub struct ContainerSpec {
     pub host: HostOptions,
     /// Never shown.
     #[serde(skip)]
-    pub registry_auth: Secret,
+    pub registry_auth: RedactedString,
 }
 
 impl ContainerSpec {
@@ -98,9 +98,9 @@ impl ContainerSpec {
 
 /// A string that is never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Secret(pub String);
+pub struct RedactedString(pub String);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for RedactedString {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.0.is_empty() { "none" } else { "redacted" })
     }
@@ -252,7 +252,7 @@ pub struct Healthcheck {
 
 impl Healthcheck {
     /// All its durations.
-    pub fn lengths(&mut self) -> [&mut Nanos; 4] {
+    pub fn durations(&mut self) -> [&mut Nanos; 4] {
         [&mut self.interval, &mut self.timeout, &mut self.start_period, &mut self.start_interval]
     }
 }
@@ -271,7 +271,7 @@ pub struct DnsConfig {
 /// A secret or config given to a task as a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileReference {
-    pub id: DataId,
+    pub id: SecretOrConfigId,
     pub name: String,
     /// A path, or a name below `/run/secrets` for a secret and below `/` for a config.
     pub target: String,

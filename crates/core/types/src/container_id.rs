@@ -15,7 +15,7 @@ pub fn container_id(task: TaskId) -> String {
 /// Like [`container_id`], from the node's internal name for the container. That is the task ID if
 /// there is a task.
 #[must_use]
-pub fn container_id_of(name: &str) -> String {
+pub fn container_id_for_name(name: &str) -> String {
     name.parse().map_or_else(|_| name.to_owned(), container_id)
 }
 
@@ -48,7 +48,10 @@ mod tests {
         let id = container_id(TaskId::MAX);
         assert_eq!((id.len(), task_of_container(&id)), (64, Some(TaskId::MAX)));
         assert_eq!(task_of_container(&id[..40]), Some(TaskId::MAX));
-        assert_eq!(container_id_of(&TaskId::MAX.to_string()), id);
-        assert_eq!((container_id_of("own"), task_of_container("own")), ("own".to_owned(), None));
+        assert_eq!(container_id_for_name(&TaskId::MAX.to_string()), id);
+        assert_eq!(
+            (container_id_for_name("own"), task_of_container("own")),
+            ("own".to_owned(), None)
+        );
     }
 }

@@ -27,7 +27,7 @@ pub struct DeviceRequest {
 
 impl DeviceRequest {
     /// Returns the names of the matching devices among `known`, or says what is missing.
-    pub fn devices<'a>(&self, known: impl Iterator<Item = &'a str>) -> Result<Vec<String>, String> {
+    pub fn resolve<'a>(&self, known: impl Iterator<Item = &'a str>) -> Result<Vec<String>, String> {
         // By vendor and class: the names in it.
         let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (kind, name) in known.filter_map(|name| name.split_once('=')) {
@@ -49,7 +49,7 @@ impl DeviceRequest {
         };
         let cards = kinds.iter().filter(|(kind, _)| is_card(kind));
         let found = cards.filter_map(|(kind, names)| Some((kind, self.pick(names)?))).next();
-        let (kind, names) = found.ok_or_else(|| self.wanted())?;
+        let (kind, names) = found.ok_or_else(|| self.describe())?;
         Ok(names.into_iter().map(|name| format!("{kind}={name}")).collect())
     }
 
@@ -81,7 +81,7 @@ impl DeviceRequest {
     }
 
     /// Describes the request for an error message.
-    fn wanted(&self) -> String {
+    fn describe(&self) -> String {
         match self.count {
             _ if !self.device_ids.is_empty() => format!("gpu={}", self.device_ids.join(",")),
             count if count > 0 => format!("{count} gpus"),
@@ -89,7 +89,7 @@ impl DeviceRequest {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), Fault> {
+    pub(crate) fn validate(&self) -> Result<(), Fault> {
         let wrong = |message: String| Err(Fault::invalid("--gpus", message));
         if self.count != 0 && !self.device_ids.is_empty() {
             return wrong("cannot set both Count and DeviceIDs on device request".into());
@@ -109,8 +109,8 @@ impl DeviceRequest {
             };
         }
         // Capabilities that select features of a GPU are left to the driver's files.
-        let mut asked = self.capabilities.iter().flatten();
-        match self.capabilities.is_empty() || asked.any(|one| one == "gpu") {
+        let mut requested = self.capabilities.iter().flatten();
+        match self.capabilities.is_empty() || requested.any(|item| item == "gpu") {
             true => Ok(()),
             false => wrong("only capabilities of a gpu are known".into()),
         }
@@ -132,7 +132,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_request_means_devices_of_one_vendor() {
+    fn a_request_resolves_to_devices_of_one_vendor() {
         let ids = |list: &[&str]| list.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
         for (driver, count, device_ids, expected) in [
             ("", -1, &[][..], Ok(&["amd.com/gpu=0"][..])),
@@ -150,21 +150,21 @@ mod tests {
                 device_ids: ids(device_ids),
                 capabilities: Vec::new(),
             };
-            assert_eq!(request.check(), Ok(()));
-            let found = request.devices(KNOWN.into_iter());
+            assert_eq!(request.validate(), Ok(()));
+            let found = request.resolve(KNOWN.into_iter());
             assert_eq!(found, expected.map(ids).map_err(str::to_owned), "{request:?}");
         }
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn meaningless_requests_are_rejected() {
         let request = |count, id: &str| DeviceRequest {
             count,
             device_ids: (!id.is_empty()).then(|| id.to_owned()).into_iter().collect(),
             ..DeviceRequest::default()
         };
         for wrong in [request(0, ""), request(-2, ""), request(1, "0"), request(0, "a=b")] {
-            assert_eq!(wrong.check().unwrap_err().field, "--gpus", "{wrong:?}");
+            assert_eq!(wrong.validate().unwrap_err().field, "--gpus", "{wrong:?}");
         }
     }
 }

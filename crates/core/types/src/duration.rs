@@ -31,7 +31,7 @@ pub fn parse_duration(text: &str) -> Result<Millis, String> {
 
 /// Formats a duration as Go does: `1h30m0s`, `500ms`, `0s`.
 #[must_use]
-pub fn go_duration(length: Millis) -> String {
+pub fn format_go_duration(length: Millis) -> String {
     let (seconds, millis) = (length.0 / 1_000, length.0 % 1_000);
     let (hours, minutes, rest) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
     if seconds == 0 && millis > 0 {

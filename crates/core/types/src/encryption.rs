@@ -51,7 +51,7 @@ impl EncryptionBackend {
 
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
-        [Self::Kernel, Self::UserSpace].into_iter().find(|one| *one as i32 == number)
+        [Self::Kernel, Self::UserSpace].into_iter().find(|item| *item as i32 == number)
     }
 }
 
@@ -69,7 +69,7 @@ pub struct NodeEncryption {
 
 /// The WireGuard settings that the managers send to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnEncryption {
+pub struct LocalEncryption {
     /// The generation that it should have a key for, and send with once its peers have theirs.
     pub generation: u32,
     /// UDP ports of the whole cluster.
@@ -78,7 +78,7 @@ pub struct OwnEncryption {
     pub keepalive: bool,
 }
 
-impl Default for OwnEncryption {
+impl Default for LocalEncryption {
     fn default() -> Self {
         Self { generation: 1, ports: limits::ENCRYPTION_PORTS_DEFAULT, keepalive: false }
     }

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::Claims;
+use crate::ResourceClaims;
 
 /// Generic resources of one node, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GenericResources {
     /// The count of every kind, including named ones.
     pub counts: BTreeMap<String, u64>,
-    pub named: Claims,
+    pub named: ResourceClaims,
 }
 
 impl GenericResources {
@@ -23,7 +23,7 @@ impl GenericResources {
     pub fn parse(entries: &[String]) -> Result<Self, String> {
         let mut found = Self::default();
         for entry in entries {
-            let wrong = |why: &str| format!("`{entry}`: {why}: write gpu=UUID or ssd=4");
+            let wrong = |reason: &str| format!("`{entry}`: {reason}: write gpu=UUID or ssd=4");
             let (kind, value) = entry.split_once('=').ok_or_else(|| wrong("has no value"))?;
             if kind.is_empty() || value.is_empty() {
                 return Err(wrong("has no kind or no value"));
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     fn parse(entries: &[&str]) -> Result<GenericResources, String> {
-        GenericResources::parse(&entries.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>())
+        GenericResources::parse(&entries.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>())
     }
 
     #[test]

@@ -74,7 +74,7 @@ typed_id!(/// Identity of a network.
     NetworkId);
 
 typed_id!(/// Identity of a secret or a config.
-    DataId);
+    SecretOrConfigId);
 typed_id!(/// Identity of a volume of the cluster; a name that is used again gets another one.
     VolumeId);
 

@@ -25,13 +25,13 @@ impl ImageName {
     /// # Errors
     /// Names the field `image` and says what would be right.
     pub fn parse(text: &str) -> Result<Self, Fault> {
-        Self::understand(text).ok_or_else(|| {
+        Self::try_parse(text).ok_or_else(|| {
             Fault::invalid("image", format!("`{text}` is not a valid image reference"))
                 .hint("write [registry/]name[:tag][@sha256:digest], the name in lower case")
         })
     }
 
-    fn understand(text: &str) -> Option<Self> {
+    fn try_parse(text: &str) -> Option<Self> {
         if text.len() > REFERENCE_BYTES_MAX {
             return None;
         }
@@ -69,7 +69,7 @@ impl ImageName {
 
     /// `true` if the reference, as it was written, begins with a registry's host.
     #[must_use]
-    pub fn is_written_with_registry(text: &str) -> bool {
+    pub fn has_explicit_registry(text: &str) -> bool {
         text.split_once('/').is_some_and(|(first, _)| looks_like_host(first))
     }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_says_it_all() {
+    fn a_digest_identifies_the_image() {
         for text in [format!("nginx@{}", digest()), format!("nginx:1@{}", digest())] {
             let name = ImageName::parse(&text).unwrap();
             assert_eq!(name.tagged(), None);

@@ -14,9 +14,9 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    Availability, DataId, EndpointMode, FailureAction, FileReference, MountKind, NodeRole,
-    PortProtocol, PublishMode, ReplicatedJob, RestartCondition, Runtime, Selinux, ServiceMode,
-    UpdateOrder,
+    Availability, EndpointMode, FailureAction, FileReference, MountKind, NodeRole, PortProtocol,
+    PublishMode, ReplicatedJob, RestartCondition, SecretOrConfigId, Selinux, ServiceMode,
+    TaskRuntime, UpdateOrder,
 };
 
 /// Docker omits fields that have their default value.
@@ -54,7 +54,7 @@ by_name! {
     PortProtocol: "protocol", "tcp, udp and sctp";
     PublishMode: "publish mode", "ingress and host";
     RestartCondition: "restart condition", "none, on-failure and any";
-    Runtime: "runtime", "container";
+    TaskRuntime: "runtime", "container";
     UpdateOrder: "order", "stop-first and start-first";
 }
 
@@ -83,19 +83,19 @@ pub(crate) mod nanos_given {
     use super::{Deserialize, Deserializer, Millis, Nanos, Serialize, Serializer, nanos};
 
     #[derive(Serialize, Deserialize)]
-    struct Length(#[serde(with = "nanos")] Nanos);
+    struct DurationJson(#[serde(with = "nanos")] Nanos);
 
     pub(crate) fn serialize<S: Serializer>(
         length: &Option<Millis>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        length.map(|length| Length(length.into())).serialize(serializer)
+        length.map(|length| DurationJson(length.into())).serialize(serializer)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Millis>, D::Error> {
-        let length = Option::<Length>::deserialize(deserializer)?;
+        let length = Option::<DurationJson>::deserialize(deserializer)?;
         Ok(length.map(|length| length.0.as_millis()))
     }
 }
@@ -122,15 +122,15 @@ macro_rules! references {
     ($module:ident, $id:literal, $name:literal) => {
         pub(crate) mod $module {
             use super::{
-                DataId, Deserialize, Deserializer, Error, File, FileReference, Serialize,
-                Serializer,
+                Deserialize, Deserializer, Error, FileReference, FileTarget, SecretOrConfigId,
+                Serialize, Serializer,
             };
 
             #[derive(Default, Serialize, Deserialize)]
             #[serde(default)]
             struct Reference {
                 #[serde(rename = "File", skip_serializing_if = "Option::is_none")]
-                file: Option<File>,
+                file: Option<FileTarget>,
                 #[serde(rename = $id)]
                 id: String,
                 #[serde(rename = $name)]
@@ -142,7 +142,7 @@ macro_rules! references {
                 serializer: S,
             ) -> Result<S::Ok, S::Error> {
                 serializer.collect_seq(list.iter().map(|one| Reference {
-                    file: Some(File::from(one)),
+                    file: Some(FileTarget::from(one)),
                     id: one.id.to_string(),
                     name: one.name.clone(),
                 }))
@@ -157,7 +157,7 @@ macro_rules! references {
                         let text = format!(concat!($id, " {:?} is not an identity"), one.id);
                         D::Error::custom(text)
                     };
-                    let id: DataId = one.id.parse().map_err(|_| wrong())?;
+                    let id: SecretOrConfigId = one.id.parse().map_err(|_| wrong())?;
                     let file = one.file.ok_or_else(|| {
                         D::Error::custom(concat!($name, ": a file with a name is needed"))
                     })?;
@@ -174,7 +174,7 @@ references!(configs, "ConfigID", "ConfigName");
 
 #[derive(Serialize, Deserialize)]
 #[serde(default)]
-struct File {
+struct FileTarget {
     #[serde(rename = "Name")]
     name: String,
     #[serde(rename = "UID")]
@@ -187,21 +187,21 @@ struct File {
     in_place: bool,
 }
 
-impl Default for File {
+impl Default for FileTarget {
     fn default() -> Self {
         Self { name: String::new(), uid: "0".into(), gid: "0".into(), mode: 0o444, in_place: false }
     }
 }
 
-impl From<&FileReference> for File {
-    fn from(one: &FileReference) -> Self {
-        let (name, uid, gid) = (one.target.clone(), one.uid.clone(), one.gid.clone());
-        Self { name, uid, gid, mode: one.mode, in_place: one.in_place }
+impl From<&FileReference> for FileTarget {
+    fn from(item: &FileReference) -> Self {
+        let (name, uid, gid) = (item.target.clone(), item.uid.clone(), item.gid.clone());
+        Self { name, uid, gid, mode: item.mode, in_place: item.in_place }
     }
 }
 
-impl File {
-    fn reference(self, id: DataId, name: String) -> FileReference {
+impl FileTarget {
+    fn reference(self, id: SecretOrConfigId, name: String) -> FileReference {
         let Self { name: target, uid, gid, mode, in_place } = self;
         FileReference { id, name, target, uid, gid, mode, in_place }
     }
@@ -216,9 +216,9 @@ pub(crate) struct Privileges {
     #[serde(rename = "SELinuxContext", skip_serializing_if = "Option::is_none")]
     selinux: Option<Selinux>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    seccomp: Option<Confinement>,
+    seccomp: Option<SecurityProfile>,
     #[serde(rename = "AppArmor", skip_serializing_if = "Option::is_none")]
-    apparmor: Option<Confinement>,
+    apparmor: Option<SecurityProfile>,
     no_new_privileges: bool,
 }
 
@@ -232,7 +232,7 @@ struct CredentialSpec {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Confinement {
+struct SecurityProfile {
     mode: String,
     /// Bytes in base64.
     #[serde(skip_serializing_if = "is_default")]
@@ -246,10 +246,13 @@ impl From<crate::Privileges> for Privileges {
         Self {
             credential_spec: None,
             selinux: (own.selinux != Selinux::default()).then_some(own.selinux),
-            seccomp: Some(Confinement { mode: own.seccomp_mode, profile })
-                .filter(|one| given(&one.mode)),
-            apparmor: Some(Confinement { mode: own.apparmor_mode, profile: own.apparmor_profile })
-                .filter(|one| given(&one.mode)),
+            seccomp: Some(SecurityProfile { mode: own.seccomp_mode, profile })
+                .filter(|item| given(&item.mode)),
+            apparmor: Some(SecurityProfile {
+                mode: own.apparmor_mode,
+                profile: own.apparmor_profile,
+            })
+            .filter(|item| given(&item.mode)),
             no_new_privileges: own.no_new_privileges,
         }
     }
@@ -330,15 +333,16 @@ pub(crate) mod preferences {
         list: &[String],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let one = |text: &String| Preference { spread: Spread { spread_descriptor: text.clone() } };
-        serializer.collect_seq(list.iter().map(one))
+        let item =
+            |text: &String| Preference { spread: Spread { spread_descriptor: text.clone() } };
+        serializer.collect_seq(list.iter().map(item))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<String>, D::Error> {
         let list = Vec::<Preference>::deserialize(deserializer)?;
-        Ok(list.into_iter().map(|one| one.spread.spread_descriptor).collect())
+        Ok(list.into_iter().map(|item| item.spread.spread_descriptor).collect())
     }
 }
 
@@ -382,30 +386,30 @@ pub(crate) mod generic_resources {
     ) -> Result<BTreeMap<String, u64>, D::Error> {
         let list = Vec::<Resource>::deserialize(deserializer)?;
         // Docker takes it, and never finds a node for it.
-        if let Some(named) = list.iter().find_map(|one| one.named_resource_spec.as_ref()) {
+        if let Some(named) = list.iter().find_map(|item| item.named_resource_spec.as_ref()) {
             let kind = &named.kind;
             return Err(serde::de::Error::custom(format!(
                 "GenericResources: reserve a number of {kind}, not one of them by its name"
             )));
         }
-        let one =
-            |one: Resource| (one.discrete_resource_spec.kind, one.discrete_resource_spec.value);
-        Ok(list.into_iter().map(one).collect())
+        let item =
+            |item: Resource| (item.discrete_resource_spec.kind, item.discrete_resource_spec.value);
+        Ok(list.into_iter().map(item).collect())
     }
 }
 
 /// A service mode as Docker writes it: one field per mode, of which one is set.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Modes {
+pub(crate) struct ServiceModeJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     replicated: Option<Replicated>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    global: Option<Plain>,
+    global: Option<EmptyObject>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replicated_job: Option<Job>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    global_job: Option<Plain>,
+    global_job: Option<EmptyObject>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -422,33 +426,33 @@ struct Job {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Plain {}
+struct EmptyObject {}
 
-impl From<ServiceMode> for Modes {
+impl From<ServiceMode> for ServiceModeJson {
     fn from(mode: ServiceMode) -> Self {
         let mut modes = Self::default();
         match mode {
             ServiceMode::Replicated(replicas) => {
                 modes.replicated = Some(Replicated { replicas: Some(replicas) });
             }
-            ServiceMode::Global => modes.global = Some(Plain {}),
+            ServiceMode::Global => modes.global = Some(EmptyObject {}),
             ServiceMode::ReplicatedJob(job) => {
                 modes.replicated_job = Some(Job {
                     max_concurrent: Some(job.max_concurrent),
                     total_completions: Some(job.total_completions),
                 });
             }
-            ServiceMode::GlobalJob => modes.global_job = Some(Plain {}),
+            ServiceMode::GlobalJob => modes.global_job = Some(EmptyObject {}),
         }
         modes
     }
 }
 
-impl TryFrom<Modes> for ServiceMode {
+impl TryFrom<ServiceModeJson> for ServiceMode {
     type Error = &'static str;
 
     /// Docker's defaults: one replica, and a job that runs all at once.
-    fn try_from(modes: Modes) -> Result<Self, &'static str> {
+    fn try_from(modes: ServiceModeJson) -> Result<Self, &'static str> {
         match (modes.replicated, modes.global, modes.replicated_job, modes.global_job) {
             (None, None, None, None) => Ok(Self::default()),
             (Some(replicated), None, None, None) => {

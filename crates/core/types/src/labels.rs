@@ -37,7 +37,7 @@ pub const WORKER_IMAGES: &str = "shoal.worker-images";
 
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readiness {
+pub enum StartCondition {
     /// One of its tasks runs.
     Started,
     /// All of its tasks run, which those with a health check do once they are healthy.
@@ -46,7 +46,7 @@ pub enum Readiness {
     Completed,
 }
 
-impl Readiness {
+impl StartCondition {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -71,7 +71,7 @@ impl Readiness {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dependency {
     pub service: String,
-    pub on: Readiness,
+    pub on: StartCondition,
 }
 
 impl ServiceSpec {
@@ -82,7 +82,10 @@ impl ServiceSpec {
     }
 
     /// The service names that a dependency may refer to. A service in the same stack comes first.
-    pub fn names_of<'a>(&self, dependency: &'a Dependency) -> impl Iterator<Item = String> + 'a {
+    pub fn dependency_candidates<'a>(
+        &self,
+        dependency: &'a Dependency,
+    ) -> impl Iterator<Item = String> + 'a {
         let stack = self.labels.get("com.docker.stack.namespace");
         let own = stack.map(|stack| format!("{stack}_{}", dependency.service));
         own.into_iter().chain([dependency.service.clone()])
@@ -125,7 +128,7 @@ impl ServiceSpec {
         (number.unwrap_or(limits::KEPT_FINISHED_DEFAULT), time)
     }
 
-    pub(crate) fn check_wishes(&self) -> Result<(), Fault> {
+    pub(crate) fn validate_shoal_labels(&self) -> Result<(), Fault> {
         let wrong = |label: &str, message: String| Fault::invalid(label, message);
         for (label, value) in &self.labels {
             match label.as_str() {
@@ -157,12 +160,12 @@ impl ServiceSpec {
                 _ => {}
             }
         }
-        self.check_isolation_stop()
+        self.validate_isolation_stop()
     }
 
-    fn check_isolation_stop(&self) -> Result<(), Fault> {
+    fn validate_isolation_stop(&self) -> Result<(), Fault> {
         let container = &self.task.container;
-        check_duration(&container.labels, ISOLATION_STOP)?;
+        validate_duration(&container.labels, ISOLATION_STOP)?;
         let Some(time) = container.isolation_stop() else { return Ok(()) };
         let (min, max) = (limits::ISOLATION_STOP_MIN, limits::ISOLATION_STOP_MAX);
         if time < min || time > max {
@@ -202,12 +205,12 @@ impl NodeSpec {
         duration(&self.labels, DRAIN_DEADLINE).unwrap_or(limits::DRAIN_DEADLINE_DEFAULT)
     }
 
-    pub(crate) fn check_wishes(&self) -> Result<(), Fault> {
+    pub(crate) fn validate_shoal_labels(&self) -> Result<(), Fault> {
         if let Some(value) = self.labels.get(BUILDER).filter(|value| value.parse::<bool>().is_err())
         {
             return Err(Fault::invalid(BUILDER, format!("`{value}`: write true or false")));
         }
-        check_duration(&self.labels, DRAIN_DEADLINE)
+        validate_duration(&self.labels, DRAIN_DEADLINE)
     }
 }
 
@@ -215,21 +218,21 @@ fn duration(labels: &Labels, label: &str) -> Option<Millis> {
     labels.get(label).and_then(|text| parse_duration(text).ok())
 }
 
-fn check_duration(labels: &Labels, label: &str) -> Result<(), Fault> {
+fn validate_duration(labels: &Labels, label: &str) -> Result<(), Fault> {
     let value = labels.get(label).map(|text| parse_duration(text)).transpose();
     value.map(drop).map_err(|message| Fault::invalid(label, message))
 }
 
 fn parse_dependencies(list: &str) -> Result<Vec<Dependency>, String> {
     let parts = list.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let one = |part: &str| {
+    let item = |part: &str| {
         let (service, on) = part.split_once(':').unwrap_or((part, ""));
-        let on = Readiness::from_name(on).ok_or_else(|| {
+        let on = StartCondition::from_name(on).ok_or_else(|| {
             format!("`{part}`: write started, healthy or completed after the colon")
         })?;
         Ok(Dependency { service: service.to_owned(), on })
     };
-    parts.map(one).collect()
+    parts.map(item).collect()
 }
 
 #[cfg(test)]
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_what_docker_has_no_fields_for() {
+    fn extension_labels_are_parsed() {
         let spec = with(
             &[
                 (DEPENDS_ON, "db, migrate:service_completed_successfully"),
@@ -254,10 +257,13 @@ mod tests {
             ],
             ServiceMode::Replicated(1),
         );
-        assert_eq!(spec.check_wishes(), Ok(()));
+        assert_eq!(spec.validate_shoal_labels(), Ok(()));
         let waits = spec.dependencies();
-        assert_eq!((waits[0].on, waits[1].on), (Readiness::Healthy, Readiness::Completed));
-        assert_eq!(spec.names_of(&waits[0]).collect::<Vec<_>>(), ["shop_db", "db"]);
+        assert_eq!(
+            (waits[0].on, waits[1].on),
+            (StartCondition::Healthy, StartCondition::Completed)
+        );
+        assert_eq!(spec.dependency_candidates(&waits[0]).collect::<Vec<_>>(), ["shop_db", "db"]);
         assert_eq!((spec.update_deadline(), spec.kept_finished()), (None, (3, None)));
         assert!(spec.is_stopped() && !spec.rebalances());
         let plain = with(&[], ServiceMode::Replicated(1));
@@ -265,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_without_sense_is_refused_by_its_label() {
+    fn errors_name_the_invalid_label() {
         for (label, value) in [
             (DEPENDS_ON, "db:ready"),
             (SCHEDULE, "daily"),
@@ -276,11 +282,16 @@ mod tests {
             (KEEP_FINISHED, "-1"),
             (KEEP_FINISHED_FOR, "a day"),
         ] {
-            let fault = with(&[(label, value)], ServiceMode::GlobalJob).check_wishes().unwrap_err();
+            let fault = with(&[(label, value)], ServiceMode::GlobalJob)
+                .validate_shoal_labels()
+                .unwrap_err();
             assert_eq!(fault.field, label);
         }
         let scheduled = with(&[(SCHEDULE, "@daily")], ServiceMode::Global);
-        assert!(scheduled.check_wishes().unwrap_err().message.contains("only jobs"));
-        assert_eq!(with(&[(SCHEDULE, "@daily")], ServiceMode::GlobalJob).check_wishes(), Ok(()));
+        assert!(scheduled.validate_shoal_labels().unwrap_err().message.contains("only jobs"));
+        assert_eq!(
+            with(&[(SCHEDULE, "@daily")], ServiceMode::GlobalJob).validate_shoal_labels(),
+            Ok(())
+        );
     }
 }

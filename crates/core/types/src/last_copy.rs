@@ -2,12 +2,12 @@
 //!
 //! Data goes only after its replacement has been read back and verified, or when a user names it.
 //! [`Deletion`] lists every occasion on which Shoal destroys volume data, a standby's copy, a
-//! backup or a Raft log. The functions that do the deleting take a [`Permit`], and only [`check`]
+//! backup or a Raft log. The functions that do the deleting take a [`DeletionPermit`], and only [`check`]
 //! issues one.
 
 use std::fmt;
 
-use crate::{ArrivalKind, NodeId, Volume};
+use crate::{HandoverKind, NodeId, Volume};
 
 /// An occasion for destroying data, with the evidence that the caller has.
 #[derive(Clone, Copy, Debug)]
@@ -56,11 +56,11 @@ pub enum Deletion<'a> {
 /// Proof that [`check`] allowed a deletion.
 #[derive(Debug)]
 #[must_use]
-pub struct Permit(());
+pub struct DeletionPermit(());
 
 /// The reason why data has to stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LastCopy {
+pub enum LastCopyError {
     Followed,
     Retained,
     Changed,
@@ -70,7 +70,7 @@ pub enum LastCopy {
     OnlyLog,
 }
 
-impl Permit {
+impl DeletionPermit {
     /// The permit for data that a user named, which the rule always allows.
     pub fn named_by_user() -> Self {
         Self(())
@@ -81,23 +81,25 @@ impl Permit {
 ///
 /// # Errors
 /// The data may be the last good copy.
-pub fn check(deletion: Deletion<'_>) -> Result<Permit, LastCopy> {
+pub fn check(deletion: Deletion<'_>) -> Result<DeletionPermit, LastCopyError> {
     match deletion {
-        Deletion::Prune { is_retained: true, .. } => Err(LastCopy::Retained),
-        Deletion::Prune { is_followed: true, .. } => Err(LastCopy::Followed),
-        Deletion::FormerPrimary { is_unchanged: false, .. } => Err(LastCopy::Changed),
+        Deletion::Prune { is_retained: true, .. } => Err(LastCopyError::Retained),
+        Deletion::Prune { is_followed: true, .. } => Err(LastCopyError::Followed),
+        Deletion::FormerPrimary { is_unchanged: false, .. } => Err(LastCopyError::Changed),
         Deletion::FormerPrimary { is_verified: false, .. }
-        | Deletion::ExpiredBackups { is_newer_verified: false } => Err(LastCopy::Unverified),
-        Deletion::FormerStandby { volume, .. } if volume.is_leased() && !volume.holder_is_whole => {
-            Err(LastCopy::NoOtherStandby)
+        | Deletion::ExpiredBackups { is_newer_verified: false } => Err(LastCopyError::Unverified),
+        Deletion::FormerStandby { volume, .. }
+            if volume.is_leased() && !volume.standby_is_complete =>
+        {
+            Err(LastCopyError::NoOtherStandby)
         }
         Deletion::FormerStandby { volume, node, generation }
             if !descends_from(volume, node, generation) =>
         {
-            Err(LastCopy::OtherData)
+            Err(LastCopyError::OtherData)
         }
-        Deletion::Sync { is_same_volume: false } => Err(LastCopy::OtherData),
-        Deletion::RaftLog { is_forced: false, is_replaced: false } => Err(LastCopy::OnlyLog),
+        Deletion::Sync { is_same_volume: false } => Err(LastCopyError::OtherData),
+        Deletion::RaftLog { is_forced: false, is_replaced: false } => Err(LastCopyError::OnlyLog),
         Deletion::NamedByUser
         | Deletion::Prune { .. }
         | Deletion::FormerPrimary { .. }
@@ -105,25 +107,25 @@ pub fn check(deletion: Deletion<'_>) -> Result<Permit, LastCopy> {
         | Deletion::IncompleteCopy
         | Deletion::Sync { .. }
         | Deletion::ExpiredBackups { .. }
-        | Deletion::RaftLog { .. } => Ok(Permit(())),
+        | Deletion::RaftLog { .. } => Ok(DeletionPermit(())),
     }
 }
 
 /// `true` if the primary's data is known to continue the data of `generation`. The record
 /// describes only the latest change of primary, and any earlier one may have been an empty start.
 fn descends_from(volume: &Volume, node: NodeId, generation: u64) -> bool {
-    match (volume.generation.checked_sub(generation), volume.arrival) {
+    match (volume.generation.checked_sub(generation), volume.handover) {
         (Some(0), _) => true,
-        (Some(1), Some(arrival)) => arrival.kind != ArrivalKind::Empty,
+        (Some(1), Some(arrival)) => arrival.kind != HandoverKind::Empty,
         // A move to this node failed, and the volume went back.
         (Some(2), Some(arrival)) => {
-            arrival.kind == ArrivalKind::Move && arrival.from == node && arrival.is_reverted
+            arrival.kind == HandoverKind::Move && arrival.from == node && arrival.is_reverted
         }
         _ => false,
     }
 }
 
-impl fmt::Display for LastCopy {
+impl fmt::Display for LastCopyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Followed => "a service uses the volume",
@@ -137,18 +139,18 @@ impl fmt::Display for LastCopy {
     }
 }
 
-impl std::error::Error for LastCopy {}
+impl std::error::Error for LastCopyError {}
 
 #[cfg(test)]
 mod tests {
     use base::{Id, Timestamp};
 
     use super::*;
-    use crate::{VolumeArrival, VolumeId};
+    use crate::{VolumeHandover, VolumeId};
 
     #[test]
     fn a_former_standby_keeps_its_copy_unless_the_primary_continues_it() {
-        use ArrivalKind::{Empty, Failover, Move};
+        use HandoverKind::{Empty, Failover, Move};
         let [me, other] = [1, 2].map(|number| NodeId(Id::from_u128(number).unwrap()));
         for (generation, kind, is_reverted, may_go) in [
             (5, Empty, false, true),
@@ -160,15 +162,15 @@ mod tests {
         ] {
             let mut volume = Volume::new(VolumeId(me.0), "data".into(), Timestamp(0));
             let arrival =
-                VolumeArrival { is_reverted, ..VolumeArrival::new(me, Timestamp(0), kind) };
+                VolumeHandover { is_reverted, ..VolumeHandover::new(me, Timestamp(0), kind) };
             volume.generation = 5;
-            volume.arrival = Some(arrival);
+            volume.handover = Some(arrival);
             let allowed = |volume: &Volume| {
                 check(Deletion::FormerStandby { volume, node: me, generation }).is_ok()
             };
             assert_eq!(allowed(&volume), may_go, "{generation} {kind:?}");
             volume.labels.insert("shoal.copies".into(), "1".into());
-            volume.holder = Some(other);
+            volume.standby = Some(other);
             assert!(!allowed(&volume), "the next standby has no copy yet");
         }
     }

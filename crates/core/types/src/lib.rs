@@ -1,122 +1,126 @@
 //! The domain model: services, tasks, nodes, networks, volumes and the cluster, with their specs,
 //! validation and limits.
 //!
-//! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::check`] needs no
+//! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::validate`] needs no
 //! further validation.
 
-mod absent;
 mod caller;
 mod capability;
-mod check;
 mod cluster;
 mod cluster_backup;
 mod constraint;
 mod container;
 mod container_id;
-mod data;
 mod device;
 mod duration;
 mod encryption;
+mod external_endpoint;
 mod fault;
-mod generic;
-mod guest;
+mod generic_resources;
 mod ids;
 mod image_name;
 mod json;
+pub mod labels;
 pub mod last_copy;
 pub mod limits;
 mod local_network;
 mod log_address;
 pub mod loss_bound;
 mod network;
+mod network_check;
 mod network_map;
 mod node;
-mod paths;
+mod omitted;
 mod port_mapping;
 mod random_name;
 pub mod retained;
 mod schedule;
+mod secret_or_config;
 mod security_options;
 mod service;
 mod shared_image;
 mod size;
 mod spec;
 mod task;
+mod validate;
 mod volume;
 mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
-pub mod wishes;
 
-pub use absent::Absent;
-pub use caller::{Caller, Right, Role, Via};
+pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
-pub use check::{
-    POOL_DEFAULT, POOL_MASK, check_address_pools, check_aliases, check_cluster_spec, check_data,
-    check_labels, check_local_network_spec, check_network_spec, check_node_spec, check_udp_ports,
-    check_volume_name, from_config,
-};
-pub use cluster::{Cluster, ClusterSpec, Restoration, Succession};
+pub use cluster::{CaRotation, Cluster, ClusterSpec, RestoreInfo};
 pub use cluster_backup::ClusterBackup;
-pub use constraint::{Comparison, Constraint, ConstraintKey, Matchable, Operator};
+pub use constraint::{
+    Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator, NodeAttributes,
+};
 pub use container::{
     BindOptions, ContainerSpec, DeviceMapping, DnsConfig, FileReference, Healthcheck, HostOptions,
-    ImageOptions, Mount, MountKind, Privileges, Secret, Selinux, TmpfsOptions, Ulimit,
+    ImageOptions, Mount, MountKind, Privileges, RedactedString, Selinux, TmpfsOptions, Ulimit,
     VolumeDriver, VolumeOptions,
 };
-pub use container_id::{container_id, container_id_of, endpoint_id, task_of_container};
-pub use data::{DataContent, DataFile, DataKind, DataSpec};
+pub use container_id::{container_id, container_id_for_name, endpoint_id, task_of_container};
 pub use device::DeviceRequest;
-pub use duration::{go_duration, parse_decimal, parse_duration};
+pub use duration::{format_go_duration, parse_decimal, parse_duration};
 pub use encryption::{
-    EncryptionBackend, NetworkKey, NetworkKeys, NodeEncryption, OwnEncryption, PeerEncryption,
+    EncryptionBackend, LocalEncryption, NetworkKey, NetworkKeys, NodeEncryption, PeerEncryption,
     encryption_port,
 };
+pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault};
-pub use generic::GenericResources;
-pub use guest::{Guest, is_servable_name};
-pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId, VolumeId};
+pub use generic_resources::GenericResources;
+pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};
-pub use log_address::{LogAddress, SHIPPING_DRIVERS};
+pub use log_address::{LogAddress, REMOTE_LOG_DRIVERS};
 pub use network::{
-    Attachment, Connection, Endpoint, EndpointMode, Family, HostPort, IpamPool, Network,
-    NetworkDriver, NetworkSpec, PortBinding, PortProtocol, PruneFilter, PublishMode, Subnet,
-    TaskNetwork, VirtualAddress, nets_overlap,
+    Attachment, EndpointMode, HostPort, IpFamily, IpamPool, Network, NetworkConnection,
+    NetworkDriver, NetworkSpec, PortBinding, PortProtocol, PruneFilter, PublishMode,
+    ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
 };
+pub use network_check::{BadPath, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
 pub use network_map::{
-    EndpointPart, NetworkMapUpdate, NetworkPart, OwnPart, PeerPart, PortPart, ServicePart,
+    EndpointPart, LocalNodePart, NetworkMapUpdate, NetworkPart, PeerPart, PortPart, ServicePart,
 };
 pub use node::{
-    Availability, Condition, ConditionCode, DataPath, ManagerStatus, Node, NodeDescription,
+    Availability, ConditionCode, DataPath, ManagerStatus, Node, NodeCondition, NodeDescription,
     NodeRole, NodeSpec, NodeState, NodeStatus, Platform,
 };
-pub use paths::{BadPath, NetworkCheck, PathCheck, PathTrouble, TunnelCheck};
+pub use omitted::OmittedFields;
 pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
 pub use schedule::Schedule;
-pub use service::{Balance, JobRun, Reason, Revision, Service, UpdateState, UpdateStatus};
+pub use secret_or_config::{
+    SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes,
+};
+pub use service::{JobRun, Rebalance, Revision, Service, ServiceReason, UpdateState, UpdateStatus};
 pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
 pub use size::parse_size;
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,
-    Resources, RestartCondition, RestartPolicy, Runtime, ServiceMode, ServiceSpec, TaskResources,
-    TaskSpec, UpdateConfig, UpdateOrder,
+    Resources, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskResources,
+    TaskRuntime, TaskSpec, UpdateConfig, UpdateOrder,
 };
-pub use task::{Claims, Slot, SlotKey, Tally, Task, TaskState, TaskStatus};
+pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, TaskStatus};
+pub use validate::{
+    POOL_DEFAULT, POOL_MASK, merge_config_network, validate_address_pools, validate_aliases,
+    validate_cluster_spec, validate_labels, validate_local_network_spec, validate_network_spec,
+    validate_node_spec, validate_secret_or_config, validate_udp_ports, validate_volume_name,
+};
 pub use volume::{
-    ArrivalKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, Scrub, Volume,
-    VolumeArrival, VolumePhase,
+    HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,
+    Volume, VolumeHandover, VolumePhase,
 };
 pub use volume_job::{
-    Attempts, BackupState, EmptyStart, Findings, JobOutcome, PruneResult, RepositoryId,
+    AttemptHistory, BackupState, EmptyStart, JobFindings, JobOutcome, PruneResult, RepositoryId,
     VerifyContainer, VerifyMount, VolumeAction, VolumeJob,
 };
-pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
+pub use volume_policy::{BackupPolicy, BackupRetention, VolumePolicy};
 
 /// An object's creation time, last change and versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Meta {
+pub struct ObjectMeta {
     pub created: base::Timestamp,
     pub updated: base::Timestamp,
     /// Raft index of the last change.

@@ -45,11 +45,11 @@ pub const BEAT_PERIOD_MAX: Millis = Millis::from_secs(1);
 pub const SUSPICION_PERIOD: Millis = Millis::from_secs(3);
 /// The longest that a stop is delayed for nodes that still route to the task. Suspected nodes are
 /// not waited for, so only live but overloaded nodes get near it.
-pub const DEPARTURE_WAIT_MAX: Millis = Millis::from_secs(10);
+pub const DRAIN_HOLD_MAX: Millis = Millis::from_secs(10);
 /// The longest wait for a stopping task's open connections.
 pub const DRAIN_LIMIT_DEFAULT: Millis = Millis::from_secs(5);
 /// The TTL, in seconds, of DNS records for tasks.
-pub const TASK_NAME_TTL: Millis = Millis::from_secs(1);
+pub const TASK_DNS_TTL: Millis = Millis::from_secs(1);
 /// Old Raft snapshots that a manager may keep. More would fill its disk.
 pub const SNAPSHOTS_KEPT_MAX: u64 = 100;
 /// Task history per slot: more makes every list slow.
@@ -81,7 +81,7 @@ pub const IMAGE_TRUST_LEVEL: u32 = 4;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
 /// Nodes that keep a copy of an image that is in no registry, so that it survives the loss of one.
-pub const IMAGE_KEEPERS: usize = 2;
+pub const IMAGE_REPLICAS: usize = 2;
 /// The first format level whose nodes send data to each other.
 pub const PEERS_LEVEL: u32 = 3;
 /// Volumes in the report of one node; it is sent up to once a second.
@@ -90,7 +90,7 @@ pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// record in Raft that the node alone asks for.
 pub const UNUSED_VOLUMES_PER_NODE_MAX: usize = 1_000;
 /// After a restore, no task is created or stopped for this long, unless all workers have reported.
-pub const SETTLING: Millis = Millis::from_secs(60);
+pub const RESTORE_SETTLE_TIME: Millis = Millis::from_secs(60);
 /// After a restore, a worker counts as down only after this long, since someone may have to give it
 /// the new address.
 pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
@@ -98,15 +98,15 @@ pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
 /// admit nodes that joined later, adopt their tasks, and follow volumes that have moved.
 pub const RESTORE_WINDOW: Millis = Millis::from_secs(6 * 3_600);
 /// Tasks that one node may report as unknown after a restore.
-pub const SURVIVORS_PER_NODE_MAX: usize = 10_000;
+pub const UNKNOWN_TASKS_PER_NODE_MAX: usize = 10_000;
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.
-pub const TALLY_TIMES_MAX: usize = 100;
+pub const RESTART_TIMES_MAX: usize = 100;
 /// Longest delay between restarts of a slot that keeps failing.
 pub const RESTART_BACKOFF_MAX: Millis = Millis::from_secs(300);
 /// How long a removed node's certificate stays revoked.
-pub const REMOVED_NODE_MEMORY: Millis = Millis::from_secs(10 * 365 * 86_400);
+pub const REMOVED_NODE_RETENTION: Millis = Millis::from_secs(10 * 365 * 86_400);
 
 /// Networks of one cluster: ten times the design figure of 1,000.
 pub const NETWORKS_MAX: usize = 10_000;
@@ -115,7 +115,7 @@ pub const LOCAL_NETWORKS_MAX: usize = 1_000;
 /// Networks that one container is on, those connected later included.
 pub const NETWORKS_PER_CONTAINER_MAX: usize = 128;
 /// Standalone containers of one node on cluster networks: as many as it has addresses for.
-pub const GUESTS_PER_NODE_MAX: usize = 4_096;
+pub const EXTERNAL_ENDPOINTS_PER_NODE_MAX: usize = 4_096;
 /// Names and aliases of a standalone container on all of its networks: every peer is told them.
 pub const NAMES_PER_CONTAINER_MAX: usize = 1_024;
 /// Networks of one service: as many interfaces as a container can sensibly have.
@@ -142,10 +142,10 @@ pub const MESH_PORT_MIN: u16 = 30_000;
 pub const MESH_PORT_MAX: u16 = 32_767;
 /// A freed address, dynamic port or VNI is not reused for this long, so that stale DNS records and
 /// flows can't reach a new owner.
-pub const REST_PERIOD: Millis = Millis::from_secs(60);
+pub const QUARANTINE_PERIOD: Millis = Millis::from_secs(60);
 /// The quarantine of an address when no other is free and the network can't grow. It is several
 /// times the DNS TTL. Lagging nodes extend it as usual.
-pub const REST_MIN: Millis = Millis::from_secs(10);
+pub const QUARANTINE_MIN: Millis = Millis::from_secs(10);
 
 /// Address pools that subnets are allocated from.
 pub const ADDRESS_POOLS_MAX: usize = 64;
@@ -153,7 +153,7 @@ pub const ADDRESS_POOLS_MAX: usize = 64;
 /// ends while it is. If the wait is restarted it may take twice as long, which is still less than a
 /// quarantine.
 pub const BEHIND_AFTER: Millis = Millis::from_secs(20);
-const _: () = assert!(2 * BEHIND_AFTER.0 < REST_PERIOD.0);
+const _: () = assert!(2 * BEHIND_AFTER.0 < QUARANTINE_PERIOD.0);
 
 /// A node whose clock differs from the managers' by more is flagged, and can't become the leader.
 pub const CLOCK_TOLERANCE: Millis = Millis::from_secs(10);
@@ -203,8 +203,8 @@ pub const FORMAT_LEVEL: u32 = 4;
 
 /// The total number of secrets and configs, and their total size. Every manager keeps them all in
 /// memory.
-pub const DATA_OBJECTS_MAX: usize = 10_000;
-pub const DATA_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const SECRETS_AND_CONFIGS_MAX: usize = 10_000;
+pub const SECRET_AND_CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Size of a container's log file, and how many are kept, unless its options say otherwise.
 pub const LOG_FILE_BYTES: u64 = 10 * 1024 * 1024;

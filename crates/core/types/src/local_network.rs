@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use base::Timestamp;
 use ipnet::IpNet;
 
-use crate::{Family, NetworkDriver, NetworkId, NetworkSpec, Subnet};
+use crate::{IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
 /// A network that exists only on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct LocalNetwork {
 pub mod local_option {
     pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
     pub const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
-    pub const BETWEEN: &str = "com.docker.network.bridge.enable_icc";
+    pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
     pub const PARENT: &str = "parent";
     pub const MACVLAN_MODE: &str = "macvlan_mode";
     pub const IPVLAN_MODE: &str = "ipvlan_mode";
@@ -61,7 +61,7 @@ impl LocalNetwork {
     }
 
     /// Reads a boolean option that defaults to on.
-    fn stands(&self, key: &str) -> bool {
+    fn is_enabled(&self, key: &str) -> bool {
         self.option(key) != Some("false")
     }
 
@@ -74,13 +74,13 @@ impl LocalNetwork {
     /// `true` if packets that leave through the host get the host's address.
     #[must_use]
     pub fn masquerades(&self) -> bool {
-        !self.spec.internal && self.stands(local_option::MASQUERADE)
+        !self.spec.internal && self.is_enabled(local_option::MASQUERADE)
     }
 
     /// `true` if its containers can reach each other.
     #[must_use]
-    pub fn connects_containers(&self) -> bool {
-        self.stands(local_option::BETWEEN)
+    pub fn allows_icc(&self) -> bool {
+        self.is_enabled(local_option::ENABLE_ICC)
     }
 
     /// The parent interface on the host.
@@ -111,7 +111,7 @@ impl LocalNetwork {
     }
 
     #[must_use]
-    pub fn subnet(&self, family: Family) -> Option<&Subnet> {
+    pub fn subnet(&self, family: IpFamily) -> Option<&Subnet> {
         self.subnets.iter().find(|subnet| subnet.family() == family)
     }
 
@@ -122,23 +122,23 @@ impl LocalNetwork {
 
     /// `true` if the address may be given to a container, provided that it is free.
     #[must_use]
-    pub fn may_hold(&self, address: IpAddr) -> bool {
-        self.subnet_of(address).is_some_and(|subnet| subnet.may_hold(address))
+    pub fn is_assignable(&self, address: IpAddr) -> bool {
+        self.subnet_of(address).is_some_and(|subnet| subnet.is_assignable(address))
             && self.reserved().all(|other| other != address)
     }
 
     /// The first address of a family that is not `taken`.
-    pub fn free(&self, family: Family, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    pub fn first_free(&self, family: IpFamily, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let subnet = self.subnet(family)?;
         (0..subnet.size().min(SEARCHED_MAX))
             .map(|offset| subnet.address_at(offset))
-            .find(|address| self.may_hold(*address) && !taken(*address))
+            .find(|address| self.is_assignable(*address) && !taken(*address))
     }
 
     /// The default gateway. There is none on an internal network, or with ipvlan in l3 mode, which
     /// routes through the link itself.
     #[must_use]
-    pub fn gateway(&self, family: Family) -> Option<IpAddr> {
+    pub fn gateway(&self, family: IpFamily) -> Option<IpAddr> {
         let routed = self.spec.driver == NetworkDriver::Ipvlan && self.mode() != "l2";
         let subnet = self.subnet(family).filter(|_| !self.spec.internal && !routed)?;
         Some(subnet.gateway)
@@ -164,14 +164,15 @@ mod tests {
         let aux = [("router".to_owned(), "10.1.0.3".parse().unwrap())].into();
         network.spec.ipam = vec![IpamPool { aux, ..IpamPool::default() }];
         let mut taken: Vec<IpAddr> = Vec::new();
-        while let Some(next) = network.free(Family::V4, |address| taken.contains(&address)) {
+        while let Some(next) = network.first_free(IpFamily::V4, |address| taken.contains(&address))
+        {
             taken.push(next);
         }
         let texts: Vec<String> = taken.iter().map(ToString::to_string).collect();
         assert_eq!(texts, ["10.1.0.2", "10.1.0.4", "10.1.0.5", "10.1.0.6"]);
-        assert_eq!(network.free(Family::V6, |_| false), None);
-        assert_eq!(network.gateway(Family::V4), "10.1.0.1".parse().ok());
+        assert_eq!(network.first_free(IpFamily::V6, |_| false), None);
+        assert_eq!(network.gateway(IpFamily::V4), "10.1.0.1".parse().ok());
         network.spec.internal = true;
-        assert_eq!((network.gateway(Family::V4), network.masquerades()), (None, false));
+        assert_eq!((network.gateway(IpFamily::V4), network.masquerades()), (None, false));
     }
 }

@@ -15,7 +15,7 @@ pub enum LogAddress {
 }
 
 /// Drivers that forward lines, in addition to keeping them for `logs`.
-pub const SHIPPING_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
+pub const REMOTE_LOG_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
 
 impl LogDriver {
     /// Bytes of one log file, and how many are kept.
@@ -33,7 +33,7 @@ impl LogDriver {
     /// option.
     pub fn address(&self) -> Result<Option<LogAddress>, Fault> {
         let (option, default, port) = match self.name.as_str() {
-            "journald" => return Ok(Some(LogAddress::Datagrams(JOURNAL.to_owned()))),
+            "journald" => return Ok(Some(LogAddress::Datagrams(JOURNALD_SOCKET.to_owned()))),
             "syslog" => ("syslog-address", "unixgram:///dev/log", "514"),
             "gelf" => ("gelf-address", "", "12201"),
             "fluentd" => ("fluentd-address", "127.0.0.1:24224", "24224"),
@@ -70,14 +70,14 @@ impl LogDriver {
 
     /// `true` if logs are sent to the receiver over TLS.
     #[must_use]
-    pub fn is_secured(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         let address = self.options.get("syslog-address").filter(|_| self.name == "syslog");
         address.is_some_and(|address| address.starts_with("tcp+tls://"))
     }
 }
 
 /// The socket for journald's native protocol.
-const JOURNAL: &str = "/run/systemd/journal/socket";
+const JOURNALD_SOCKET: &str = "/run/systemd/journal/socket";
 
 #[cfg(test)]
 mod tests {

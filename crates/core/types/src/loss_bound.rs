@@ -7,16 +7,16 @@
 
 use base::Millis;
 
-use crate::volume_policy::WORD;
+use crate::volume_policy::LEASE_PROMISE;
 
 /// When a primary must pause its tasks, by its own monotonic clock. `synced` is the moment of the
 /// last sync that the standby confirmed, and `asked` is when the primary sent the last request that
 /// the standby acknowledged. An acknowledgement allows a little more time even if syncs are late,
 /// because the standby then knows that it is behind.
 #[must_use]
-pub fn pause_at(max_loss: Millis, synced: Option<Millis>, asked: Millis) -> Millis {
+pub fn pause_at(max_loss: Millis, synced: Option<Millis>, requested: Millis) -> Millis {
     let after = |start: Millis, span: Millis| Millis(start.0 + span.0 - margin(span).0);
-    let by_answer = after(asked, answer_grace(max_loss));
+    let by_answer = after(requested, ack_grace(max_loss));
     synced.map_or(by_answer, |synced| after(synced, max_loss).max(by_answer))
 }
 
@@ -46,15 +46,15 @@ impl Outage {
         let until = |silence: Millis, span: Millis| {
             Millis(self.copy_age.0.saturating_add(span.0).saturating_sub(silence.0))
         };
-        let by_lease = until(self.standby_silence.min(self.manager_silence), WORD);
+        let by_lease = until(self.standby_silence.min(self.manager_silence), LEASE_PROMISE);
         let by_pause =
-            self.enforced.map(|limit| limit.max(until(self.standby_silence, answer_grace(limit))));
+            self.enforced.map(|limit| limit.max(until(self.standby_silence, ack_grace(limit))));
         by_pause.map_or(by_lease, |by_pause| by_pause.min(by_lease))
     }
 }
 
 /// Requests are a second apart, so a shorter grace would pause tasks between two acknowledgements.
-fn answer_grace(max_loss: Millis) -> Millis {
+fn ack_grace(max_loss: Millis) -> Millis {
     Millis((max_loss.0 / 6).max(1_700))
 }
 
@@ -75,12 +75,12 @@ mod tests {
         for max_loss in [3, 5, 15, 30, 600].map(Millis::from_secs) {
             for (standby, manager) in (0..40).flat_map(|a| (0..40).map(move |b| (a * 700, b * 900)))
             {
-                let asked = Millis(synced.0 + standby);
+                let requested = Millis(synced.0 + standby);
                 let killed = synced.0 + standby.max(manager) + LEASE.0;
-                let paused = pause_at(max_loss, Some(synced), asked).0;
+                let paused = pause_at(max_loss, Some(synced), requested).0;
                 let outage = Outage {
                     copy_age: Millis(now - synced.0),
-                    standby_silence: Millis(now - asked.0),
+                    standby_silence: Millis(now - requested.0),
                     manager_silence: Millis(now - synced.0 - manager),
                     enforced: Some(max_loss),
                 };
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn syncs_on_schedule_always_allow_a_failover() {
         for max_loss in [3, 5, 15, 30, 600].map(Millis::from_secs) {
-            let period = crate::VolumePolicy { max_loss, ..Default::default() }.round_period();
+            let period = crate::VolumePolicy { max_loss, ..Default::default() }.sync_period();
             let outage = Outage {
                 copy_age: Millis(60_000 + period.0 + 250),
                 standby_silence: Millis(60_000),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use crate::{Labels, Meta, NetworkId, PortSpec, has_labels, limits};
+use crate::{Labels, NetworkId, ObjectMeta, PortSpec, has_labels, limits};
 
 /// Desired properties of a network, as a user sets them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl NetworkSpec {
     pub const ENCRYPTED: &str = "encrypted";
     /// Docker's option for direct server return. It has no effect, since replies never pass a load
     /// balancer here.
-    pub const DIRECT: &str = "dsr";
+    pub const DSR: &str = "dsr";
     /// The option that lets subnets overlap with other networks that also set it.
     pub const OVERLAP: &str = "overlap";
 
@@ -70,54 +70,54 @@ impl NetworkSpec {
     /// alone, as Docker does, or with a value that means yes.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.says(Self::ENCRYPTED)
+        self.is_option_set(Self::ENCRYPTED)
     }
 
     /// `true` if the requested subnets may be those of another network that allows the same: no
     /// container is on both.
     #[must_use]
     pub fn may_overlap(&self) -> bool {
-        self.says(Self::OVERLAP)
+        self.is_option_set(Self::OVERLAP)
     }
 
-    fn says(&self, option: &str) -> bool {
+    fn is_option_set(&self, option: &str) -> bool {
         self.options.get(option).is_some_and(|value| ["", "true", "1"].contains(&&**value))
     }
 
     /// The encapsulation overhead in bytes, for an underlay of the given address family.
     #[must_use]
-    pub fn overhead(&self, underlay: Family) -> u32 {
+    pub fn overhead(&self, underlay: IpFamily) -> u32 {
         match (self.is_encrypted(), underlay) {
             (true, _) => limits::ENCRYPTED_OVERHEAD,
-            (false, Family::V4) => limits::VXLAN_OVERHEAD_V4,
-            (false, Family::V6) => limits::VXLAN_OVERHEAD_V6,
+            (false, IpFamily::V4) => limits::VXLAN_OVERHEAD_V4,
+            (false, IpFamily::V6) => limits::VXLAN_OVERHEAD_V6,
         }
     }
 
     /// `true` if the network is to have subnets of this family.
     #[must_use]
-    pub fn wants(&self, family: Family) -> bool {
+    pub fn has_family(&self, family: IpFamily) -> bool {
         match family {
-            Family::V4 => self.ipv4,
-            Family::V6 => self.ipv6 || self.ingress,
+            IpFamily::V4 => self.ipv4,
+            IpFamily::V6 => self.ipv6 || self.ingress,
         }
     }
 
     /// The subnets asked for of one family.
-    pub fn pools_of(&self, family: Family) -> impl Iterator<Item = &IpamPool> {
+    pub fn pools_of(&self, family: IpFamily) -> impl Iterator<Item = &IpamPool> {
         let of =
-            move |pool: &&IpamPool| pool.subnet.is_some_and(|net| Family::of_net(net) == family);
+            move |pool: &&IpamPool| pool.subnet.is_some_and(|net| IpFamily::of_net(net) == family);
         self.ipam.iter().filter(of)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
+pub enum IpFamily {
     V4 = 4,
     V6 = 6,
 }
 
-impl Family {
+impl IpFamily {
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
     #[must_use]
@@ -162,7 +162,7 @@ impl NetworkDriver {
 
     /// `true` if each node creates the network locally, with its own subnets and addresses.
     #[must_use]
-    pub const fn is_of_nodes(self) -> bool {
+    pub const fn is_per_node(self) -> bool {
         matches!(self, Self::Bridge | Self::Macvlan | Self::Ipvlan)
     }
 
@@ -223,8 +223,8 @@ impl Subnet {
     }
 
     #[must_use]
-    pub const fn family(&self) -> Family {
-        Family::of_net(self.net)
+    pub const fn family(&self) -> IpFamily {
+        IpFamily::of_net(self.net)
     }
 
     /// Returns the range that addresses are allocated from.
@@ -253,18 +253,18 @@ impl Subnet {
         if !pool.contains(&address) {
             return None;
         }
-        u64::try_from(number_of(address) - number_of(pool.network())).ok()
+        u64::try_from(address_to_u128(address) - address_to_u128(pool.network())).ok()
     }
 
     /// `true` if the address can be allocated: it is inside the subnet, and neither the gateway nor
     /// one of the ends. The first address of an IPv6 subnet belongs to its routers (RFC 4291,
     /// 2.6.1), the last one of an IPv4 subnet is its broadcast address.
     #[must_use]
-    pub fn may_hold(&self, address: IpAddr) -> bool {
+    pub fn is_assignable(&self, address: IpAddr) -> bool {
         self.net.contains(&address)
             && address != self.gateway
             && address != self.net.network()
-            && (self.family() == Family::V6 || address != self.net.broadcast())
+            && (self.family() == IpFamily::V6 || address != self.net.broadcast())
     }
 }
 
@@ -274,7 +274,7 @@ pub fn nets_overlap(a: IpNet, b: IpNet) -> bool {
     a.contains(&b) || b.contains(&a)
 }
 
-fn number_of(address: IpAddr) -> u128 {
+fn address_to_u128(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u128::from(v4.to_bits()),
         IpAddr::V6(v6) => v6.to_bits(),
@@ -292,7 +292,7 @@ fn address_at(net: IpNet, offset: u64) -> IpAddr {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
     pub id: NetworkId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: Arc<NetworkSpec>,
     /// VXLAN network identifier, 24 bits; zero until given.
     pub vni: u32,
@@ -306,7 +306,7 @@ impl Network {
     /// Tasks may be attached: the VNI and subnets are given, or its nodes choose them.
     #[must_use]
     pub fn is_allocated(&self) -> bool {
-        self.spec.driver.is_of_nodes() || (self.vni != 0 && !self.subnets.is_empty())
+        self.spec.driver.is_per_node() || (self.vni != 0 && !self.subnets.is_empty())
     }
 
     /// The subnet that an address lies in.
@@ -328,14 +328,14 @@ pub struct Attachment {
 impl Attachment {
     /// `true` if it is on the network of `asked` and has every address that `asked` names.
     #[must_use]
-    pub fn grants(&self, asked: &Self) -> bool {
-        self.network == asked.network
-            && asked.addresses().all(|address| self.addresses().any(|own| own == address))
+    pub fn satisfies(&self, requested: &Self) -> bool {
+        self.network == requested.network
+            && requested.addresses().all(|address| self.addresses().any(|own| own == address))
     }
 
     /// An attachment to a predefined network, where the cluster allocates no addresses.
     #[must_use]
-    pub const fn bare(network: NetworkId) -> Self {
+    pub const fn without_addresses(network: NetworkId) -> Self {
         Self { network, v4: None, v6: None }
     }
 
@@ -459,7 +459,7 @@ pub struct PortBinding {
 impl PortBinding {
     /// `true` if the two can't be bound at the same time.
     #[must_use]
-    pub fn meets(&self, other: &Self) -> bool {
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         (self.protocol, self.port) == (other.protocol, other.port)
             && (self.address.is_none() || other.address.is_none() || self.address == other.address)
     }
@@ -470,14 +470,14 @@ pub type VirtualAddress = Attachment;
 
 /// Virtual addresses and ports allocated to a service, with the dynamic ports filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct ServiceEndpoint {
     /// In the order of the service's networks.
     pub vips: Vec<VirtualAddress>,
     /// In the order of the spec; a dynamic port of mode host stays zero, for each node chooses one.
     pub ports: Vec<PortSpec>,
 }
 
-impl Endpoint {
+impl ServiceEndpoint {
     /// Its virtual addresses on one network.
     #[must_use]
     pub fn vip(&self, network: NetworkId) -> Option<&VirtualAddress> {
@@ -498,7 +498,7 @@ pub struct TaskNetwork {
     /// Its address on the ingress network, when its service publishes a port by the mesh.
     pub mesh: Option<Attachment>,
     /// Networks that were connected while the task ran, in that order.
-    pub connected: Vec<Connection>,
+    pub connected: Vec<NetworkConnection>,
 }
 
 impl TaskNetwork {
@@ -510,21 +510,21 @@ impl TaskNetwork {
 
     /// The task's connection to a network that was added while it ran.
     #[must_use]
-    pub fn connection(&self, network: NetworkId) -> Option<&Connection> {
+    pub fn connection(&self, network: NetworkId) -> Option<&NetworkConnection> {
         self.connected.iter().find(|connection| connection.attachment.network == network)
     }
 
     /// Drops everything on a network that was removed.
-    pub fn forget(&mut self, network: NetworkId) {
-        self.attachments.retain(|one| one.network != network);
-        self.mesh = self.mesh.filter(|one| one.network != network);
+    pub fn remove_network(&mut self, network: NetworkId) {
+        self.attachments.retain(|item| item.network != network);
+        self.mesh = self.mesh.filter(|item| item.network != network);
         self.connected.retain(|connection| connection.attachment.network != network);
     }
 }
 
 /// A running task's attachment to a network that is not in its service's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Connection {
+pub struct NetworkConnection {
     pub attachment: Attachment,
     /// Further names of the task there.
     pub aliases: Vec<String>,
@@ -555,7 +555,7 @@ pub struct PruneFilter {
 impl PruneFilter {
     /// `true` if an unused network with these labels and this creation time should be removed.
     #[must_use]
-    pub fn takes(&self, labels: &Labels, created: base::Timestamp) -> bool {
+    pub fn matches(&self, labels: &Labels, created: base::Timestamp) -> bool {
         (self.until == base::Timestamp::ZERO || created < self.until)
             && has_labels(labels, &self.labels)
             && (self.not_labels.is_empty() || !has_labels(labels, &self.not_labels))

@@ -11,7 +11,7 @@ use crate::{EncryptionBackend, NetworkId, NodeId};
 
 /// What is wrong with a path between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PathTrouble {
+pub enum PathProblem {
     /// No probe gets a reply.
     Silent,
     /// Probes of this size get no reply, but smaller ones do.
@@ -24,7 +24,7 @@ pub struct BadPath {
     pub network: NetworkId,
     /// The peer.
     pub node: NodeId,
-    pub trouble: PathTrouble,
+    pub problem: PathProblem,
 }
 
 /// Findings of a node that checked one network.
@@ -36,7 +36,7 @@ pub struct NetworkCheck {
     /// To each peer that it knows.
     pub paths: Vec<PathCheck>,
     /// Addresses that sent packets for this network but are not peers.
-    pub strangers: Vec<IpAddr>,
+    pub unknown_senders: Vec<IpAddr>,
 }
 
 /// Measurements that a node made of one path.
@@ -49,9 +49,9 @@ pub struct PathCheck {
     /// The mean of the answered ones.
     pub round_trip_us: u64,
     /// Bytes of the largest packet that should pass.
-    pub wanted: u32,
+    pub wanted_mtu: u32,
     /// The largest packet that got through, or zero.
-    pub passes: u32,
+    pub measured_mtu: u32,
     /// On an encrypted network.
     pub tunnel: Option<TunnelCheck>,
 }
@@ -70,7 +70,7 @@ pub struct TunnelCheck {
     /// Packets of and to this peer, by cause.
     pub drops: BTreeMap<String, u64>,
     /// Fault of the tunnel that the node reports; empty: none that it knows of.
-    pub trouble: String,
+    pub problem: String,
 }
 
 impl PathCheck {

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use crate::{
-    EndpointMode, NetworkDriver, NetworkId, NodeId, OwnEncryption, PeerEncryption, PortSpec,
+    EndpointMode, LocalEncryption, NetworkDriver, NetworkId, NodeId, PeerEncryption, PortSpec,
     ServiceId, TaskId,
 };
 
@@ -34,13 +34,13 @@ pub struct NetworkPart {
 
 /// The receiving node, as the cluster sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnPart {
+pub struct LocalNodePart {
     pub node: NodeId,
     /// Small number, unique among nodes.
     pub number: u32,
     /// UDP port of VXLAN, of the whole cluster.
     pub data_path_port: u16,
-    pub encryption: OwnEncryption,
+    pub encryption: LocalEncryption,
 }
 
 /// Another node on the network. The receiving node is never listed.
@@ -106,7 +106,7 @@ pub struct NetworkMapUpdate {
     /// Raft index that the node is up to with this update.
     pub index: u64,
     /// In every full update, and when it changes.
-    pub own: Option<OwnPart>,
+    pub own: Option<LocalNodePart>,
     pub networks: Vec<NetworkPart>,
     pub removed_networks: Vec<NetworkId>,
     pub peers: Vec<PeerPart>,
@@ -159,21 +159,21 @@ impl NetworkMapUpdate {
         self.services.retain(|part| !gone.contains(&part.network));
         self.endpoints.retain(|part| !gone.contains(&part.network));
         let (networks, removed) = (&mut self.networks, &mut self.removed_networks);
-        join(networks, removed, (later.networks, later.removed_networks), |part| part.id);
+        merge_parts(networks, removed, (later.networks, later.removed_networks), |part| part.id);
         let (peers, removed) = (&mut self.peers, &mut self.removed_peers);
         let key = |part: &PeerPart| (part.network, part.node);
-        join(peers, removed, (later.peers, later.removed_peers), key);
+        merge_parts(peers, removed, (later.peers, later.removed_peers), key);
         let (services, removed) = (&mut self.services, &mut self.removed_services);
         let key = |part: &ServicePart| (part.network, part.service);
-        join(services, removed, (later.services, later.removed_services), key);
+        merge_parts(services, removed, (later.services, later.removed_services), key);
         let (endpoints, removed) = (&mut self.endpoints, &mut self.removed_endpoints);
         let key = |part: &EndpointPart| (part.network, part.task);
-        join(endpoints, removed, (later.endpoints, later.removed_endpoints), key);
+        merge_parts(endpoints, removed, (later.endpoints, later.removed_endpoints), key);
     }
 }
 
 /// Later parts replace earlier ones, and parts that are removed later are dropped.
-fn join<K: Ord + Copy, P>(
+fn merge_parts<K: Ord + Copy, P>(
     parts: &mut Vec<P>,
     removed: &mut Vec<K>,
     (later, gone): (Vec<P>, Vec<K>),
@@ -187,7 +187,7 @@ fn join<K: Ord + Copy, P>(
 
 #[cfg(test)]
 mod tests {
-    use base::{Id, IdSource};
+    use base::{Id, IdGenerator};
 
     use super::*;
 
@@ -251,27 +251,27 @@ mod tests {
     }
 
     /// An update that managers could send to a node that knows `known`.
-    fn next(known: &KnownParts, random: &mut IdSource, index: u64) -> NetworkMapUpdate {
+    fn next(known: &KnownParts, random: &mut IdGenerator, index: u64) -> NetworkMapUpdate {
         let mut update = NetworkMapUpdate { index, ..NetworkMapUpdate::default() };
-        update.full = random.below(20) == 0;
+        update.full = random.random_below(20) == 0;
         for number in 0..3 {
             let network_id: NetworkId = id(number);
             let was = !update.full && known.networks.contains_key(&network_id);
-            if was && random.below(4) == 0 {
+            if was && random.random_below(4) == 0 {
                 update.removed_networks.push(network_id);
             }
             let is = was && !update.removed_networks.contains(&network_id);
-            if random.below(3) == 0 {
+            if random.random_below(3) == 0 {
                 update.networks.push(network(network_id, index as u32));
             } else if !is {
                 continue;
             }
             for task in 0..4 {
                 let key = (network_id, id(task));
-                if is && known.endpoints.contains_key(&key) && random.below(3) == 0 {
+                if is && known.endpoints.contains_key(&key) && random.random_below(3) == 0 {
                     update.removed_endpoints.push(key);
                 }
-                if random.below(3) == 0 {
+                if random.random_below(3) == 0 {
                     update.endpoints.push(endpoint(network_id, id(task), index as u32));
                 }
             }
@@ -280,16 +280,16 @@ mod tests {
     }
 
     #[test]
-    fn updates_that_are_joined_do_what_they_do_in_turn() {
-        let mut random = IdSource::new(4);
+    fn merged_updates_equal_sequential_updates() {
+        let mut random = IdGenerator::new(4);
         for _ in 0..2_000 {
             let mut known = KnownParts::default();
-            for index in 0..random.below(5) {
+            for index in 0..random.random_below(5) {
                 let update = next(&known, &mut random, index);
                 known.take(&update);
             }
             let (mut at_once, mut joined) = (known.clone(), None::<NetworkMapUpdate>);
-            for index in 10..13 + random.below(4) {
+            for index in 10..13 + random.random_below(4) {
                 let update = next(&known, &mut random, index);
                 known.take(&update);
                 match &mut joined {

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_default;
-use crate::{Claims, Labels, Meta, NodeEncryption, NodeId, PortBinding, Resources};
+use crate::{Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeRole {
@@ -118,7 +118,7 @@ pub struct Platform {
 impl Platform {
     /// Maps the kernel's architecture names to Docker's.
     #[must_use]
-    pub fn normal_architecture(name: &str) -> &str {
+    pub fn normalize_architecture(name: &str) -> &str {
         match name {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -130,16 +130,16 @@ impl Platform {
 
     /// The number of a variant, which for 32-bit arm the kernel's name says: 7 of `armv7l`.
     fn variant_number(&self) -> Option<u32> {
-        let said =
+        let output =
             self.variant.strip_prefix('v').or_else(|| self.architecture.strip_prefix("armv"));
-        said?.chars().next()?.to_digit(10)
+        output?.chars().next()?.to_digit(10)
     }
 
     /// An empty field in `wanted` matches anything.
     #[must_use]
-    pub fn fits(&self, wanted: &Self) -> bool {
+    pub fn matches(&self, wanted: &Self) -> bool {
         let same = |a: &str, b: &str| {
-            b.is_empty() || Self::normal_architecture(a) == Self::normal_architecture(b)
+            b.is_empty() || Self::normalize_architecture(a) == Self::normalize_architecture(b)
         };
         let variant = match (self.variant_number(), wanted.variant_number()) {
             (Some(own), Some(wanted)) => own >= wanted,
@@ -163,7 +163,7 @@ pub struct NodeDescription {
     /// Names of devices that its drivers describe, sorted.
     pub devices: Vec<String>,
     /// Resources that have names; `resources` counts them too.
-    pub named: Claims,
+    pub named: ResourceClaims,
     /// A digest of the CAs that the node trusts. Empty for older versions, which don't report it.
     pub trust: String,
     /// The highest format level that its version supports. Zero before level 3.
@@ -173,7 +173,7 @@ pub struct NodeDescription {
 impl NodeDescription {
     /// Returns the part of the description that managers at format `level` can store.
     #[must_use]
-    pub fn fitted(mut self, level: u32) -> Self {
+    pub fn downgraded_to(mut self, level: u32) -> Self {
         if level < 2 {
             self.devices.clear();
             self.named.clear();
@@ -209,7 +209,7 @@ pub struct NodeStatus {
     /// Address that the managers see.
     pub address: String,
     /// One per code, by code.
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<NodeCondition>,
     /// When the state was reached, in store time; `apply` sets it, whatever a change says.
     pub since: Timestamp,
 }
@@ -266,7 +266,7 @@ impl ConditionCode {
 
 /// A problem on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Condition {
+pub struct NodeCondition {
     pub code: ConditionCode,
     /// For people, such as `clock 12 s ahead`.
     pub message: String,
@@ -274,7 +274,7 @@ pub struct Condition {
     pub ports: Vec<PortBinding>,
 }
 
-impl Condition {
+impl NodeCondition {
     /// Creates a condition without a list of ports.
     #[must_use]
     pub fn new(code: ConditionCode, message: impl Into<String>) -> Self {
@@ -294,7 +294,7 @@ pub struct ManagerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub id: NodeId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: NodeSpec,
     pub description: NodeDescription,
     pub status: NodeStatus,
@@ -313,7 +313,7 @@ impl Node {
     pub fn new(id: NodeId, role: NodeRole, certificate_expires: Timestamp) -> Self {
         Self {
             id,
-            meta: Meta::default(),
+            meta: ObjectMeta::default(),
             spec: NodeSpec { role, ..NodeSpec::default() },
             description: NodeDescription::default(),
             status: NodeStatus::default(),
@@ -336,14 +336,14 @@ impl Node {
     }
 
     /// Replaces the status. `since` only changes when the state does.
-    pub fn take_status(&mut self, status: &NodeStatus, at: Timestamp) {
+    pub fn set_status(&mut self, status: &NodeStatus, at: Timestamp) {
         let since = if self.status.state == status.state { self.status.since } else { at };
         self.status = NodeStatus { since, ..status.clone() };
     }
 
     /// `true` if the node may be given new tasks.
     #[must_use]
-    pub fn takes_tasks(&self) -> bool {
+    pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }
 

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::json::{is_default, nanos};
 use crate::{
     ContainerSpec, LogDriver, NetworkAttachment, Placement, Resources, RestartCondition,
-    RestartPolicy, Runtime, TaskResources, TaskSpec,
+    RestartPolicy, TaskResources, TaskRuntime, TaskSpec,
 };
 
 /// One bit for each omitted part of a task template. The bits are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Absent(pub u32);
+pub struct OmittedFields(pub u32);
 
-impl Absent {
+impl OmittedFields {
     const RESOURCES: u32 = 1;
     const LIMITS: u32 = 1 << 1;
     const RESERVATIONS: u32 = 1 << 2;
@@ -52,12 +52,12 @@ impl Absent {
 /// `TaskTemplate` in Docker's JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Template {
+pub(crate) struct TaskTemplateJson {
     container_spec: ContainerSpec,
     #[serde(skip_serializing_if = "Option::is_none")]
-    resources: Option<Amounts>,
+    resources: Option<ResourcesJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    restart_policy: Option<Policy>,
+    restart_policy: Option<RestartPolicyJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     placement: Option<Placement>,
     #[serde(skip_serializing_if = "is_default")]
@@ -65,12 +65,12 @@ pub(crate) struct Template {
     #[serde(skip_serializing_if = "Option::is_none")]
     log_driver: Option<LogDriver>,
     force_update: u64,
-    runtime: Runtime,
+    runtime: TaskRuntime,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Amounts {
+struct ResourcesJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     limits: Option<Resources>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,30 +84,30 @@ struct Amounts {
 /// As in Docker, the condition and the number of attempts are always present.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Policy {
+struct RestartPolicyJson {
     condition: RestartCondition,
     #[serde(skip_serializing_if = "Option::is_none")]
-    delay: Option<Length>,
+    delay: Option<DurationJson>,
     max_attempts: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    window: Option<Length>,
+    window: Option<DurationJson>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
-struct Length(#[serde(with = "nanos")] Nanos);
+struct DurationJson(#[serde(with = "nanos")] Nanos);
 
-impl From<Template> for TaskSpec {
-    fn from(given: Template) -> Self {
-        let mut absent = Absent::default();
-        let amounts = absent.take(Absent::RESOURCES, given.resources);
+impl From<TaskTemplateJson> for TaskSpec {
+    fn from(given: TaskTemplateJson) -> Self {
+        let mut absent = OmittedFields::default();
+        let amounts = absent.take(OmittedFields::RESOURCES, given.resources);
         let resources = TaskResources {
-            limits: absent.take(Absent::LIMITS, amounts.limits),
-            reservations: absent.take(Absent::RESERVATIONS, amounts.reservations),
+            limits: absent.take(OmittedFields::LIMITS, amounts.limits),
+            reservations: absent.take(OmittedFields::RESERVATIONS, amounts.reservations),
             swap_bytes: amounts.swap_bytes,
             memory_swappiness: amounts.memory_swappiness,
         };
-        let policy = absent.take(Absent::RESTART, given.restart_policy);
-        let mut length = |part: u32, given: Option<Length>, default: Nanos| {
+        let policy = absent.take(OmittedFields::RESTART, given.restart_policy);
+        let mut length = |part: u32, given: Option<DurationJson>, default: Nanos| {
             let given = given.map(|length| length.0);
             if given.is_none() {
                 absent.0 |= part;
@@ -117,11 +117,11 @@ impl From<Template> for TaskSpec {
         let defaults = RestartPolicy::default();
         let restart = RestartPolicy {
             condition: policy.condition,
-            delay: length(Absent::RESTART_DELAY, policy.delay, defaults.delay),
+            delay: length(OmittedFields::RESTART_DELAY, policy.delay, defaults.delay),
             max_attempts: policy.max_attempts,
-            window: length(Absent::RESTART_WINDOW, policy.window, defaults.window),
+            window: length(OmittedFields::RESTART_WINDOW, policy.window, defaults.window),
         };
-        let placement = absent.take(Absent::PLACEMENT, given.placement);
+        let placement = absent.take(OmittedFields::PLACEMENT, given.placement);
         Self {
             container: given.container_spec,
             resources,
@@ -136,30 +136,30 @@ impl From<Template> for TaskSpec {
     }
 }
 
-impl From<TaskSpec> for Template {
+impl From<TaskSpec> for TaskTemplateJson {
     fn from(spec: TaskSpec) -> Self {
         let absent = spec.absent;
-        let amounts = Amounts {
-            limits: absent.show(Absent::LIMITS, spec.resources.limits),
-            reservations: absent.show(Absent::RESERVATIONS, spec.resources.reservations),
+        let amounts = ResourcesJson {
+            limits: absent.show(OmittedFields::LIMITS, spec.resources.limits),
+            reservations: absent.show(OmittedFields::RESERVATIONS, spec.resources.reservations),
             swap_bytes: spec.resources.swap_bytes,
             memory_swappiness: spec.resources.memory_swappiness,
         };
         let defaults = RestartPolicy::default();
         let length = |part: u32, length: Nanos, default: Nanos| {
-            (absent.0 & part == 0 || length != default).then_some(Length(length))
+            (absent.0 & part == 0 || length != default).then_some(DurationJson(length))
         };
-        let policy = Policy {
+        let policy = RestartPolicyJson {
             condition: spec.restart.condition,
-            delay: length(Absent::RESTART_DELAY, spec.restart.delay, defaults.delay),
+            delay: length(OmittedFields::RESTART_DELAY, spec.restart.delay, defaults.delay),
             max_attempts: spec.restart.max_attempts,
-            window: length(Absent::RESTART_WINDOW, spec.restart.window, defaults.window),
+            window: length(OmittedFields::RESTART_WINDOW, spec.restart.window, defaults.window),
         };
         Self {
             container_spec: spec.container,
-            resources: absent.show(Absent::RESOURCES, amounts),
-            restart_policy: absent.show(Absent::RESTART, policy),
-            placement: absent.show(Absent::PLACEMENT, spec.placement),
+            resources: absent.show(OmittedFields::RESOURCES, amounts),
+            restart_policy: absent.show(OmittedFields::RESTART, policy),
+            placement: absent.show(OmittedFields::PLACEMENT, spec.placement),
             networks: spec.networks,
             log_driver: spec.log_driver,
             force_update: spec.force_update,

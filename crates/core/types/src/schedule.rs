@@ -31,7 +31,7 @@ impl Schedule {
         let zone = TimeZone::get(zone).map_err(|_| {
             format!("`{zone}` is not a time zone: write for example Europe/Berlin or UTC")
         })?;
-        let words = WORDS.iter().find(|(word, _)| text.trim().eq_ignore_ascii_case(word));
+        let words = SHORTCUTS.iter().find(|(word, _)| text.trim().eq_ignore_ascii_case(word));
         let fields: Vec<&str> =
             words.map_or(text, |(_, fields)| fields).split_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields.as_slice() else {
@@ -40,14 +40,14 @@ impl Schedule {
                 fields.len()
             ));
         };
-        let mut weekdays = set(weekday, (0, 7), DAYS, "weekday")?;
+        let mut weekdays = parse_field(weekday, (0, 7), DAYS, "weekday")?;
         // Sunday has two numbers.
         weekdays |= weekdays >> 7 & 1;
         let schedule = Self {
-            minutes: set(minute, (0, 59), &[], "minute")?,
-            hours: set(hour, (0, 23), &[], "hour")?,
-            days: set(day, (1, 31), &[], "day")?,
-            months: set(month, (1, 12), MONTHS, "month")?,
+            minutes: parse_field(minute, (0, 59), &[], "minute")?,
+            hours: parse_field(hour, (0, 23), &[], "hour")?,
+            days: parse_field(day, (1, 31), &[], "day")?,
+            months: parse_field(month, (1, 12), MONTHS, "month")?,
             weekdays,
             by_day: !day.starts_with(['*', '?']),
             by_weekday: !weekday.starts_with(['*', '?']),
@@ -123,7 +123,12 @@ impl Schedule {
 }
 
 /// `*`, `1,5-7`, `*/15`, `MON-FRI`.
-fn set(text: &str, (first, last): (u8, u8), names: &[&str], what: &str) -> Result<u64, String> {
+fn parse_field(
+    text: &str,
+    (first, last): (u8, u8),
+    names: &[&str],
+    what: &str,
+) -> Result<u64, String> {
     let wrong =
         || format!("`{text}` is not a {what} of cron: {first} to {last}, such as {first}-{last}/2");
     let number = |text: &str| -> Option<u8> {
@@ -156,7 +161,7 @@ fn set(text: &str, (first, last): (u8, u8), names: &[&str], what: &str) -> Resul
     Ok(found)
 }
 
-const WORDS: &[(&str, &str)] = &[
+const SHORTCUTS: &[(&str, &str)] = &[
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
     ("@midnight", "0 0 * * *"),
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_time_is_that_of_cron() {
+    fn the_next_run_matches_cron() {
         for (text, after, expected) in [
             ("0 3 * * *", "2026-12-19T03:00:00Z", "2026-12-20T03:00:00Z"),
             ("*/15 * * * *", "2026-12-19T03:01:00Z", "2026-12-19T03:15:00Z"),
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn summer_time_neither_loses_nor_doubles_a_run() {
+    fn daylight_saving_neither_skips_nor_repeats_a_run() {
         let berlin = "Europe/Berlin";
         // There is no 02:30 on that day, and two of them half a year later.
         assert_eq!(next("30 2 * * *", berlin, "2026-03-29T00:00:00Z"), "2026-03-29T01:30:00Z");
@@ -209,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_says_what_would_be_right() {
+    fn invalid_schedules_explain_the_syntax() {
         for (text, zone, words) in [
             ("* * * *", "", "4 fields"),
             ("60 * * * *", "", "not a minute of cron: 0 to 59"),

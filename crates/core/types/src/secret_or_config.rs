@@ -5,15 +5,15 @@
 
 use std::fmt::{Debug, Formatter};
 
-use crate::{DataId, Labels, Meta};
+use crate::{Labels, ObjectMeta, SecretOrConfigId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DataKind {
+pub enum SecretOrConfigKind {
     Secret = 1,
     Config = 2,
 }
 
-impl DataKind {
+impl SecretOrConfigKind {
     /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -26,16 +26,16 @@ impl DataKind {
 
 /// A secret or a config.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataFile {
-    pub id: DataId,
-    pub kind: DataKind,
-    pub meta: Meta,
-    pub spec: DataSpec,
+pub struct SecretOrConfig {
+    pub id: SecretOrConfigId,
+    pub kind: SecretOrConfigKind,
+    pub meta: ObjectMeta,
+    pub spec: SecretOrConfigSpec,
     /// Raft index of the last change of its content; zero: not known, from managers below level 3.
     pub content_version: u64,
 }
 
-impl DataFile {
+impl SecretOrConfig {
     /// The content has not changed since this Raft index.
     #[must_use]
     pub fn content_since(&self) -> u64 {
@@ -47,25 +47,25 @@ impl DataFile {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DataSpec {
+pub struct SecretOrConfigSpec {
     pub name: String,
     pub labels: Labels,
-    pub content: DataContent,
+    pub content: SensitiveBytes,
     /// `golang`: the content is a template, filled in for each task. Empty: it is taken as it is.
     pub template: String,
 }
 
 /// Bytes that are never printed, and are zeroed when dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct DataContent(pub Vec<u8>);
+pub struct SensitiveBytes(pub Vec<u8>);
 
-impl Debug for DataContent {
+impl Debug for SensitiveBytes {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl Drop for DataContent {
+impl Drop for SensitiveBytes {
     fn drop(&mut self) {
         self.0.fill(0);
         // Keeps the compiler from optimizing away the zeroing.

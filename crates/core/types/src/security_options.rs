@@ -13,9 +13,9 @@ impl Privileges {
             let (key, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
             match (key, value) {
                 ("no-new-privileges", _) => {
-                    all.no_new_privileges = switch(value).ok_or_else(wrong)?
+                    all.no_new_privileges = parse_bool(value).ok_or_else(wrong)?
                 }
-                ("writable-cgroups", _) if switch(value) == Some(false) => {}
+                ("writable-cgroups", _) if parse_bool(value) == Some(false) => {}
                 ("writable-cgroups", _) => {
                     let message = "writable-cgroups is not supported: only --privileged allows it";
                     return Err(Fault::invalid("--security-opt", message));
@@ -51,7 +51,7 @@ impl Privileges {
 }
 
 /// Parses Go's boolean spellings. An option without a value is on.
-fn switch(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "" | "1" | "t" | "true" => Some(true),
         "0" | "f" | "false" => Some(false),

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use base::Timestamp;
 
 use crate::constraint::Constraint;
-use crate::{Endpoint, Meta, Node, PortSpec, ServiceId, ServiceSpec, TaskSpec, VirtualAddress};
+use crate::{
+    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, VirtualAddress,
+};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
     pub id: ServiceId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: Arc<ServiceSpec>,
     /// The spec before the last change by a user.
     pub previous: Option<Arc<ServiceSpec>>,
@@ -21,14 +23,14 @@ pub struct Service {
     pub revision: u64,
     pub update: Option<UpdateStatus>,
     /// Why it is not as wanted; one per decider, sorted by its name.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<ServiceReason>,
     /// Virtual addresses and ports allocated to the service; `None`: nothing yet, or nothing is
     /// wanted.
-    pub endpoint: Option<Arc<Endpoint>>,
+    pub endpoint: Option<Arc<ServiceEndpoint>>,
     /// A job's last run. `None` if it has not run yet.
     pub run: Option<JobRun>,
     /// Tasks that are to move to less crowded nodes.
-    pub balance: Option<Balance>,
+    pub rebalance: Option<Rebalance>,
 }
 
 /// One run of a job.
@@ -52,14 +54,14 @@ impl JobRun {
 
 /// A rebalancing that was requested or is under way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Balance {
+pub struct Rebalance {
     /// How many more tasks may be moved, which guarantees that rebalancing ends.
     pub moves: u32,
     pub since: Timestamp,
 }
 
 impl Service {
-    pub fn held(&self) -> impl Iterator<Item = &VirtualAddress> {
+    pub fn virtual_addresses(&self) -> impl Iterator<Item = &VirtualAddress> {
         self.endpoint.iter().flat_map(|endpoint| &endpoint.vips)
     }
 }
@@ -89,7 +91,7 @@ impl Revision {
 
     /// Sets the ports that the revision's tasks publish.
     #[must_use]
-    pub fn publishing(mut self, host_ports: Vec<PortSpec>, mesh: bool) -> Self {
+    pub fn with_ports(mut self, host_ports: Vec<PortSpec>, mesh: bool) -> Self {
         self.host_ports = host_ports.into();
         self.mesh = mesh;
         self
@@ -97,9 +99,9 @@ impl Revision {
 
     /// Builds the revision for a service's current spec.
     #[must_use]
-    pub fn of(service: ServiceId, number: u64, spec: &ServiceSpec) -> Self {
+    pub fn from_service_spec(service: ServiceId, number: u64, spec: &ServiceSpec) -> Self {
         Self::new(service, number, Arc::new(spec.task.clone()))
-            .publishing(spec.host_ports().cloned().collect(), spec.needs_ingress())
+            .with_ports(spec.host_ports().cloned().collect(), spec.needs_ingress())
     }
 
     /// `true` if its tasks need addresses before they can be scheduled.
@@ -111,16 +113,16 @@ impl Revision {
     /// `true` if tasks of both revisions publish the same ports: a task that changes from one to
     /// the other need not be replaced for that.
     #[must_use]
-    pub fn publishes_as(&self, other: &Self) -> bool {
+    pub fn has_same_ports(&self, other: &Self) -> bool {
         self.mesh == other.mesh && self.host_ports == other.host_ports
     }
 
     /// `true` if a task of this revision on `node` is what `new` asks for: a changed placement
     /// alone concerns only tasks that it moves.
     #[must_use]
-    pub fn serves_as(&self, new: &Self, node: Option<&Node>) -> bool {
-        self.publishes_as(new)
-            && self.spec.serves_as(&new.spec)
+    pub fn satisfies(&self, new: &Self, node: Option<&Node>) -> bool {
+        self.has_same_ports(new)
+            && self.spec.satisfies(&new.spec)
             && node.is_some_and(|node| new.allows(node))
     }
 
@@ -142,21 +144,21 @@ impl Revision {
 
     /// `true` if a constraint depends on where other services run.
     #[must_use]
-    pub fn minds_services(&self) -> bool {
-        self.constraints.iter().any(Constraint::is_about_services)
+    pub fn depends_on_other_services(&self) -> bool {
+        self.constraints.iter().any(Constraint::refers_to_services)
     }
 
     /// `true` if the revision runs on the platform of `node`.
     #[must_use]
-    pub fn platform_fits(&self, node: &Node) -> bool {
+    pub fn supports_platform(&self, node: &Node) -> bool {
         let wanted = &self.spec.placement.platforms;
-        wanted.is_empty() || wanted.iter().any(|one| node.description.platform.fits(one))
+        wanted.is_empty() || wanted.iter().any(|item| node.description.platform.matches(item))
     }
 
     /// `true` if a task may be on `node`, as far as constraints and platform go.
     #[must_use]
     pub fn allows(&self, node: &Node) -> bool {
-        self.constraints_match(node) && self.platform_fits(node)
+        self.constraints_match(node) && self.supports_platform(node)
     }
 }
 
@@ -192,7 +194,7 @@ impl UpdateState {
     }
 
     #[must_use]
-    pub const fn is_under_way(self) -> bool {
+    pub const fn is_in_progress(self) -> bool {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
 
@@ -219,7 +221,7 @@ pub struct UpdateStatus {
 
 /// One decider's explanation of why a service has not converged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
+pub struct ServiceReason {
     pub decider: String,
     /// From a closed list of that decider, e.g. `no-suitable-node`.
     pub code: String,

@@ -30,7 +30,7 @@ pub struct SharedImage {
     /// `false`: the name has gone or moved on, and the record stays for services that pin it.
     pub is_current: bool,
     /// Nodes that keep a copy, whether or not they run a task of it.
-    pub keepers: Vec<NodeId>,
+    pub replicas: Vec<NodeId>,
     /// The role that named the image. `None` in records below format level 4.
     pub named_by: Option<NodeRole>,
     /// The Raft index at which the name was given, which orders builds across a restore. Zero in
@@ -54,7 +54,7 @@ impl SharedImage {
 
     /// `true` if the reference pins this image, or is its current name.
     #[must_use]
-    pub fn is_meant_by(&self, reference: &ImageName) -> bool {
+    pub fn matches_reference(&self, reference: &ImageName) -> bool {
         match &reference.digest {
             Some(digest) => *digest == self.id,
             None => self.is_current && reference.to_string() == self.name,
@@ -63,7 +63,7 @@ impl SharedImage {
 
     #[must_use]
     pub fn runs_on(&self, architecture: &str) -> bool {
-        Platform::normal_architecture(architecture)
-            == Platform::normal_architecture(&self.architecture)
+        Platform::normalize_architecture(architecture)
+            == Platform::normalize_architecture(&self.architecture)
     }
 }

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use base::Nanos;
 use serde::{Deserialize, Serialize};
 
-use crate::absent::Template;
 use crate::json::{self, is_default};
+use crate::omitted::TaskTemplateJson;
 use crate::{
-    Absent, ContainerSpec, EndpointMode, Family, Healthcheck, Labels, NetworkId, Platform,
+    ContainerSpec, EndpointMode, Healthcheck, IpFamily, Labels, NetworkId, OmittedFields, Platform,
     PortProtocol, PublishMode, Slot, limits,
 };
 
@@ -32,7 +32,7 @@ pub struct ServiceSpec {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "json::Modes", into = "json::Modes")]
+#[serde(try_from = "json::ServiceModeJson", into = "json::ServiceModeJson")]
 pub enum ServiceMode {
     /// That many slots, numbered from 1.
     Replicated(u64),
@@ -81,7 +81,7 @@ pub struct ReplicatedJob {
 
 /// The template of a service's tasks. Changing it replaces them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "Template", into = "Template")]
+#[serde(from = "TaskTemplateJson", into = "TaskTemplateJson")]
 pub struct TaskSpec {
     pub container: ContainerSpec,
     pub resources: TaskResources,
@@ -91,19 +91,19 @@ pub struct TaskSpec {
     pub log_driver: Option<LogDriver>,
     /// Raised by `--force`: replaces the tasks though nothing else changed.
     pub force_update: u64,
-    pub runtime: Runtime,
+    pub runtime: TaskRuntime,
     /// Which of these fields the user omitted.
-    pub absent: Absent,
+    pub absent: OmittedFields,
 }
 
 /// The runtime that executes a task. Docker also has plugin runtimes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Runtime {
+pub enum TaskRuntime {
     #[default]
     Container,
 }
 
-impl Runtime {
+impl TaskRuntime {
     /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -133,7 +133,7 @@ impl TaskSpec {
     /// node. Placement and restart rules only concern the managers, and aliases and virtual
     /// addresses belong to the service.
     #[must_use]
-    pub fn serves_as(&self, new: &Self) -> bool {
+    pub fn satisfies(&self, new: &Self) -> bool {
         let mut same = Self {
             placement: new.placement.clone(),
             restart: new.restart.clone(),
@@ -276,10 +276,10 @@ impl NetworkAttachment {
 
     /// The address that belongs to a slot.
     #[must_use]
-    pub fn address_of(&self, slot: Slot, family: Family) -> Option<IpAddr> {
+    pub fn address_of(&self, slot: Slot, family: IpFamily) -> Option<IpAddr> {
         let Slot::Replica(number) = slot else { return None };
         let nth = usize::try_from(number).ok()?.checked_sub(1)?;
-        self.addresses.iter().copied().filter(|at| Family::of(*at) == family).nth(nth)
+        self.addresses.iter().copied().filter(|at| IpFamily::of(*at) == family).nth(nth)
     }
 }
 
@@ -402,11 +402,11 @@ impl ServiceSpec {
     /// Drops details that managers at format `level` can't store and that users won't miss:
     /// fractions of milliseconds, an explicit `init: false`, and the record of omitted fields.
     #[must_use]
-    pub fn fitted(mut self, level: u32) -> Self {
+    pub fn downgraded_to(mut self, level: u32) -> Self {
         let container = &mut self.task.container;
         if level < 3 {
-            self.task.absent = Absent::default();
-            for length in container.healthcheck.iter_mut().flat_map(Healthcheck::lengths) {
+            self.task.absent = OmittedFields::default();
+            for length in container.healthcheck.iter_mut().flat_map(Healthcheck::durations) {
                 *length = length.as_millis().into();
             }
         }
@@ -454,6 +454,6 @@ impl ServiceSpec {
     /// The networks that it is on, in the order of its tasks' interfaces; those that are not known
     /// by id are left out.
     pub fn networks(&self) -> impl Iterator<Item = (NetworkId, &NetworkAttachment)> {
-        self.task.networks.iter().filter_map(|one| Some((one.network()?, one)))
+        self.task.networks.iter().filter_map(|item| Some((item.network()?, item)))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 
-use crate::{Attachment, HostPort, Meta, NodeId, ServiceId, TaskId, TaskNetwork};
+use crate::{Attachment, HostPort, NodeId, ObjectMeta, ServiceId, TaskId, TaskNetwork};
 
 /// Numbered as in Swarm, so that later states compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,7 +151,7 @@ impl TaskStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
     pub id: TaskId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub service: ServiceId,
     /// The revision of its service's template that it runs.
     pub revision: u64,
@@ -163,15 +163,15 @@ pub struct Task {
     /// services have none.
     pub network: Option<Box<TaskNetwork>>,
     /// Resources with names that are its own on its node, by their kind.
-    pub claims: Option<Box<Claims>>,
+    pub claims: Option<Box<ResourceClaims>>,
 }
 
 /// Named generic resources by kind, such as a node's GPUs.
-pub type Claims = std::collections::BTreeMap<String, Vec<String>>;
+pub type ResourceClaims = std::collections::BTreeMap<String, Vec<String>>;
 
 impl Task {
     /// Returns the network attachments that the task holds: none once it has ended.
-    pub fn held(&self) -> impl Iterator<Item = &Attachment> {
+    pub fn held_network(&self) -> impl Iterator<Item = &Attachment> {
         let network = self.network.as_deref().filter(|_| !self.status.state.is_terminal());
         network.into_iter().flat_map(TaskNetwork::all)
     }
@@ -202,12 +202,12 @@ impl Task {
 
 /// The restart history of a slot. It is stored so that a new leader continues the back-off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct RestartHistory {
     /// The revision that these restarts belong to. A new revision resets the history.
     pub revision: u64,
     /// Restarts in a row without a stable run: sets the back-off.
     pub attempts: u32,
-    /// When the last restarts were decided, oldest first, at most `limits::TALLY_TIMES_MAX`.
+    /// When the last restarts were decided, oldest first, at most `limits::RESTART_TIMES_MAX`.
     pub times: Vec<Timestamp>,
     /// The replacement may start from then on.
     pub resume_at: Timestamp,

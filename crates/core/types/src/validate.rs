@@ -4,19 +4,19 @@
 //! rejected. Checks that involve other objects, such as name conflicts, happen in `state`.
 
 mod container;
-mod data;
 mod local_network;
 mod log_driver;
 mod network;
+mod secret_or_config;
 
 use base::Millis;
 
-pub use container::check_volume_name;
-pub use data::check_data;
-pub use local_network::{check_local_network_spec, from_config};
+pub use container::validate_volume_name;
+pub use local_network::{merge_config_network, validate_local_network_spec};
 pub use network::{
-    POOL_DEFAULT, POOL_MASK, check_address_pools, check_aliases, check_network_spec,
+    POOL_DEFAULT, POOL_MASK, validate_address_pools, validate_aliases, validate_network_spec,
 };
+pub use secret_or_config::validate_secret_or_config;
 
 use crate::limits::{
     CERTIFICATE_EXPIRY_MAX, CERTIFICATE_EXPIRY_MIN, CPU_NANOS_MIN, DATA_PATH_PORT_DEFAULT,
@@ -25,16 +25,17 @@ use crate::limits::{
     SNAPSHOTS_KEPT_MAX, TASK_HISTORY_MAX, TEXT_BYTES_MAX,
 };
 use crate::{
-    ClusterSpec, Comparison, Constraint, ConstraintKey, FailureAction, Fault, Labels, NodeSpec,
-    Operator, Resources, ServiceMode, ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
+    ClusterSpec, Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator,
+    FailureAction, Fault, Labels, NodeSpec, Resources, ServiceMode, ServiceSpec, TaskResources,
+    TaskSpec, UpdateConfig,
 };
 
 impl ServiceSpec {
     /// Rejects a spec that is invalid or unsupported, or that needs a format level above `level`.
     /// All managers must be able to store the same spec.
-    pub fn check(&self, level: u32) -> Result<(), Fault> {
-        check_name("--name", &self.name)?;
-        check_labels("--label", &self.labels)?;
+    pub fn validate(&self, level: u32) -> Result<(), Fault> {
+        validate_name("--name", &self.name)?;
+        validate_labels("--label", &self.labels)?;
         match self.mode {
             ServiceMode::Replicated(n) if n > REPLICAS_MAX => {
                 return Err(Fault::invalid(
@@ -44,7 +45,7 @@ impl ServiceSpec {
             }
             ServiceMode::Replicated(_) | ServiceMode::Global => {}
             ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob if level < 2 => {
-                return Err(older("--mode"));
+                return Err(needs_upgrade("--mode"));
             }
             ServiceMode::ReplicatedJob(job) if job.total_completions > REPLICAS_MAX => {
                 let message = format!("must be at most {REPLICAS_MAX}");
@@ -58,16 +59,16 @@ impl ServiceSpec {
             }
         }
         match self.labels.keys().find(|label| label.starts_with("shoal.")) {
-            Some(label) if level < 2 => return Err(older(label)),
-            _ => self.check_wishes()?,
+            Some(label) if level < 2 => return Err(needs_upgrade(label)),
+            _ => self.validate_shoal_labels()?,
         }
         if level < 2 && (self.update.is_some() || self.rollback.is_some()) {
-            return Err(older("spec.update"));
+            return Err(needs_upgrade("spec.update"));
         }
         for (field, config) in [("--update", &self.update), ("--rollback", &self.rollback)] {
-            config.as_ref().map_or(Ok(()), |config| check_update(field, config))?;
+            config.as_ref().map_or(Ok(()), |config| validate_update_config(field, config))?;
         }
-        network::check_service(self, level)?;
+        network::validate_service_networking(self, level)?;
         let counted = !self.mode.is_global();
         if self.task.placement.max_replicas > 0 && !counted {
             return Err(Fault::invalid(
@@ -75,13 +76,13 @@ impl ServiceSpec {
                 "can only be used with replicated or replicated-job mode",
             ));
         }
-        self.task.check(level)
+        self.task.validate(level)
     }
 }
 
-fn check_update(kind: &str, config: &UpdateConfig) -> Result<(), Fault> {
-    check_duration(&format!("{kind}-delay"), config.delay.as_millis())?;
-    check_duration(&format!("{kind}-monitor"), config.monitor.as_millis())?;
+fn validate_update_config(kind: &str, config: &UpdateConfig) -> Result<(), Fault> {
+    validate_duration(&format!("{kind}-delay"), config.delay.as_millis())?;
+    validate_duration(&format!("{kind}-monitor"), config.monitor.as_millis())?;
     if !(0.0..=1.0).contains(&config.max_failure_ratio) {
         let message = "update-maxfailureratio cannot be less than 0 or bigger than 1";
         return Err(Fault::invalid(format!("{kind}-max-failure-ratio"), message));
@@ -95,10 +96,10 @@ fn check_update(kind: &str, config: &UpdateConfig) -> Result<(), Fault> {
 
 impl TaskSpec {
     /// Rejects a template that no node can run, or that needs a format level above `level`.
-    pub fn check(&self, level: u32) -> Result<(), Fault> {
-        self.container.check(level)?;
-        check_resources("limit", &self.resources.limits)?;
-        check_resources("reserve", &self.resources.reservations)?;
+    pub fn validate(&self, level: u32) -> Result<(), Fault> {
+        self.container.validate(level)?;
+        validate_resources("limit", &self.resources.limits)?;
+        validate_resources("reserve", &self.resources.reservations)?;
         if self.resources.reservations.pids > 0 {
             return Err(Fault::invalid(
                 "spec.reservations.pids",
@@ -108,44 +109,44 @@ impl TaskSpec {
         for (field, length) in
             [("--restart-delay", self.restart.delay), ("--restart-window", self.restart.window)]
         {
-            check_duration(field, length.as_millis())?;
+            validate_duration(field, length.as_millis())?;
             if level < 2 && length.split().1 > 0 {
-                return Err(older(field));
+                return Err(needs_upgrade(field));
             }
         }
-        check_list("--constraint", &self.placement.constraints)?;
+        validate_list("--constraint", &self.placement.constraints)?;
         for text in &self.placement.constraints {
             let constraint = Constraint::parse(text)?;
-            let is_dockers = |one: &Comparison| {
-                matches!(one.operator, Operator::Equal | Operator::NotEqual)
-                    && one.key != ConstraintKey::Service
+            let is_dockers = |item: &ConstraintComparison| {
+                matches!(item.operator, ConstraintOperator::Equal | ConstraintOperator::NotEqual)
+                    && item.key != ConstraintKey::Service
             };
             if level < 2
                 && (constraint.soft
-                    || constraint.any.len() > 1
-                    || !constraint.any.iter().all(is_dockers))
+                    || constraint.alternatives.len() > 1
+                    || !constraint.alternatives.iter().all(is_dockers))
             {
-                return Err(older("--constraint"));
+                return Err(needs_upgrade("--constraint"));
             }
         }
-        if level < 2 && self.placement.platforms.iter().any(|one| !one.variant.is_empty()) {
-            return Err(older("Placement.Platforms"));
+        if level < 2 && self.placement.platforms.iter().any(|item| !item.variant.is_empty()) {
+            return Err(needs_upgrade("Placement.Platforms"));
         }
-        check_generic(&self.resources, level)?;
-        check_list("--placement-pref", &self.placement.spread)?;
+        validate_generic_resources(&self.resources, level)?;
+        validate_list("--placement-pref", &self.placement.spread)?;
         // Newer managers accept what Docker does. If no node has the label, nothing is spread.
         for descriptor in self.placement.spread.iter().filter(|_| level < 2) {
-            check_spread(descriptor)?;
+            validate_spread(descriptor)?;
         }
-        container::check_swap(&self.resources, level)?;
+        container::validate_swap(&self.resources, level)?;
         self.log_driver
             .as_ref()
-            .map_or(Ok(()), |driver| log_driver::check_log_driver(driver, level))
+            .map_or(Ok(()), |driver| log_driver::validate_log_driver(driver, level))
     }
 }
 
 /// Rejects too many labels, oversized labels and empty keys.
-pub fn check_labels(field: &str, labels: &Labels) -> Result<(), Fault> {
+pub fn validate_labels(field: &str, labels: &Labels) -> Result<(), Fault> {
     if labels.len() > LABELS_MAX {
         return Err(Fault::invalid(field, format!("at most {LABELS_MAX} labels are allowed")));
     }
@@ -163,10 +164,10 @@ pub fn check_labels(field: &str, labels: &Labels) -> Result<(), Fault> {
 }
 
 /// Rejects an invalid node spec.
-pub fn check_node_spec(spec: &NodeSpec) -> Result<(), Fault> {
-    check_labels("--label-add", &spec.labels)?;
-    spec.check_wishes()?;
-    if spec.name.is_empty() { Ok(()) } else { check_name("name", &spec.name) }
+pub fn validate_node_spec(spec: &NodeSpec) -> Result<(), Fault> {
+    validate_labels("--label-add", &spec.labels)?;
+    spec.validate_shoal_labels()?;
+    if spec.name.is_empty() { Ok(()) } else { validate_name("name", &spec.name) }
 }
 
 /// Validates a new cluster's UDP ports: the VXLAN port and the two WireGuard ports. Zero or an
@@ -174,7 +175,7 @@ pub fn check_node_spec(spec: &NodeSpec) -> Result<(), Fault> {
 ///
 /// # Errors
 /// Names the option, with what would be right.
-pub fn check_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u16; 2]), Fault> {
+pub fn validate_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u16; 2]), Fault> {
     let in_range = |port: u32| u16::try_from(port).ok().filter(|port| UDP_PORTS.contains(port));
     let path = match data_path {
         0 => DATA_PATH_PORT_DEFAULT,
@@ -216,19 +217,19 @@ pub fn check_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u16;
 const UDP_PORTS: std::ops::RangeInclusive<u16> = 1_024..=49_151;
 
 /// Rejects cluster settings that are out of range.
-pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
+pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
     if level < 2 && (spec.entries_kept.is_some() || spec.force_rotate > 0) {
-        return Err(older("spec.raft"));
+        return Err(needs_upgrade("spec.raft"));
     }
-    check_labels("labels", &spec.labels)?;
-    match spec.labels.get(crate::wishes::WORKER_IMAGES).map(String::as_str) {
+    validate_labels("labels", &spec.labels)?;
+    match spec.labels.get(crate::labels::WORKER_IMAGES).map(String::as_str) {
         Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {
-            return Err(older("--worker-images"));
+            return Err(needs_upgrade("--worker-images"));
         }
         None | Some("on" | "off") => {}
         Some(other) => {
             let message = format!("`{other}`: write on or off");
-            return Err(Fault::invalid(crate::wishes::WORKER_IMAGES, message));
+            return Err(Fault::invalid(crate::labels::WORKER_IMAGES, message));
         }
     }
     if spec.task_history_limit > TASK_HISTORY_MAX {
@@ -240,15 +241,15 @@ pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
     // Later managers take any, as Docker's do: see `ClusterSpec::heartbeat`.
     if level < 3 {
         let (min, max) = (HEARTBEAT_MIN, HEARTBEAT_MAX);
-        check_between("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
+        validate_range("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
     }
-    check_between("down_grace", spec.down_grace, HEARTBEAT_MIN, DURATION_MAX)?;
+    validate_range("down_grace", spec.down_grace, HEARTBEAT_MIN, DURATION_MAX)?;
     if spec.certificate_expiry < CERTIFICATE_EXPIRY_MIN {
         let least = CERTIFICATE_EXPIRY_MIN.0 / 60_000;
         let message = format!("minimum certificate expiry time is {least}m0s");
         return Err(Fault::invalid("--cert-expiry", message));
     }
-    check_between(
+    validate_range(
         "--cert-expiry",
         spec.certificate_expiry,
         CERTIFICATE_EXPIRY_MIN,
@@ -262,12 +263,12 @@ pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
         return Err(Fault::invalid("--max-snapshots", message));
     }
     match spec.autolock && level < 2 {
-        true => Err(older("--autolock")),
+        true => Err(needs_upgrade("--autolock")),
         false => Ok(()),
     }
 }
 
-fn check_between(field: &str, value: Millis, min: Millis, max: Millis) -> Result<(), Fault> {
+fn validate_range(field: &str, value: Millis, min: Millis, max: Millis) -> Result<(), Fault> {
     if value < min || value > max {
         let message = format!("must be between {} and {}", seconds(min), seconds(max));
         return Err(Fault::invalid(field, message));
@@ -279,7 +280,7 @@ fn seconds(value: Millis) -> String {
     format!("{}s", value.0 as f64 / 1_000.0)
 }
 
-fn check_name(field: &str, name: &str) -> Result<(), Fault> {
+fn validate_name(field: &str, name: &str) -> Result<(), Fault> {
     if name.chars().count() > NAME_CHARS_MAX {
         return Err(Fault::invalid(
             field,
@@ -296,7 +297,7 @@ fn check_name(field: &str, name: &str) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_resources(kind: &str, resources: &Resources) -> Result<(), Fault> {
+fn validate_resources(kind: &str, resources: &Resources) -> Result<(), Fault> {
     if (1..CPU_NANOS_MIN).contains(&resources.cpu_nanos) {
         let cores = resources.cpu_nanos as f64 / 1e9;
         let message = format!("invalid cpu value {cores}: Must be at least 0.001");
@@ -313,14 +314,14 @@ fn check_resources(kind: &str, resources: &Resources) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_generic(resources: &TaskResources, level: u32) -> Result<(), Fault> {
+fn validate_generic_resources(resources: &TaskResources, level: u32) -> Result<(), Fault> {
     let wrong = |message: &str| Err(Fault::invalid("--generic-resource", message));
     let reserved = &resources.reservations.generic;
     if !resources.limits.generic.is_empty() {
         return wrong("generic resources are reserved, not limited");
     }
     if level < 2 && !reserved.is_empty() {
-        return Err(older("--generic-resource"));
+        return Err(needs_upgrade("--generic-resource"));
     }
     if reserved.len() > LIST_ENTRIES_MAX {
         return wrong("too many kinds");
@@ -334,24 +335,24 @@ fn check_generic(resources: &TaskResources, level: u32) -> Result<(), Fault> {
     }
 }
 
-fn check_duration(field: &str, duration: Millis) -> Result<(), Fault> {
+fn validate_duration(field: &str, duration: Millis) -> Result<(), Fault> {
     if duration > DURATION_MAX {
         return Err(Fault::invalid(field, "must be at most a year (8760h)"));
     }
     Ok(())
 }
 
-fn check_list(field: &str, list: &[String]) -> Result<(), Fault> {
+fn validate_list(field: &str, list: &[String]) -> Result<(), Fault> {
     if list.len() > LIST_ENTRIES_MAX {
         return Err(Fault::invalid(
             field,
             format!("at most {LIST_ENTRIES_MAX} entries are allowed"),
         ));
     }
-    list.iter().try_for_each(|text| check_text(field, text))
+    list.iter().try_for_each(|text| validate_text(field, text))
 }
 
-fn check_text(field: &str, text: &str) -> Result<(), Fault> {
+fn validate_text(field: &str, text: &str) -> Result<(), Fault> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Fault::invalid(field, format!("must be at most {TEXT_BYTES_MAX} bytes")));
     }
@@ -361,7 +362,7 @@ fn check_text(field: &str, text: &str) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_spread(descriptor: &str) -> Result<(), Fault> {
+fn validate_spread(descriptor: &str) -> Result<(), Fault> {
     let lower = descriptor.to_ascii_lowercase();
     let known = ["node.labels.", "engine.labels."]
         .iter()
@@ -374,7 +375,7 @@ fn check_spread(descriptor: &str) -> Result<(), Fault> {
 }
 
 /// The error for a field that can't be used until all managers are upgraded.
-fn older(field: &str) -> Fault {
+fn needs_upgrade(field: &str) -> Fault {
     let fault = unsupported(field, "not every manager of the cluster runs this version yet");
     fault.hint("upgrade Shoal on all managers first")
 }
@@ -408,9 +409,12 @@ mod tests {
     }
 
     #[test]
-    fn the_udp_ports_of_a_cluster_are_three() {
-        assert_eq!(check_udp_ports(0, &[]), Ok((4789, ENCRYPTION_PORTS_DEFAULT)));
-        assert_eq!(check_udp_ports(4_790, &[51_820 - 10_000, 1_024]), Ok((4_790, [41_820, 1_024])));
+    fn the_three_udp_ports_are_validated() {
+        assert_eq!(validate_udp_ports(0, &[]), Ok((4789, ENCRYPTION_PORTS_DEFAULT)));
+        assert_eq!(
+            validate_udp_ports(4_790, &[51_820 - 10_000, 1_024]),
+            Ok((4_790, [41_820, 1_024]))
+        );
         for (path, two, field, words) in [
             (1_023, &[][..], "--data-path-port", "valid range (1024-49151) : 1023"),
             (0, &[4_793], "--encryption-ports", "two ports are needed"),
@@ -420,7 +424,7 @@ mod tests {
             (0, &[4_789, 4_793], "--encryption-ports", "4789 is that of the data path"),
             (4_794, &[], "--encryption-ports", "4794 is that of the data path"),
         ] {
-            let fault = check_udp_ports(path, two).unwrap_err();
+            let fault = validate_udp_ports(path, two).unwrap_err();
             assert_eq!(fault.field, field, "{path} {two:?}");
             assert!(fault.message.contains(words), "{}", fault.message);
         }
@@ -428,11 +432,11 @@ mod tests {
 
     #[test]
     fn a_plain_spec_passes() {
-        assert_eq!(spec(|_| {}).check(FORMAT_LEVEL), Ok(()));
+        assert_eq!(spec(|_| {}).validate(FORMAT_LEVEL), Ok(()));
     }
 
     #[test]
-    fn every_refusal_names_the_field() {
+    fn every_error_names_the_field() {
         let cases: Vec<(&str, ServiceSpec)> = vec![
             ("--name", spec(|s| s.name = "-web".into())),
             ("--name", spec(|s| s.name = "x".repeat(64))),
@@ -487,18 +491,18 @@ mod tests {
             ),
         ];
         for (field, spec) in cases {
-            assert_eq!(spec.check(FORMAT_LEVEL).unwrap_err().field, field);
+            assert_eq!(spec.validate(FORMAT_LEVEL).unwrap_err().field, field);
         }
     }
 
     #[test]
-    fn what_older_managers_refuse_is_refused_until_all_are_upgraded() {
+    fn new_fields_are_rejected_until_all_managers_are_upgraded() {
         let fine =
             crate::Healthcheck { interval: base::Nanos(2_003_004_000), ..Default::default() };
         let newest = spec(|s| s.task.container.healthcheck = Some(fine.clone()));
-        assert_eq!(newest.check(2).unwrap_err().field, "--health-interval");
-        assert_eq!(newest.check(FORMAT_LEVEL), Ok(()));
-        assert_eq!(newest.fitted(2).check(2), Ok(()));
+        assert_eq!(newest.validate(2).unwrap_err().field, "--health-interval");
+        assert_eq!(newest.validate(FORMAT_LEVEL), Ok(()));
+        assert_eq!(newest.downgraded_to(2).validate(2), Ok(()));
         let cases = [
             ("spec.update", spec(|s| s.update = Some(UpdateConfig::default()))),
             ("--init", spec(|s| s.task.container.init = Some(false))),
@@ -506,9 +510,9 @@ mod tests {
             ("--placement-pref", spec(|s| s.task.placement.spread = vec!["node.id".into()])),
         ];
         for (field, spec) in cases {
-            assert_eq!(spec.check(1).unwrap_err().field, field);
-            assert_eq!(spec.check(FORMAT_LEVEL), Ok(()), "{field}");
-            let fits = spec.fitted(1).check(1).is_ok();
+            assert_eq!(spec.validate(1).unwrap_err().field, field);
+            assert_eq!(spec.validate(FORMAT_LEVEL), Ok(()), "{field}");
+            let fits = spec.downgraded_to(1).validate(1).is_ok();
             assert_eq!(fits, ["--init", "--restart-delay"].contains(&field), "{field}");
         }
     }
@@ -518,17 +522,17 @@ mod tests {
         let with = |change: fn(&mut ClusterSpec)| {
             let mut spec = ClusterSpec::default();
             change(&mut spec);
-            check_cluster_spec(&spec, FORMAT_LEVEL)
+            validate_cluster_spec(&spec, FORMAT_LEVEL)
         };
         assert_eq!(with(|_| {}), Ok(()));
         let fast = ClusterSpec { dispatcher_heartbeat: Millis(1), ..ClusterSpec::default() };
-        assert_eq!(check_cluster_spec(&fast, FORMAT_LEVEL), Ok(()));
+        assert_eq!(validate_cluster_spec(&fast, FORMAT_LEVEL), Ok(()));
         assert_eq!(fast.heartbeat(), HEARTBEAT_MIN);
-        assert_eq!(check_cluster_spec(&fast, 2).unwrap_err().field, "--dispatcher-heartbeat");
+        assert_eq!(validate_cluster_spec(&fast, 2).unwrap_err().field, "--dispatcher-heartbeat");
         assert_eq!(with(|s| s.certificate_expiry = Millis(1)).unwrap_err().field, "--cert-expiry");
         assert_eq!(with(|s| s.snapshot_interval = 0).unwrap_err().field, "--snapshot-interval");
         let locked = ClusterSpec { autolock: true, ..ClusterSpec::default() };
-        assert_eq!(check_cluster_spec(&locked, FORMAT_LEVEL), Ok(()));
-        assert_eq!(check_cluster_spec(&locked, 1).unwrap_err().field, "--autolock");
+        assert_eq!(validate_cluster_spec(&locked, FORMAT_LEVEL), Ok(()));
+        assert_eq!(validate_cluster_spec(&locked, 1).unwrap_err().field, "--autolock");
     }
 }

@@ -20,26 +20,26 @@ pub struct Volume {
     /// Starts at 1, and is raised whenever the primary changes.
     pub generation: u64,
     /// `None` until the first task is placed.
-    pub home: Option<NodeId>,
+    pub primary: Option<NodeId>,
     /// The node that receives syncs, for `shoal.copies` or as the target of a move.
-    pub holder: Option<NodeId>,
+    pub standby: Option<NodeId>,
     /// The standby has received a complete sync of this generation.
-    pub holder_is_whole: bool,
+    pub standby_is_complete: bool,
     /// Some standby has received a complete sync, of any generation.
-    pub was_copied: bool,
+    pub was_replicated: bool,
     pub phase: VolumePhase,
     /// The labels that [`VolumePolicy`] reads. A mount's labels override the volume's own.
     pub labels: Labels,
     /// Services whose tasks follow it.
     pub services: Vec<ServiceId>,
     /// Services that mount this name on another node, and keep their own data there.
-    pub apart: Vec<ServiceId>,
+    pub unrelated_services: Vec<ServiceId>,
     /// The node that it is to move to.
     pub target: Option<NodeId>,
     /// A user has allowed a start without the primary, whatever data is lost.
     pub accepts_loss: bool,
     /// How this generation reached its primary.
-    pub arrival: Option<VolumeArrival>,
+    pub handover: Option<VolumeHandover>,
     /// Work that is under way.
     pub job: Option<VolumeJob>,
     /// The result of the last job or move.
@@ -85,10 +85,10 @@ pub enum VolumePhase {
 
 /// A change of primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VolumeArrival {
+pub struct VolumeHandover {
     pub from: NodeId,
     pub at: Timestamp,
-    pub kind: ArrivalKind,
+    pub kind: HandoverKind,
     /// For a failover: the time of the copy, and an upper bound on the writes that it lacks.
     pub copy_of: Option<Timestamp>,
     pub loss: Option<Millis>,
@@ -97,7 +97,7 @@ pub struct VolumeArrival {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ArrivalKind {
+pub enum HandoverKind {
     /// The old primary has sealed the volume, so the standby is promoted at once.
     Move = 1,
     /// The old primary is unreachable or has lost the data. The standby is promoted once the lease
@@ -129,7 +129,7 @@ pub struct LocalVolume {
     /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
     pub is_external: bool,
     /// For a retained volume, why it was set aside.
-    pub kept: Option<String>,
+    pub retained_reason: Option<String>,
 }
 
 /// A node's report on its copy of a volume.
@@ -143,13 +143,13 @@ pub struct ReplicaReport {
     /// The time since the last complete sync was frozen, if known.
     pub copy_age: Option<Millis>,
     /// For a complete copy, that moment by the primary's clock. For display only.
-    pub copy_of: Option<Timestamp>,
+    pub synced_at: Option<Timestamp>,
     /// On a standby: the time since the primary was last heard from. `None` if it has not been
     /// since this daemon started.
-    pub home_silence: Option<Millis>,
+    pub primary_silence: Option<Millis>,
     /// On a primary: the pause and the size of the last sync.
     pub pause: Option<Millis>,
-    pub round_bytes: u64,
+    pub sync_bytes: u64,
     /// A lasting problem that prevents replication, such as a standalone container or a full disk.
     /// It cancels a move.
     pub problem: Option<String>,
@@ -161,12 +161,12 @@ pub struct ReplicaReport {
     /// On a primary: the `shoal.max-loss` that the shims of all its tasks enforce.
     pub enforced_loss: Option<Millis>,
     /// On a standby. Earlier releases don't scrub, and report `None`.
-    pub scrub: Option<Scrub>,
+    pub scrub: Option<ScrubStatus>,
 }
 
 /// What a standby has found by reading its copy back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Scrub {
+pub struct ScrubStatus {
     /// Time since the whole copy was last read and found to match the primary.
     pub verified_age: Option<Millis>,
     /// Blocks that are known to be damaged and have not been repaired yet.
@@ -184,7 +184,7 @@ pub enum ReplicaState {
     /// A copy that has not received a complete sync.
     Partial,
     /// A copy that can be promoted.
-    Whole,
+    Complete,
 }
 
 impl Volume {
@@ -196,17 +196,17 @@ impl Volume {
             name,
             version: 0,
             generation: 1,
-            home: None,
-            holder: None,
-            holder_is_whole: false,
-            was_copied: false,
+            primary: None,
+            standby: None,
+            standby_is_complete: false,
+            was_replicated: false,
             phase: VolumePhase::Open,
             labels: Labels::new(),
             services: Vec::new(),
-            apart: Vec::new(),
+            unrelated_services: Vec::new(),
             target: None,
             accepts_loss: false,
-            arrival: None,
+            handover: None,
             job: None,
             outcome: None,
             backup_tried: now,
@@ -225,19 +225,19 @@ impl Volume {
     /// `true` if its tasks may only run while a manager or the standby responds.
     #[must_use]
     pub fn is_leased(&self) -> bool {
-        self.holder.is_some() && self.policy().is_copied
+        self.standby.is_some() && self.policy().is_replicated
     }
 
     /// `true` if a copy or a backup was made, so that an empty start would be a needless loss.
     #[must_use]
     pub fn expects_data(&self) -> bool {
-        (self.was_copied || self.backup_done.is_some()) && self.policy().protection().is_some()
+        (self.was_replicated || self.backup_done.is_some()) && self.policy().protection().is_some()
     }
 }
 
-impl VolumeArrival {
+impl VolumeHandover {
     #[must_use]
-    pub fn new(from: NodeId, at: Timestamp, kind: ArrivalKind) -> Self {
+    pub fn new(from: NodeId, at: Timestamp, kind: HandoverKind) -> Self {
         Self { from, at, kind, copy_of: None, loss: None, is_reverted: false }
     }
 }
@@ -262,7 +262,7 @@ impl VolumePhase {
 impl ReplicaState {
     #[must_use]
     pub fn is_copy(self) -> bool {
-        matches!(self, Self::Partial | Self::Whole)
+        matches!(self, Self::Partial | Self::Complete)
     }
 
     #[must_use]
@@ -271,7 +271,7 @@ impl ReplicaState {
     }
 }
 
-impl Scrub {
+impl ScrubStatus {
     /// The status of a volume that has failed over to a copy with this many damaged blocks.
     #[must_use]
     pub fn promotion_warning(blocks: u64) -> String {
@@ -292,10 +292,10 @@ impl ReplicaReport {
             generation,
             state,
             copy_age: None,
-            copy_of: None,
-            home_silence: None,
+            synced_at: None,
+            primary_silence: None,
             pause: None,
-            round_bytes: 0,
+            sync_bytes: 0,
             problem: None,
             remark: None,
             outcome: None,
@@ -320,7 +320,7 @@ impl NodeVolumes {
     /// For the volume's primary: `true` if the data is gone although no user removed it.
     #[must_use]
     pub fn lacks_data(&self, volume: &Volume) -> bool {
-        let has_failed = self.replica(volume.id).is_some_and(|one| one.failure.is_some());
+        let has_failed = self.replica(volume.id).is_some_and(|item| item.failure.is_some());
         let is_gone = self.named(&volume.name).is_none()
             && !self.removed.contains(&volume.id)
             && volume.expects_data();

@@ -26,9 +26,9 @@ pub struct BackupState {
     pub verified: Option<Timestamp>,
     /// Since when unused data has been waiting to be pruned.
     pub prune_due: Option<Timestamp>,
-    pub backup: Attempts,
-    pub verify: Attempts,
-    pub prune: Attempts,
+    pub backup: AttemptHistory,
+    pub verify: AttemptHistory,
+    pub prune: AttemptHistory,
     /// A problem in the repository that the last backup found and worked around.
     pub warning: Option<String>,
 }
@@ -51,7 +51,7 @@ pub struct EmptyStart {
 
 /// The recent history of recurring work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attempts {
+pub struct AttemptHistory {
     /// When the last attempt ended. The schedule counts from here.
     pub last: Timestamp,
     /// Scheduled attempts that have failed in a row.
@@ -105,12 +105,12 @@ pub struct JobOutcome {
     /// The job has not ended: a restore has fetched its data, and waits for the tasks to stop.
     pub is_fetched: bool,
     /// Only in a node's report. The decider moves them into the [`BackupState`].
-    pub findings: Findings,
+    pub findings: JobFindings,
 }
 
 /// Facts that a node has learned during a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct JobFindings {
     pub repository: Option<RepositoryId>,
     /// When the volume that was backed up or restored had been created.
     pub data_created: Option<Timestamp>,
@@ -192,7 +192,7 @@ impl RepositoryId {
     }
 }
 
-impl Attempts {
+impl AttemptHistory {
     pub fn record(&mut self, now: Timestamp, error: Option<String>, is_scheduled: bool) {
         self.failures = match error {
             None => 0,
@@ -235,7 +235,7 @@ impl VolumeJob {
 impl JobOutcome {
     #[must_use]
     pub fn new(number: u64, result: Result<String, String>) -> Self {
-        Self { number, result, is_fetched: false, findings: Findings::default() }
+        Self { number, result, is_fetched: false, findings: JobFindings::default() }
     }
 }
 

@@ -19,8 +19,12 @@ impl Mount {
 impl ServiceSpec {
     /// Names and mounts of the volumes that the task of a slot follows.
     pub fn followed_volumes(&self, slot: Slot) -> impl Iterator<Item = (String, &Mount)> {
-        let mounts =
-            self.task.container.mounts.iter().filter(|mount| self.check_follows(mount).is_ok());
+        let mounts = self
+            .task
+            .container
+            .mounts
+            .iter()
+            .filter(|mount| self.validate_followed_mount(mount).is_ok());
         mounts.filter_map(move |mount| Some((self.volume_name(mount, slot.number())?, mount)))
     }
 
@@ -33,7 +37,7 @@ impl ServiceSpec {
     /// each have on their own node.
     pub fn unslotted_volumes(&self) -> impl Iterator<Item = String> {
         let mounts = self.task.container.mounts.iter();
-        let followed = mounts.filter(|mount| self.check_follows_with(mount, 1).is_ok());
+        let followed = mounts.filter(|mount| self.validate_followed_mount_for(mount, 1).is_ok());
         followed.filter_map(|mount| {
             self.volume_name(mount, 1)
                 .filter(|name| self.volume_name(mount, 2).as_ref() == Some(name))
@@ -43,7 +47,7 @@ impl ServiceSpec {
     /// Validates the volume labels, and rejects those that could have no effect on this service.
     /// This is separate from [`Self::check`], which must also accept specs that earlier releases
     /// stored with such labels.
-    pub fn check_volumes(&self, level: u32) -> Result<(), Fault> {
+    pub fn validate_volumes(&self, level: u32) -> Result<(), Fault> {
         parse_follow(&self.labels)?;
         for mount in &self.task.container.mounts {
             let policy = VolumePolicy::parse(mount.volume_labels())?;
@@ -51,9 +55,10 @@ impl ServiceSpec {
             if level < limits::PEERS_LEVEL {
                 return Err(Fault::invalid(label, "needs all managers to be upgraded first"));
             }
-            self.check_follows(mount).map_err(|why| Fault::invalid(label, why))?;
+            self.validate_followed_mount(mount).map_err(|reason| Fault::invalid(label, reason))?;
             let mut configs = self.update.iter().chain(&self.rollback);
-            if policy.is_copied && configs.any(|config| config.order == UpdateOrder::StartFirst) {
+            if policy.is_replicated && configs.any(|config| config.order == UpdateOrder::StartFirst)
+            {
                 return Err(Fault::invalid(
                     COPIES,
                     "start-first gives the volume two writers: write stop-first",
@@ -63,12 +68,16 @@ impl ServiceSpec {
         Ok(())
     }
 
-    fn check_follows(&self, mount: &Mount) -> Result<(), &'static str> {
-        self.check_follows_with(mount, u64::MAX)
+    fn validate_followed_mount(&self, mount: &Mount) -> Result<(), &'static str> {
+        self.validate_followed_mount_for(mount, u64::MAX)
     }
 
     /// Judges the service as if it had at most `replicas_max` replicas.
-    fn check_follows_with(&self, mount: &Mount, replicas_max: u64) -> Result<(), &'static str> {
+    fn validate_followed_mount_for(
+        &self,
+        mount: &Mount,
+        replicas_max: u64,
+    ) -> Result<(), &'static str> {
         if mount.kind != MountKind::Volume || mount.source.is_empty() {
             return Err("needs a volume with a name");
         }
@@ -82,14 +91,15 @@ impl ServiceSpec {
             );
         };
         let labels = mount.volume_labels();
-        let said = labels.get(FOLLOW).or(self.labels.get(FOLLOW));
-        if said.is_some_and(|value| value == "off") {
+        let output = labels.get(FOLLOW).or(self.labels.get(FOLLOW));
+        if output.is_some_and(|value| value == "off") {
             return Err("needs shoal.follow-volume=on");
         }
         let first = self
             .volume_name(mount, 1)
             .ok_or("needs a name with no other placeholders than .Service.Name and .Task.Slot")?;
-        let is_asked = said.is_some() || labels.keys().any(|label| VolumePolicy::reads(label));
+        let is_asked =
+            output.is_some() || labels.keys().any(|label| VolumePolicy::is_known_label(label));
         if replicas.min(replicas_max) > 1
             && (!is_asked || Some(first) == self.volume_name(mount, 2))
         {

@@ -3,7 +3,7 @@
 
 use base::Millis;
 
-use crate::wishes::TIME_ZONE;
+use crate::labels::TIME_ZONE;
 use crate::{Fault, Labels, Schedule, parse_duration};
 
 /// `off`: tasks do not follow the volume. Also a label of services.
@@ -17,7 +17,7 @@ pub const BACKUP_BEFORE: &str = "shoal.backup-before";
 pub const BACKUP_SECRET: &str = "shoal.backup-secret";
 pub const VERIFY_SCHEDULE: &str = "shoal.backup-verify-schedule";
 pub const VERIFY_COMMAND: &str = "shoal.backup-verify-command";
-const OF_BACKUPS: [&str; 7] = [
+const BACKUP_LABELS: [&str; 7] = [
     BACKUP_SCHEDULE,
     BACKUP_KEEP,
     BACKUP_BEFORE,
@@ -39,18 +39,18 @@ pub const EMPTY_START_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 /// sent.
 pub const LEASE: Millis = Millis::from_secs(15);
 /// How long the standby promises not to take over: the lease, plus 5 % for clock drift.
-pub const WORD: Millis = Millis(15_750);
+pub const LEASE_PROMISE: Millis = Millis(15_750);
 
 const MAX_LOSS_DEFAULT: Millis = Millis::from_secs(30);
 /// Heartbeats are a second apart, so the loss can't be bounded more tightly.
 const MAX_LOSS_MIN: Millis = Millis::from_secs(3);
-const ROUND_PERIOD_MAX: Millis = Millis::from_secs(10);
+const SYNC_PERIOD_MAX: Millis = Millis::from_secs(10);
 
 /// The parsed labels of a volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VolumePolicy {
     pub follows: bool,
-    pub is_copied: bool,
+    pub is_replicated: bool,
     pub max_loss: Millis,
     pub backup: Option<BackupPolicy>,
 }
@@ -60,7 +60,7 @@ pub struct BackupPolicy {
     /// An absolute path, or `s3://bucket/prefix`.
     pub target: String,
     pub schedule: Schedule,
-    pub keep: BackupKeep,
+    pub keep: BackupRetention,
     /// A shell command for the task's container.
     pub before: Option<String>,
     /// Name of the secret with the key of S3.
@@ -72,7 +72,7 @@ pub struct BackupPolicy {
 
 /// For how many hours, days, weeks, months and years the last backup of each is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BackupKeep {
+pub struct BackupRetention {
     pub hours: u32,
     pub days: u32,
     pub weeks: u32,
@@ -80,7 +80,7 @@ pub struct BackupKeep {
     pub years: u32,
 }
 
-impl BackupKeep {
+impl BackupRetention {
     /// Keeps every backup that either of the two keeps.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
@@ -96,27 +96,27 @@ impl BackupKeep {
 
 impl Default for VolumePolicy {
     fn default() -> Self {
-        Self { follows: true, is_copied: false, max_loss: MAX_LOSS_DEFAULT, backup: None }
+        Self { follows: true, is_replicated: false, max_loss: MAX_LOSS_DEFAULT, backup: None }
     }
 }
 
 impl VolumePolicy {
     /// `true` if [`Self::parse`] reads this label.
     #[must_use]
-    pub fn reads(label: &str) -> bool {
-        [FOLLOW, COPIES, MAX_LOSS, BACKUP].contains(&label) || OF_BACKUPS.contains(&label)
+    pub fn is_known_label(label: &str) -> bool {
+        [FOLLOW, COPIES, MAX_LOSS, BACKUP].contains(&label) || BACKUP_LABELS.contains(&label)
     }
 
     /// Fails with an error that names the invalid label.
     pub fn parse(labels: &Labels) -> Result<Self, Fault> {
-        let is_copied = match labels.get(COPIES).map(String::as_str) {
+        let is_replicated = match labels.get(COPIES).map(String::as_str) {
             None | Some("0") => false,
             Some("1") => true,
             Some(other) => return Err(Fault::invalid(COPIES, format!("`{other}`: write 0 or 1"))),
         };
         let max_loss = labels.get(MAX_LOSS).map(|text| parse_duration(text)).transpose();
         let max_loss = match max_loss.map_err(|message| Fault::invalid(MAX_LOSS, message))? {
-            Some(_) if !is_copied => return Err(needs(MAX_LOSS, "shoal.copies=1")),
+            Some(_) if !is_replicated => return Err(needs(MAX_LOSS, "shoal.copies=1")),
             Some(loss) if loss < MAX_LOSS_MIN => {
                 return Err(Fault::invalid(MAX_LOSS, "write 3s or more"));
             }
@@ -124,7 +124,7 @@ impl VolumePolicy {
         };
         let policy = Self {
             follows: parse_follow(labels)?,
-            is_copied,
+            is_replicated,
             max_loss,
             backup: parse_backup(labels)?,
         };
@@ -136,14 +136,14 @@ impl VolumePolicy {
 
     /// The time between two syncs.
     #[must_use]
-    pub fn round_period(&self) -> Millis {
-        Millis(self.max_loss.0 / 3).min(ROUND_PERIOD_MAX)
+    pub fn sync_period(&self) -> Millis {
+        Millis(self.max_loss.0 / 3).min(SYNC_PERIOD_MAX)
     }
 
     /// The first label that asks for copies or backups.
     #[must_use]
     pub fn protection(&self) -> Option<&'static str> {
-        self.is_copied.then_some(COPIES).or(self.backup.as_ref().map(|_| BACKUP))
+        self.is_replicated.then_some(COPIES).or(self.backup.as_ref().map(|_| BACKUP))
     }
 }
 
@@ -161,7 +161,7 @@ fn needs(label: &str, other: &str) -> Fault {
 
 fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
     let Some(target) = labels.get(BACKUP).cloned() else {
-        let stray = OF_BACKUPS.into_iter().find(|label| labels.contains_key(*label));
+        let stray = BACKUP_LABELS.into_iter().find(|label| labels.contains_key(*label));
         return stray.map_or(Ok(None), |label| Err(needs(label, BACKUP)));
     };
     let is_bucket = is_bucket(BACKUP, &target)?;
@@ -206,13 +206,13 @@ pub(crate) fn is_bucket(field: &str, target: &str) -> Result<bool, Fault> {
     Ok(is_bucket)
 }
 
-pub(crate) fn parse_keep(field: &str, text: &str) -> Result<BackupKeep, Fault> {
+pub(crate) fn parse_keep(field: &str, text: &str) -> Result<BackupRetention, Fault> {
     let message = || format!("`{text}`: write numbers with h, d, w, m or y, as in 7d 4w 12m");
-    read_keep(text).ok_or_else(|| Fault::invalid(field, message()))
+    try_parse_keep(text).ok_or_else(|| Fault::invalid(field, message()))
 }
 
-fn read_keep(text: &str) -> Option<BackupKeep> {
-    let mut keep = BackupKeep::default();
+fn try_parse_keep(text: &str) -> Option<BackupRetention> {
+    let mut keep = BackupRetention::default();
     for word in text.split_whitespace() {
         let (number, unit) = word.split_at_checked(word.len() - 1)?;
         let field = match unit {
@@ -227,5 +227,5 @@ fn read_keep(text: &str) -> Option<BackupKeep> {
             return None;
         }
     }
-    (keep != BackupKeep::default()).then_some(keep)
+    (keep != BackupRetention::default()).then_some(keep)
 }

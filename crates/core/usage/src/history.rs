@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Load, Report, Sample};
+use crate::{Load, UsageReport, UsageSample};
 
 pub const POINTS: usize = 288;
 
@@ -17,7 +17,7 @@ pub enum Span {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct History {
+pub struct UsageHistory {
     span: Span,
     /// Number of the last point, counted from the epoch.
     last: u64,
@@ -36,7 +36,7 @@ impl Span {
     }
 }
 
-impl History {
+impl UsageHistory {
     #[must_use]
     pub fn new(span: Span) -> Self {
         let services = BTreeMap::new();
@@ -45,13 +45,13 @@ impl History {
 
     /// `false` for a stored history that is damaged, and must not be used.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let mut series = self.services.values().chain([&self.total]);
         self.measured_ms.len() == POINTS && series.all(|points| points.len() == POINTS)
     }
 
     /// Spreads a sample over the points that its time touches.
-    pub fn record(&mut self, sample: &Sample) {
+    pub fn record(&mut self, sample: &UsageSample) {
         let (step_ms, mut from) = (self.span.step_ms(), sample.from.0);
         while from < sample.to.0 {
             let to = sample.to.0.min((from / step_ms + 1) * step_ms);
@@ -63,7 +63,7 @@ impl History {
 
     /// The points of a service, or of all.
     #[must_use]
-    pub fn report(&self, service: Option<&str>, newest: &Sample) -> Report {
+    pub fn report(&self, service: Option<&str>, newest: &UsageSample) -> UsageReport {
         let loads = service.map_or(Some(&self.total), |id| self.services.get(id));
         let point = |(index, measured_ms): (usize, &u64)| {
             (*measured_ms > 0).then(|| loads.map_or_else(Load::default, |loads| loads[index]))
@@ -72,7 +72,7 @@ impl History {
         services.retain(|id, _| service.is_none_or(|wanted| wanted == id));
         let step_ms = self.span.step_ms();
         let points = self.measured_ms.iter().enumerate().map(point).collect();
-        Report { step_ms, last_ms: self.last.saturating_mul(step_ms), points, services }
+        UsageReport { step_ms, last_ms: self.last.saturating_mul(step_ms), points, services }
     }
 
     /// If the clock was set back, the points move back with it.
@@ -89,7 +89,7 @@ impl History {
         }
     }
 
-    fn blend(&mut self, sample: &Sample, length_ms: u64) {
+    fn blend(&mut self, sample: &UsageSample, length_ms: u64) {
         let measured_ms = &mut self.measured_ms[POINTS - 1];
         *measured_ms = measured_ms.saturating_add(length_ms);
         let weight = length_ms as f32 / *measured_ms as f32;
@@ -131,19 +131,19 @@ mod tests {
 
     use super::*;
 
-    fn sample(from_s: u64, to_s: u64, service: &str, cores: f32) -> Sample {
+    fn sample(from_s: u64, to_s: u64, service: &str, cores: f32) -> UsageSample {
         let services = [(service.to_owned(), Load { cores, ..Load::default() })].into();
-        Sample { from: Timestamp(from_s * 1_000), to: Timestamp(to_s * 1_000), services }
+        UsageSample { from: Timestamp(from_s * 1_000), to: Timestamp(to_s * 1_000), services }
     }
 
     #[test]
     fn a_pause_is_a_gap_and_a_service_is_forgotten_after_a_day() {
-        let mut day = History::new(Span::Day);
+        let mut day = UsageHistory::new(Span::Day);
         day.record(&sample(0, 150, "web", 2.));
         day.record(&sample(150, 310, "db", 4.));
         day.record(&sample(900, 910, "web", 8.));
         let end = |service| -> Vec<_> {
-            let points = day.report(service, &Sample::default()).points;
+            let points = day.report(service, &UsageSample::default()).points;
             points[POINTS - 4..].iter().map(|point| point.map(|load| load.cores)).collect()
         };
         assert_eq!(end(Some("web")), [Some(1.), Some(0.), None, Some(8.)]);
@@ -154,10 +154,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn points_hold_the_processor_time_of_their_samples(
+        fn points_preserve_the_cpu_time_of_their_samples(
             samples in prop::collection::vec((0..400_u64, 1..300_u64, 0.0..8_f32), 1..100),
         ) {
-            let (mut day, mut at, mut expected) = (History::new(Span::Day), 0, 0.);
+            let (mut day, mut at, mut expected) = (UsageHistory::new(Span::Day), 0, 0.);
             for (pause, length, cores) in samples {
                 at += pause + length;
                 day.record(&sample(at - length, at, "web", cores));
@@ -165,7 +165,7 @@ mod tests {
             }
             let points = day.services["web"].iter().zip(&day.measured_ms);
             let held: f32 = points.map(|(load, ms)| load.cores * *ms as f32 / 1e3).sum();
-            prop_assert!(day.is_whole() && (held - expected).abs() <= expected * 1e-3);
+            prop_assert!(day.is_valid() && (held - expected).abs() <= expected * 1e-3);
         }
     }
 }

@@ -7,6 +7,6 @@ mod history;
 mod meter;
 mod report;
 
-pub use history::{History, POINTS, Span};
-pub use meter::{Counters, Meter, Sample};
-pub use report::{ClusterReport, HostLoad, Load, NodeReport, Report};
+pub use history::{POINTS, Span, UsageHistory};
+pub use meter::{ContainerCounters, UsageMeter, UsageSample};
+pub use report::{ClusterReport, HostLoad, Load, NodeReport, UsageReport};

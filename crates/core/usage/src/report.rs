@@ -21,7 +21,7 @@ pub struct Load {
 /// Usage of one service, or of all together.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Report {
+pub struct UsageReport {
     pub step_ms: u64,
     /// Start of the last point, since the epoch.
     pub last_ms: u64,
@@ -43,14 +43,14 @@ pub struct HostLoad {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NodeReport {
-    pub usage: Report,
+    pub usage: UsageReport,
     pub host: HostLoad,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClusterReport {
-    pub usage: Report,
+    pub usage: UsageReport,
     /// By the id of the node.
     pub hosts: BTreeMap<String, HostLoad>,
     /// Names of the nodes that are not in the sum, each with the reason.
@@ -84,7 +84,7 @@ impl From<Load> for [f32; 4] {
     }
 }
 
-impl Report {
+impl UsageReport {
     /// An empty report that ends now.
     #[must_use]
     pub fn empty(span: Span, now: Timestamp) -> Self {
@@ -123,10 +123,15 @@ mod tests {
     #[test]
     fn nodes_are_added_by_time_and_a_late_one_makes_no_dip() {
         let step_ms = Span::Day.step_ms();
-        let mut sum = Report::empty(Span::Day, Timestamp(1_000 * step_ms + 7));
+        let mut sum = UsageReport::empty(Span::Day, Timestamp(1_000 * step_ms + 7));
         for (last, cores) in [(1_000, [1., 2.]), (999, [10., 20.]), (1_001, [100., 200.])] {
             let points = cores.map(|cores| Some(Load { cores, ..Load::default() })).into();
-            sum.add(&Report { step_ms, last_ms: last * step_ms, points, ..Report::default() });
+            sum.add(&UsageReport {
+                step_ms,
+                last_ms: last * step_ms,
+                points,
+                ..UsageReport::default()
+            });
         }
         let end = sum.points[POINTS - 4..].iter().map(|point| point.map(|load| load.cores));
         assert_eq!(end.collect::<Vec<_>>(), [None, Some(10.), Some(21.), Some(122.)]);

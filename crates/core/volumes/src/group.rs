@@ -6,19 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use scheduler::Misfit;
+use scheduler::FailedFilter;
 use state::Snapshot;
 use types::{
     LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId, retained,
 };
 
-use crate::{Input, Memory};
+use crate::{VolumeInput, VolumeTimers};
 
-pub(crate) struct Group {
+pub(crate) struct VolumeGroup {
     pub volumes: Vec<Volume>,
 }
 
-pub(crate) fn groups(view: &Snapshot, volumes: Vec<Volume>) -> Vec<Group> {
+pub(crate) fn groups(view: &Snapshot, volumes: Vec<Volume>) -> Vec<VolumeGroup> {
     let mut left: BTreeMap<String, Volume> =
         volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
     let mut groups = Vec::new();
@@ -31,21 +31,26 @@ pub(crate) fn groups(view: &Snapshot, volumes: Vec<Volume>) -> Vec<Group> {
 /// The consistency group of a volume, in ascending order. Empty if it shares no task with another.
 #[must_use]
 pub fn group_of(view: &Snapshot, volume: &Volume) -> Vec<VolumeId> {
-    let mut ids: Vec<VolumeId> = Group::of(view, volume).volumes.iter().map(|one| one.id).collect();
+    let mut ids: Vec<VolumeId> =
+        VolumeGroup::of(view, volume).volumes.iter().map(|item| item.id).collect();
     ids.sort();
     if ids.len() > 1 { ids } else { Vec::new() }
 }
 
-fn gather(view: &Snapshot, first: Volume, mut take: impl FnMut(&str) -> Option<Volume>) -> Group {
+fn gather(
+    view: &Snapshot,
+    first: Volume,
+    mut take: impl FnMut(&str) -> Option<Volume>,
+) -> VolumeGroup {
     let (mut volumes, mut next) = (vec![first], 0);
     while let Some(volume) = volumes.get(next) {
         let mut tied = Vec::new();
         for service in volume.services.iter().filter_map(|id| view.service(*id)) {
-            for slot in crate::bind::slots(view, service) {
+            for slot in crate::records::slots(view, service) {
                 let names: Vec<String> =
                     service.spec.followed_volumes(slot).map(|(name, _)| name).collect();
                 let is_followed = |name: &String| {
-                    view.volume(name).is_some_and(|one| one.services.contains(&service.id))
+                    view.volume(name).is_some_and(|item| item.services.contains(&service.id))
                 };
                 if names.contains(&volume.name) {
                     tied.extend(names.into_iter().filter(is_followed));
@@ -59,7 +64,7 @@ fn gather(view: &Snapshot, first: Volume, mut take: impl FnMut(&str) -> Option<V
         }
         next += 1;
     }
-    Group { volumes }
+    VolumeGroup { volumes }
 }
 
 /// The unfinished tasks that mount the volume or are going to.
@@ -69,12 +74,12 @@ pub(crate) fn tasks<'a>(view: &'a Snapshot, volume: &'a Volume) -> impl Iterator
 }
 
 pub(crate) fn is_in_use(view: &Snapshot, volume: &Volume) -> bool {
-    tasks(view, volume).any(|task| task.node == volume.home)
+    tasks(view, volume).any(|task| task.node == volume.primary)
 }
 
-impl Group {
+impl VolumeGroup {
     pub(crate) fn of(view: &Snapshot, volume: &Volume) -> Self {
-        gather(view, volume.clone(), |name| view.volume(name).map(|one| Volume::clone(one)))
+        gather(view, volume.clone(), |name| view.volume(name).map(|item| Volume::clone(item)))
     }
 
     pub(crate) fn revisions<'a>(&self, view: &'a Snapshot) -> Vec<&'a Revision> {
@@ -92,9 +97,13 @@ impl Group {
 
     /// # Errors
     /// The reason why the node cannot take the group.
-    pub(crate) fn check_node(&self, input: Input<'_>, node: &Node) -> Result<(), &'static str> {
+    pub(crate) fn check_node(
+        &self,
+        input: VolumeInput<'_>,
+        node: &Node,
+    ) -> Result<(), &'static str> {
         self.check_storage(input, node)?;
-        match self.volumes.iter().all(|volume| volume.home == Some(node.id)) {
+        match self.volumes.iter().all(|volume| volume.primary == Some(node.id)) {
             true => Ok(()),
             false => self.check_fit(input.view, node),
         }
@@ -110,18 +119,20 @@ impl Group {
             !own().any(|task| task.service == revision.service && task.node == Some(node.id))
         });
         scheduler::check_fit(view, node, &revisions, &arriving).map_err(|misfit| match misfit {
-            Misfit::NotReady => "it takes no tasks",
-            Misfit::Constraints | Misfit::Platform => "the constraints of a service exclude it",
-            Misfit::Devices => "it lacks a device that a task needs",
-            Misfit::Resources => "it has no room for the reservations of the tasks",
-            Misfit::MaxReplicas => "it already runs as many replicas as a node may have",
-            Misfit::HostPorts => "a host port that a task publishes is in use there",
+            FailedFilter::NotReady => "it takes no tasks",
+            FailedFilter::Constraints | FailedFilter::Platform => {
+                "the constraints of a service exclude it"
+            }
+            FailedFilter::Devices => "it lacks a device that a task needs",
+            FailedFilter::Resources => "it has no room for the reservations of the tasks",
+            FailedFilter::MaxReplicas => "it already runs as many replicas as a node may have",
+            FailedFilter::HostPorts => "a host port that a task publishes is in use there",
         })
     }
 
     /// Checks that the node can keep the group's data, even if its tasks don't fit there for now.
-    fn check_storage(&self, input: Input<'_>, node: &Node) -> Result<(), &'static str> {
-        if !node.takes_tasks() {
+    fn check_storage(&self, input: VolumeInput<'_>, node: &Node) -> Result<(), &'static str> {
+        if !node.is_schedulable() {
             return Err("it takes no tasks");
         }
         let report = input
@@ -130,15 +141,15 @@ impl Group {
         if !self.allows(input.view, node) {
             return Err("the constraints of a service exclude it");
         }
-        if self.volumes.iter().all(|volume| volume.home == Some(node.id)) {
+        if self.volumes.iter().all(|volume| volume.primary == Some(node.id)) {
             return Ok(());
         }
-        let new = || self.volumes.iter().filter(|volume| volume.home != Some(node.id));
+        let new = || self.volumes.iter().filter(|volume| volume.primary != Some(node.id));
         let is_used = |volume: &Volume| {
             input.view.tasks_on_node(node.id).any(|task| {
                 let revision = input.view.revision(task.service, task.revision);
-                let mounts = revision.is_some_and(|one| {
-                    one.spec.container.mounts.iter().any(|mount| mount.source == volume.name)
+                let mounts = revision.is_some_and(|item| {
+                    item.spec.container.mounts.iter().any(|mount| mount.source == volume.name)
                 });
                 mounts && task.is_active() && !volume.services.contains(&task.service)
             })
@@ -147,8 +158,8 @@ impl Group {
             return Err("another service has a volume of that name there");
         }
         let sizes = new()
-            .filter(|volume| volume.holder != Some(node.id))
-            .filter_map(|volume| input.local(&volume.name, volume.home)?.size_bytes);
+            .filter(|volume| volume.standby != Some(node.id))
+            .filter_map(|volume| input.local(&volume.name, volume.primary)?.size_bytes);
         if sizes.fold(0, u64::saturating_add) > report.volumes.free_bytes {
             return Err("its disk has no room");
         }
@@ -158,25 +169,32 @@ impl Group {
     /// The nodes other than the primary that could take the group and run its tasks.
     pub(crate) fn candidates<'a>(
         &self,
-        input: Input<'a>,
-        memory: &Memory,
-        home: NodeId,
+        input: VolumeInput<'a>,
+        memory: &VolumeTimers,
+        primary: NodeId,
     ) -> Vec<&'a Node> {
-        let mut nodes = self.stores(input, memory, home);
+        let mut nodes = self.storage_candidates(input, memory, primary);
         nodes.retain(|node| self.check_node(input, node).is_ok());
         nodes
     }
 
     /// The nodes other than the primary that could store the group's data.
-    fn stores<'a>(&self, input: Input<'a>, memory: &Memory, home: NodeId) -> Vec<&'a Node> {
+    fn storage_candidates<'a>(
+        &self,
+        input: VolumeInput<'a>,
+        memory: &VolumeTimers,
+        primary: NodeId,
+    ) -> Vec<&'a Node> {
         let is_shunned = |node: &Node| {
-            self.volumes.iter().any(|volume| memory.shunned.contains_key(&(volume.id, node.id)))
+            self.volumes
+                .iter()
+                .any(|volume| memory.avoided_nodes.contains_key(&(volume.id, node.id)))
         };
         let others = input
             .view
             .nodes()
             .map(|node| &**node)
-            .filter(|node| node.id != home && input.answers(node.id));
+            .filter(|node| node.id != primary && input.is_responsive(node.id));
         others.filter(|node| !is_shunned(node) && self.check_storage(input, node).is_ok()).collect()
     }
 
@@ -186,17 +204,17 @@ impl Group {
     }
 
     /// The best standby. If the tasks fit nowhere else, a copy is still better than none.
-    pub(crate) fn choose_holder(
+    pub(crate) fn choose_standby(
         &self,
-        input: Input<'_>,
-        memory: &Memory,
-        home: NodeId,
+        input: VolumeInput<'_>,
+        memory: &VolumeTimers,
+        primary: NodeId,
     ) -> Option<NodeId> {
-        let zone = input.view.node(home).and_then(|home| home.spec.labels.get("zone"));
+        let zone = input.view.node(primary).and_then(|primary| primary.spec.labels.get("zone"));
         let rank = |node: &&Node| {
-            let holds = self.volumes.iter().any(|volume| volume.holder == Some(node.id));
+            let holds = self.volumes.iter().any(|volume| volume.standby == Some(node.id));
             let copies =
-                input.view.volumes().filter(|volume| volume.holder == Some(node.id)).count();
+                input.view.volumes().filter(|volume| volume.standby == Some(node.id)).count();
             (
                 self.drawbacks(input.view, node),
                 !holds,
@@ -207,11 +225,14 @@ impl Group {
                 copies,
             )
         };
-        self.stores(input, memory, home).into_iter().min_by_key(rank).map(|node| node.id)
+        self.storage_candidates(input, memory, primary)
+            .into_iter()
+            .min_by_key(rank)
+            .map(|node| node.id)
     }
 
     /// `true` if a sync to the node would only have to send differences.
-    fn has_old_data(&self, input: Input<'_>, node: NodeId) -> bool {
+    fn has_old_data(&self, input: VolumeInput<'_>, node: NodeId) -> bool {
         let Some(report) = input.report(node) else { return false };
         self.volumes.iter().any(|volume| {
             let is_retained =
@@ -225,6 +246,6 @@ impl Group {
 /// `true` if the cluster has no leader without this node. When such a standby goes down, nobody is
 /// left to renew the primary's lease.
 pub(crate) fn is_indispensable(view: &Snapshot, node: &Node) -> bool {
-    let mut managers = view.nodes().filter(|one| one.role == NodeRole::Manager);
+    let mut managers = view.nodes().filter(|item| item.role == NodeRole::Manager);
     node.role == NodeRole::Manager && managers.nth(2).is_none()
 }

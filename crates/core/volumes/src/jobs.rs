@@ -11,26 +11,27 @@ mod status;
 
 use base::Millis;
 use types::{
-    ArrivalKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
+    HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
 };
 
 use self::outcome::{end, fail};
 pub use self::request::{JobRefusal, JobRequest, cancel_job, request_job};
 pub(crate) use self::status::{explain, status};
-use crate::group::{Group, is_in_use};
+use crate::group::{VolumeGroup, is_in_use};
 use crate::timers::Wait;
-use crate::{Input, Memory, failover, moves};
+use crate::{VolumeInput, VolumeTimers, failover, moves};
 
 /// A move or a drain waits this long for a job that only reads, and then interrupts it.
 const MOVE_PATIENCE: Millis = Millis::from_secs(60);
 
-pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
+pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
     group.volumes.iter_mut().for_each(|volume| schedule::update_state(input, volume));
     let mut busy: Vec<&mut Volume> =
         group.volumes.iter_mut().filter(|volume| volume.job.is_some()).collect();
     while let Some(first) = busy.pop() {
         let Some(job) = first.job.clone() else { continue };
-        let is_shared = |other: &mut &mut Volume| job.group.contains(&other.id) && has(other, &job);
+        let is_shared =
+            |other: &mut &mut Volume| job.group.contains(&other.id) && is_in_job(other, &job);
         let mut members: Vec<&mut Volume> = busy.extract_if(.., is_shared).collect();
         members.push(first);
         step(input, memory, &job, &mut members);
@@ -39,27 +40,28 @@ pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
 }
 
 /// Called just before a volume gets another primary, and when its data goes missing.
-pub(crate) fn on_failover(input: Input<'_>, volume: &mut Volume, why: &str) {
+pub(crate) fn on_failover(input: VolumeInput<'_>, volume: &mut Volume, reason: &str) {
     let needs_no_data = volume.job.as_ref().is_some_and(|job| {
         !job.group.is_empty()
             && matches!(job.action, VolumeAction::Restore { .. } | VolumeAction::Verify)
     });
     if !needs_no_data || volume.phase == VolumePhase::Replacing {
-        fail(input, volume, why);
+        fail(input, volume, reason);
     }
 }
 
 /// `true` once every manager can store a [`types::BackupState`].
-fn has_state(input: Input<'_>) -> bool {
+fn can_store_backup_state(input: VolumeInput<'_>) -> bool {
     input.view.format_level() >= limits::VOLUME_SAFETY_LEVEL
 }
 
 /// `true` if jobs for the node may have a [`VolumeJob::group`].
-fn runs_group_jobs(input: Input<'_>, node: NodeId) -> bool {
-    has_state(input) && input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
+fn runs_group_jobs(input: VolumeInput<'_>, node: NodeId) -> bool {
+    can_store_backup_state(input)
+        && input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
 }
 
-fn has(volume: &Volume, job: &VolumeJob) -> bool {
+fn is_in_job(volume: &Volume, job: &VolumeJob) -> bool {
     volume.job.as_ref().is_some_and(|own| own.number == job.number && own.node == job.node)
 }
 
@@ -72,19 +74,29 @@ fn is_rescued(volume: &Volume) -> bool {
     volume.job.as_ref().is_some_and(|job| job.is_rescue)
 }
 
-fn reported<'a>(input: Input<'a>, volume: &Volume, job: &VolumeJob) -> Option<&'a JobOutcome> {
+fn reported<'a>(
+    input: VolumeInput<'a>,
+    volume: &Volume,
+    job: &VolumeJob,
+) -> Option<&'a JobOutcome> {
     let outcome = input.replica(volume, Some(job.node))?.outcome.as_ref();
     outcome.filter(|outcome| outcome.number == job.number)
 }
 
-fn step(input: Input<'_>, memory: &mut Memory, job: &VolumeJob, members: &mut [&mut Volume]) {
+fn step(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    job: &VolumeJob,
+    members: &mut [&mut Volume],
+) {
     let outcomes: Option<Vec<&JobOutcome>> =
         members.iter().map(|volume| reported(input, volume, job)).collect();
-    if let Some(outcomes) = outcomes.as_ref().filter(|all| all.iter().all(|one| !one.is_fetched)) {
+    if let Some(outcomes) = outcomes.as_ref().filter(|all| all.iter().all(|item| !item.is_fetched))
+    {
         return members
             .iter_mut()
             .zip(outcomes)
-            .for_each(|(one, outcome)| end(input, one, outcome));
+            .for_each(|(item, outcome)| end(input, item, outcome));
     }
     // Half of it may be done, so the node has to finish it, if need be when it returns.
     if members.iter().all(|volume| volume.phase == VolumePhase::Replacing) {
@@ -96,8 +108,8 @@ fn step(input: Input<'_>, memory: &mut Memory, job: &VolumeJob, members: &mut [&
         // It is still due, and begins again when the volume is idle.
         return members.iter_mut().for_each(|volume| volume.job = None);
     }
-    if let Some(why) = obstacle {
-        return members.iter_mut().for_each(|volume| fail(input, volume, &why));
+    if let Some(reason) = obstacle {
+        return members.iter_mut().for_each(|volume| fail(input, volume, &reason));
     }
     if !job.action.replaces_data() {
         if is_moving && memory.timers.elapsed(input, members[0].id, Wait::Job) >= MOVE_PATIENCE {
@@ -128,33 +140,38 @@ fn step(input: Input<'_>, memory: &mut Memory, job: &VolumeJob, members: &mut [&
 }
 
 /// Why the job cannot go on.
-fn find_obstacle(input: Input<'_>, job: &VolumeJob, members: &[&mut Volume]) -> Option<String> {
+fn find_obstacle(
+    input: VolumeInput<'_>,
+    job: &VolumeJob,
+    members: &[&mut Volume],
+) -> Option<String> {
     if input.is_lost(job.node) {
         return Some(format!("{} is down", input.view.node_name(job.node)));
     }
     let has_left = |volume: &&&mut Volume| {
-        volume.home != Some(job.node) && !failover::is_stranded(input, volume)
+        volume.primary != Some(job.node) && !failover::is_stranded(input, volume)
     };
     if let Some(volume) = members.iter().find(has_left) {
-        let primary = volume.home.map(|node| input.view.node_name(node)).unwrap_or_default();
+        let primary = volume.primary.map(|node| input.view.node_name(node)).unwrap_or_default();
         return Some(format!("{} is available on {primary} now", volume.name));
     }
     // The other members are in this group, unless a service has stopped tying them together.
     let is_elsewhere = |id: &&types::VolumeId| members.iter().all(|volume| volume.id != **id);
-    let has_job =
-        |id: &types::VolumeId| input.view.volumes().any(|one| one.id == *id && has(one, job));
+    let has_job = |id: &types::VolumeId| {
+        input.view.volumes().any(|item| item.id == *id && is_in_job(item, job))
+    };
     let is_broken = !job.group.iter().filter(is_elsewhere).all(has_job);
     is_broken.then(|| "the job of another volume of its task has ended".to_owned())
 }
 
-fn begin_replacing(input: Input<'_>, job: &VolumeJob, volume: &mut Volume) {
+fn begin_replacing(input: VolumeInput<'_>, job: &VolumeJob, volume: &mut Volume) {
     if is_rescued(volume) {
         let moment = reported(input, volume, job).and_then(|outcome| outcome.findings.backup_time);
         let moment = moment.unwrap_or(input.now).min(input.now);
         // Other nodes keep what they have, as after an empty start. But there is no phase Opening,
         // so no empty directory is ever made.
-        moves::arrive(input, volume, job.node, ArrivalKind::Empty);
-        volume.arrival.iter_mut().for_each(|arrival| arrival.copy_of = Some(moment));
+        moves::change_primary(input, volume, job.node, HandoverKind::Empty);
+        volume.handover.iter_mut().for_each(|arrival| arrival.copy_of = Some(moment));
         // If the rename fails, this makes the volume count as missing instead of new.
         volume.backup_done.get_or_insert(moment);
     }

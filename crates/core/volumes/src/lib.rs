@@ -4,33 +4,33 @@
 //! second while there are volumes. It returns changes to the volumes' records, which the nodes then
 //! act on. Volumes that share a task change their primary together, in one atomic change.
 
-mod bind;
-mod facts;
 mod failover;
 mod group;
-mod guard;
-mod holders;
 mod jobs;
+mod loss_guard;
 mod moves;
+mod records;
+mod reports;
+mod standby;
+mod status;
 mod timers;
-mod words;
 
 use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
-use state::{Author, Change, ChangeSet, Snapshot};
-use types::{NodeId, Scrub, Volume, VolumeId, VolumePhase, limits};
+use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
+use types::{NodeId, ScrubStatus, Volume, VolumeId, VolumePhase, limits};
 
-pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
-pub use words::{check_start, check_target, explain, start_warnings, status};
+pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
+pub use status::{check_start, check_target, explain, start_warnings, status};
 
 /// Everything that a decision reads.
 #[derive(Clone, Copy)]
-pub struct Input<'a> {
+pub struct VolumeInput<'a> {
     pub view: &'a Snapshot,
-    pub facts: &'a Facts,
+    pub facts: &'a VolumeReports,
     pub now: Timestamp,
     /// The current time by the same clock as the times in `facts`.
     pub monotonic: Millis,
@@ -38,23 +38,23 @@ pub struct Input<'a> {
 
 /// Timers that only the current leader has. The next leader starts them again.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct VolumeTimers {
     /// Nodes that have failed to take a volume, and the time until which they are not chosen again.
-    shunned: BTreeMap<(VolumeId, NodeId), Millis>,
+    avoided_nodes: BTreeMap<(VolumeId, NodeId), Millis>,
     timers: timers::Timers,
 }
 
 /// Decides the next step of every volume.
 #[must_use]
-pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
+pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSet> {
     if input.view.format_level() < limits::PEERS_LEVEL {
         return Vec::new();
     }
-    memory.shunned.retain(|_, until| *until > input.monotonic);
+    memory.avoided_nodes.retain(|_, until| *until > input.monotonic);
     memory.timers.begin_turn();
     let mut atoms = Vec::new();
     let mut balancing = Vec::new();
-    for mut group in group::groups(input.view, bind::records(input)) {
+    for mut group in group::groups(input.view, records::updated_records(input)) {
         // Steps are decided only on stored records, because nodes report by record version.
         if group.volumes.iter().all(|volume| is_stored(input.view, volume))
             && !input.view.is_settling(input.now)
@@ -65,17 +65,17 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
             failover::decide(input, &mut group);
             // Again, so that a restore can take over a volume before it admits tasks.
             jobs::decide(input, memory, &mut group);
-            holders::decide(input, memory, &mut group);
-            group.volumes.iter_mut().for_each(|volume| guard::decide(input, volume));
+            standby::decide(input, memory, &mut group);
+            group.volumes.iter_mut().for_each(|volume| loss_guard::decide(input, volume));
         } else if input.view.is_settling(input.now) {
             // This has to be stored before the first task is created.
-            let outdated = group.volumes.iter_mut().filter(|one| input.newer_copy(one).is_some());
+            let outdated = group.volumes.iter_mut().filter(|item| input.newer_copy(item).is_some());
             outdated.for_each(|volume| volume.phase = VolumePhase::Missing);
         }
         let changes: Vec<Change> =
             group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect();
         if !changes.is_empty() {
-            atoms.push(ChangeSet { author: Author::Dispatch, changes });
+            atoms.push(ChangeSet { author: ChangeAuthor::Dispatch, changes });
         }
     }
     atoms
@@ -85,35 +85,35 @@ fn is_stored(view: &Snapshot, volume: &Volume) -> bool {
     view.volume(&volume.name).is_some_and(|stored| **stored == *volume)
 }
 
-fn change(input: Input<'_>, volume: Volume) -> Option<Change> {
+fn change(input: VolumeInput<'_>, volume: Volume) -> Option<Change> {
     if !is_stored(input.view, &volume) {
         return Some(Change::SetVolume(Box::new(volume)));
     }
     let is_over = input.is_abandoned(&volume)
-        && volume.holder.is_none()
+        && volume.standby.is_none()
         && !input.replicas(&volume).any(|(_, replica)| replica.state.is_copy());
     is_over.then_some(Change::RemoveVolume { name: volume.name, version: volume.version })
 }
 
 /// `true` if the node should be sent the volume's record, and so act on it.
 #[must_use]
-pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
+pub fn should_send_record(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
     let has_job = volume.job.as_ref().is_some_and(|job| job.node == node);
-    let has_role = volume.home == Some(node) || volume.holder == Some(node) || has_job;
+    let has_role = volume.primary == Some(node) || volume.standby == Some(node) || has_job;
     match input.replica(volume, Some(node)) {
         // A record from a cluster backup may name a primary that the data has since left.
         None => {
             has_role
-                && (input.view.awaited().is_empty()
+                && (input.view.awaited_workers().is_empty()
                     || volume.backup_done.is_none()
                         && input
                             .view
-                            .restoration()
+                            .restore_info()
                             .is_some_and(|restored| volume.backup_tried > restored.at))
         }
         // The record is about to follow this node's data.
         Some(replica) if !replica.state.is_copy() && replica.generation >= volume.generation => {
-            volume.home == Some(node)
+            volume.primary == Some(node)
         }
         Some(replica) if has_role || !replica.state.is_copy() => true,
         // The node would delete its copy, which may be the last of the data.
@@ -122,12 +122,12 @@ pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
 }
 
 /// `true` if the volume needs no standby, or has one that has read its copy back.
-fn is_standby_verified(input: Input<'_>, volume: &Volume) -> bool {
-    if volume.holder.is_none() {
-        return !volume.policy().is_copied || input.is_abandoned(volume);
+fn is_standby_verified(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    if volume.standby.is_none() {
+        return !volume.policy().is_replicated || input.is_abandoned(volume);
     }
     // A standby of an earlier release doesn't scrub, and never will.
-    let is_sound = |scrub: Scrub| scrub.verified_age.is_some() && scrub.damaged_blocks == 0;
-    volume.holder_is_whole
-        && input.replica(volume, volume.holder).is_some_and(|copy| copy.scrub.is_none_or(is_sound))
+    let is_sound = |scrub: ScrubStatus| scrub.verified_age.is_some() && scrub.damaged_blocks == 0;
+    volume.standby_is_complete
+        && input.replica(volume, volume.standby).is_some_and(|copy| copy.scrub.is_none_or(is_sound))
 }

@@ -5,10 +5,10 @@
 
 use types::{LossGuard, Volume, VolumePhase, limits, loss_bound};
 
-use crate::{Input, failover};
+use crate::{VolumeInput, failover};
 
-pub(crate) fn decide(input: Input<'_>, volume: &mut Volume) {
-    if !volume.is_leased() || !volume.holder_is_whole {
+pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
+    if !volume.is_leased() || !volume.standby_is_complete {
         volume.loss_guard = LossGuard::Off;
         return;
     }
@@ -19,12 +19,13 @@ pub(crate) fn decide(input: Input<'_>, volume: &mut Volume) {
     {
         return;
     }
-    let Some(report) = input.replica(volume, volume.home) else { return };
+    let Some(report) = input.replica(volume, volume.primary) else { return };
     let max_loss = volume.policy().max_loss;
     let late = loss_bound::late_after(max_loss).0;
     // The age as the primary reported it. It must not grow while the primary is silent.
     let age = report.copy_age.map_or(u64::MAX, |age| age.0);
-    let is_confirmed = || input.is_known_to_home(volume) && report.enforced_loss == Some(max_loss);
+    let is_confirmed =
+        || input.is_known_to_primary(volume) && report.enforced_loss == Some(max_loss);
     volume.loss_guard = match volume.loss_guard {
         _ if age > late => LossGuard::Off,
         LossGuard::Off if age + RECOVERY_MS <= late => LossGuard::Requested,

@@ -8,29 +8,29 @@ use std::collections::BTreeMap;
 
 use base::Millis;
 use types::limits::SUSPICION_PERIOD;
-use types::volume_policy::WORD;
+use types::volume_policy::LEASE_PROMISE;
 use types::{
     LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId, VolumePhase,
 };
 
-use crate::Input;
+use crate::VolumeInput;
 
 /// A leader renews leases for at most this long after a quorum has confirmed its leadership.
 pub const CONFIRMATION_MAX: Millis = Millis::from_secs(2);
 /// A new leader waits this long for the nodes' reports before it assumes that a volume is new.
-const GATHERING: Millis = Millis::from_secs(5);
+const REPORT_GRACE: Millis = Millis::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct VolumeReports {
     /// The start of this leader's uninterrupted term. It is reset if the leader stalls.
     pub leads_since: Millis,
     /// When each node last sent a message.
-    pub heard: BTreeMap<NodeId, Millis>,
-    pub reports: BTreeMap<NodeId, NodeReport>,
+    pub last_heard: BTreeMap<NodeId, Millis>,
+    pub reports: BTreeMap<NodeId, NodeVolumeReport>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct NodeReport {
+pub struct NodeVolumeReport {
     pub volumes: NodeVolumes,
     /// Versions of the records that the node acts on.
     pub seen: BTreeMap<VolumeId, u64>,
@@ -39,21 +39,22 @@ pub struct NodeReport {
     pub is_current: bool,
 }
 
-impl<'a> Input<'a> {
+impl<'a> VolumeInput<'a> {
     pub(crate) fn since(self, then: Millis) -> Millis {
         Millis(self.monotonic.0.saturating_sub(then.0))
     }
 
     pub(crate) fn silence(self, node: NodeId) -> Millis {
-        self.since(self.facts.heard.get(&node).copied().unwrap_or(self.facts.leads_since))
+        self.since(self.facts.last_heard.get(&node).copied().unwrap_or(self.facts.leads_since))
     }
 
     /// `true` if all leases that this leader or an earlier one gave the node have expired.
     pub(crate) fn is_fenced(self, node: NodeId) -> bool {
         // A deposed leader may have kept renewing leases until its last confirmation ran out. The
         // factor allows for a clock that runs 5 % slower than ours.
-        self.silence(node) >= WORD
-            && self.since(self.facts.leads_since).0 >= WORD.0 + CONFIRMATION_MAX.0 * 21 / 20
+        self.silence(node) >= LEASE_PROMISE
+            && self.since(self.facts.leads_since).0
+                >= LEASE_PROMISE.0 + CONFIRMATION_MAX.0 * 21 / 20
     }
 
     pub(crate) fn is_lost(self, node: NodeId) -> bool {
@@ -61,16 +62,16 @@ impl<'a> Input<'a> {
     }
 
     /// `true` if the node has reported, and was heard a moment ago.
-    pub(crate) fn answers(self, node: NodeId) -> bool {
+    pub(crate) fn is_responsive(self, node: NodeId) -> bool {
         self.report(node).is_some() && self.silence(node) < SUSPICION_PERIOD
     }
 
-    pub(crate) fn has_gathered(self) -> bool {
-        self.since(self.facts.leads_since) >= GATHERING
+    pub(crate) fn has_all_reports(self) -> bool {
+        self.since(self.facts.leads_since) >= REPORT_GRACE
             || self.view.nodes().all(|node| !node.is_peer() || self.report(node.id).is_some())
     }
 
-    pub(crate) fn report(self, node: NodeId) -> Option<&'a NodeReport> {
+    pub(crate) fn report(self, node: NodeId) -> Option<&'a NodeVolumeReport> {
         self.facts.reports.get(&node).filter(|report| report.is_current)
     }
 
@@ -101,36 +102,36 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn is_open(self, volume: &Volume) -> bool {
-        self.state(volume, volume.home).is_some_and(ReplicaState::is_open)
+        self.state(volume, volume.primary).is_some_and(ReplicaState::is_open)
             && !self.lacks_data(volume)
     }
 
     pub(crate) fn lacks_data(self, volume: &Volume) -> bool {
-        self.home_report(volume).is_some_and(|report| report.volumes.lacks_data(volume))
+        self.primary_report(volume).is_some_and(|report| report.volumes.lacks_data(volume))
             || self.newer_copy(volume).is_some()
     }
 
     /// A node whose copy proves that the volume changed its primary after the cluster backup that
     /// this record was restored from. The recorded primary's data is then out of date.
     pub(crate) fn newer_copy(self, volume: &Volume) -> Option<NodeId> {
-        let restored = self.view.restoration()?;
+        let restored = self.view.restore_info()?;
         if !restored.is_recent(self.now) && volume.phase != VolumePhase::Missing {
             return None;
         }
-        let is_newer = |one: &ReplicaReport| {
-            one.state == ReplicaState::Whole && one.generation > volume.generation
+        let is_newer = |item: &ReplicaReport| {
+            item.state == ReplicaState::Complete && item.generation > volume.generation
         };
-        self.replicas(volume).find(|(_, one)| is_newer(one)).map(|(node, _)| node)
+        self.replicas(volume).find(|(_, item)| is_newer(item)).map(|(node, _)| node)
     }
 
     /// `true` if the primary is acting on exactly this version of the record.
-    pub(crate) fn is_known_to_home(self, volume: &Volume) -> bool {
-        let seen = self.home_report(volume).and_then(|report| report.seen.get(&volume.id));
+    pub(crate) fn is_known_to_primary(self, volume: &Volume) -> bool {
+        let seen = self.primary_report(volume).and_then(|report| report.seen.get(&volume.id));
         seen == Some(&volume.version) && crate::is_stored(self.view, volume)
     }
 
-    fn home_report(self, volume: &Volume) -> Option<&'a NodeReport> {
-        self.report(volume.home?)
+    fn primary_report(self, volume: &Volume) -> Option<&'a NodeVolumeReport> {
+        self.report(volume.primary?)
     }
 
     pub(crate) fn problem(self, volume: &Volume, node: Option<NodeId>) -> Option<String> {
@@ -139,26 +140,27 @@ impl<'a> Input<'a> {
     }
 
     /// Adds the age of the node's report to a duration in that report.
-    pub(crate) fn aged(self, node: NodeId, said: Option<Millis>) -> Option<Millis> {
-        Some(Millis(said?.0.saturating_add(self.since(self.report(node)?.at).0)))
+    pub(crate) fn age_now(self, node: NodeId, reported: Option<Millis>) -> Option<Millis> {
+        Some(Millis(reported?.0.saturating_add(self.since(self.report(node)?.at).0)))
     }
 
     /// The age of the standby's copy by its own report, or else by the primary's.
     #[must_use]
     pub fn copy_age(self, volume: &Volume) -> Option<Millis> {
-        let mut nodes = [volume.holder, volume.home].into_iter().filter(|_| volume.holder_is_whole);
-        nodes.find_map(|node| self.aged(node?, self.replica(volume, node)?.copy_age))
+        let mut nodes =
+            [volume.standby, volume.primary].into_iter().filter(|_| volume.standby_is_complete);
+        nodes.find_map(|node| self.age_now(node?, self.replica(volume, node)?.copy_age))
     }
 
     /// `true` if no service mounts it and a user has removed its data, or its only node.
     pub(crate) fn is_abandoned(self, volume: &Volume) -> bool {
-        let is_gone = |home: NodeId| match self.view.node(home) {
-            None => volume.holder.is_none_or(|holder| self.view.node(holder).is_none()),
-            Some(_) => self.is_open(volume) && self.local(&volume.name, volume.home).is_none(),
+        let is_gone = |primary: NodeId| match self.view.node(primary) {
+            None => volume.standby.is_none_or(|standby| self.view.node(standby).is_none()),
+            Some(_) => self.is_open(volume) && self.local(&volume.name, volume.primary).is_none(),
         };
         volume.services.is_empty()
-            && volume.apart.is_empty()
+            && volume.unrelated_services.is_empty()
             && volume.job.is_none()
-            && volume.home.is_none_or(is_gone)
+            && volume.primary.is_none_or(is_gone)
     }
 }

@@ -6,114 +6,119 @@
 use base::Millis;
 use types::{LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase};
 
-use crate::group::Group;
+use crate::group::VolumeGroup;
 use crate::timers::Wait;
-use crate::{Input, Memory};
+use crate::{VolumeInput, VolumeTimers};
 
 /// A standby that has reported a problem is not chosen again for this long.
-const PATIENCE: Millis = Millis::from_secs(600);
+const AVOID_PERIOD: Millis = Millis::from_secs(600);
 /// A better standby has to stay better for this long, because changing costs a full sync. Updates
 /// of other services take a node's resources and ports for a few seconds.
-const STEADY: Millis = Millis::from_secs(10);
-const RIVAL_WAIT: Millis = Millis::from_secs(3);
+const BETTER_STANDBY_DELAY: Millis = Millis::from_secs(10);
+const FIRST_STANDBY_DELAY: Millis = Millis::from_secs(3);
 
-pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
+pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
     for at in 0..group.volumes.len() {
         // Promoting a copy from before a restore would undo that restore.
-        group.volumes[at].holder_is_whole &= group.volumes[at].phase != VolumePhase::Replacing;
+        group.volumes[at].standby_is_complete &= group.volumes[at].phase != VolumePhase::Replacing;
         let volume = &group.volumes[at];
         // Without a working primary, a new standby could not get a copy.
-        let Some(home) = volume.home.filter(|home| input.answers(*home) && input.is_open(volume))
+        let Some(primary) =
+            volume.primary.filter(|primary| input.is_responsive(*primary) && input.is_open(volume))
         else {
             continue;
         };
         if volume.phase == VolumePhase::Open && volume.target.is_none() {
-            let holder = wanted(input, memory, group, volume, home);
-            set_holder(&mut group.volumes[at], holder);
+            let standby = wanted_standby(input, memory, group, volume, primary);
+            set_standby(&mut group.volumes[at], standby);
         }
         let volume = &mut group.volumes[at];
         let has_synced =
-            input.replica(volume, volume.home).is_some_and(|one| one.copy_age.is_some());
-        volume.holder_is_whole |= input.is_known_to_home(volume)
+            input.replica(volume, volume.primary).is_some_and(|item| item.copy_age.is_some());
+        volume.standby_is_complete |= input.is_known_to_primary(volume)
             && has_synced
             && volume.phase != VolumePhase::Replacing
-            && input.state(volume, volume.holder) == Some(ReplicaState::Whole);
-        volume.was_copied |= volume.holder_is_whole;
+            && input.state(volume, volume.standby) == Some(ReplicaState::Complete);
+        volume.was_replicated |= volume.standby_is_complete;
     }
 }
 
-fn wanted(
-    input: Input<'_>,
-    memory: &mut Memory,
-    group: &Group,
+fn wanted_standby(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    group: &VolumeGroup,
     volume: &Volume,
-    home: NodeId,
+    primary: NodeId,
 ) -> Option<NodeId> {
-    if !volume.policy().is_copied || input.is_abandoned(volume) {
+    if !volume.policy().is_replicated || input.is_abandoned(volume) {
         return None;
     }
-    let Some(holder) = volume.holder.and_then(|id| input.view.node(id)) else {
-        return first_standby(input, memory, group, volume, home);
+    let Some(standby) = volume.standby.and_then(|id| input.view.node(id)) else {
+        return first_standby(input, memory, group, volume, primary);
     };
-    let has_failed = input.problem(volume, volume.holder).is_some();
+    let has_failed = input.problem(volume, volume.standby).is_some();
     if has_failed {
-        memory.shunned.insert((volume.id, holder.id), Millis(input.monotonic.0 + PATIENCE.0));
+        memory
+            .avoided_nodes
+            .insert((volume.id, standby.id), Millis(input.monotonic.0 + AVOID_PERIOD.0));
     }
     // Its copy is too old for a failover by now. It is kept until the next one is verified.
-    let is_gone = holder.is_lost()
-        && (!volume.holder_is_whole || input.silence(holder.id) >= volume.policy().max_loss);
-    let is_apart = group.volumes.iter().any(|other| other.holder.is_some_and(|id| id != holder.id));
+    let is_gone = standby.is_lost()
+        && (!volume.standby_is_complete || input.silence(standby.id) >= volume.policy().max_loss);
+    let is_apart =
+        group.volumes.iter().any(|other| other.standby.is_some_and(|id| id != standby.id));
     let is_unfit = has_failed
         || is_gone
         || is_apart
-        || holder.is_drained()
-        || !group.allows(input.view, holder)
-        || is_outdone(input, memory, group, volume, holder);
+        || standby.is_drained()
+        || !group.allows(input.view, standby)
+        || has_better_alternative(input, memory, group, volume, standby);
     // A copy in a bad place is better than none.
-    is_unfit.then(|| group.choose_holder(input, memory, home)).flatten().or(volume.holder)
+    is_unfit.then(|| group.choose_standby(input, memory, primary)).flatten().or(volume.standby)
 }
 
 /// Nodes often become available one after the other, so one with drawbacks is chosen only after a
 /// moment. Replacing it later would leave the volume without a copy again.
 fn first_standby(
-    input: Input<'_>,
-    memory: &mut Memory,
-    group: &Group,
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    group: &VolumeGroup,
     volume: &Volume,
-    home: NodeId,
+    primary: NodeId,
 ) -> Option<NodeId> {
-    let best = input.view.node(group.choose_holder(input, memory, home)?)?;
+    let best = input.view.node(group.choose_standby(input, memory, primary)?)?;
     let has_rival =
-        input.view.nodes().any(|node| node.id != home && node.id != best.id && !node.is_lost());
+        input.view.nodes().any(|node| node.id != primary && node.id != best.id && !node.is_lost());
     if !has_rival || group.drawbacks(input.view, best) == (false, false) {
         return Some(best.id);
     }
-    (memory.timers.elapsed(input, volume.id, Wait::FirstStandby) >= RIVAL_WAIT).then_some(best.id)
+    (memory.timers.elapsed(input, volume.id, Wait::FirstStandby) >= FIRST_STANDBY_DELAY)
+        .then_some(best.id)
 }
 
 /// `true` if another node has been free of this standby's drawbacks for a while.
-fn is_outdone(
-    input: Input<'_>,
-    memory: &mut Memory,
-    group: &Group,
+fn has_better_alternative(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    group: &VolumeGroup,
     volume: &Volume,
     standby: &Node,
 ) -> bool {
     let drawbacks = group.drawbacks(input.view, standby);
     let has_better = || {
-        let best = volume.home.and_then(|home| group.choose_holder(input, memory, home));
+        let best = volume.primary.and_then(|primary| group.choose_standby(input, memory, primary));
         let best = best.and_then(|best| input.view.node(best));
         best.is_some_and(|best| group.drawbacks(input.view, best) < drawbacks)
     };
     drawbacks != (false, false)
-        && input.answers(standby.id)
+        && input.is_responsive(standby.id)
         && has_better()
-        && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= STEADY
+        && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY
 }
 
-pub(crate) fn set_holder(volume: &mut Volume, holder: Option<NodeId>) {
-    if volume.holder != holder {
-        (volume.holder, volume.holder_is_whole) = (holder, false);
+pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {
+    if volume.standby != standby {
+        (volume.standby, volume.standby_is_complete) = (standby, false);
         volume.loss_guard = LossGuard::Off;
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base::Millis;
 use types::VolumeId;
 
-use crate::Input;
+use crate::VolumeInput;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
@@ -34,7 +34,12 @@ impl Timers {
         self.previous = std::mem::take(&mut self.current);
     }
 
-    pub(crate) fn elapsed(&mut self, input: Input<'_>, volume: VolumeId, wait: Wait) -> Millis {
+    pub(crate) fn elapsed(
+        &mut self,
+        input: VolumeInput<'_>,
+        volume: VolumeId,
+        wait: Wait,
+    ) -> Millis {
         let key = (volume, wait);
         let started = self.previous.get(&key).copied().unwrap_or(input.monotonic);
         self.current.insert(key, started);

@@ -6,36 +6,36 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use base::time::{parse_rfc3339_ns, rfc3339_ns};
-use buildkit::{Artifact, Failure};
-use dockerfile::plan::Plan;
-use dockerfile::report::Report;
-use runtime::build::Snapshot;
+use base::time::{format_rfc3339_ns, parse_rfc3339_ns};
+use buildkit::{Artifact, BuildError};
+use dockerfile::plan::BuildPlan;
+use dockerfile::report::CallReport;
+use runtime::build::LayerStack;
 use serde_json::{Value, json};
 
 use crate::Result;
-use crate::cache::Stack;
+use crate::cache::StepResult;
 use crate::tree::Tree;
 
-pub(crate) enum Outcome {
-    Image { config_json: String, snapshot: Snapshot },
-    Report(Report),
+pub(crate) enum BuildOutput {
+    Image { config_json: String, snapshot: LayerStack },
+    Report(CallReport),
     Files(Tree),
 }
 
-impl Outcome {
+impl BuildOutput {
     pub(crate) fn of(artifact: &dyn Artifact) -> Result<&Self> {
         (artifact as &dyn Any)
             .downcast_ref()
-            .ok_or_else(|| Failure::new("the result is not of this builder"))
+            .ok_or_else(|| BuildError::new("the result is not of this builder"))
     }
 }
 
-impl Artifact for Outcome {
+impl Artifact for BuildOutput {
     fn metadata(&self) -> BTreeMap<String, String> {
         let entries = match self {
             Self::Image { config_json, .. } => vec![("containerimage.config", config_json.clone())],
-            Self::Report(Report { json, text, status }) => vec![
+            Self::Report(CallReport { json, text, status }) => vec![
                 ("result.json", format!("{json:#}")),
                 ("result.txt", text.clone()),
                 ("result.statuscode", status.to_string()),
@@ -49,13 +49,13 @@ impl Artifact for Outcome {
     fn locate(&self, path: &str) -> Result<PathBuf> {
         match self {
             Self::Files(tree) => Ok(tree.locate(path)?),
-            _ => Err(Failure::new("files of a result can only be read with --output")),
+            _ => Err(BuildError::new("files of a result can only be read with --output")),
         }
     }
 }
 
 /// The plan's image with its layers and history. `epoch_ns` replaces the times of this build.
-pub(crate) fn configuration(plan: &Plan, stack: &Stack, epoch_ns: Option<u64>) -> Value {
+pub(crate) fn configuration(plan: &BuildPlan, stack: &StepResult, epoch_ns: Option<u64>) -> Value {
     let (mut image, diff_ids) = (plan.image.clone(), stack.snapshot.diff_ids());
     let mut history = image["history"].as_array().cloned().unwrap_or_default();
     // A history has an entry for each layer.
@@ -66,7 +66,7 @@ pub(crate) fn configuration(plan: &Plan, stack: &Stack, epoch_ns: Option<u64>) -
     let mut created_ns = times.peek().copied().or(of_base).unwrap_or(0);
     for entry in &plan.history {
         created_ns = created_ns.max(times.next_if(|_| entry.has_layer).unwrap_or(0));
-        let created = rfc3339_ns(epoch_ns.unwrap_or(created_ns));
+        let created = format_rfc3339_ns(epoch_ns.unwrap_or(created_ns));
         let mut shown =
             json!({ "created": created, "created_by": entry.created_by, "comment": COMMENT });
         if !entry.has_layer {
@@ -76,7 +76,7 @@ pub(crate) fn configuration(plan: &Plan, stack: &Stack, epoch_ns: Option<u64>) -
     }
     let fields = image.as_object_mut().into_iter();
     fields.for_each(|fields| fields.retain(|key, _| KEPT_FIELDS.contains(&key.as_str())));
-    image["created"] = rfc3339_ns(epoch_ns.unwrap_or(created_ns)).into();
+    image["created"] = format_rfc3339_ns(epoch_ns.unwrap_or(created_ns)).into();
     image["history"] = history.into();
     image["rootfs"] = json!({ "type": "layers", "diff_ids": diff_ids });
     image.sort_all_objects();

@@ -4,14 +4,14 @@
 //! registry. Layers are pulled only when a step needs them, and always for the image ID that was
 //! planned.
 
-use buildkit::{Failure, Input, Vertex, digest};
-use dockerfile::{BaseImage, ImageRequest, Platform};
+use buildkit::{BuildError, BuildInput, Vertex, digest};
+use dockerfile::{BaseImage, ImagePlatform, ImageRequest};
 use futures::TryStreamExt;
-use interfaces::runtime::{PullItem, RegistryAuth, Runtime};
-use runtime::build::Snapshot;
+use interfaces::runtime::{ContainerBackend, PullItem, RegistryAuth};
+use runtime::build::LayerStack;
 use types::ImageName;
 
-use crate::artifact::Outcome;
+use crate::artifact::BuildOutput;
 use crate::{Build, Result};
 
 impl<'a> Build<'a> {
@@ -25,7 +25,7 @@ impl<'a> Build<'a> {
             .run(self.find_image(request, self.job.attr("image-resolve-mode") == "pull"))
             .await;
         found.map_err(|failure| {
-            failure.during(&format!("failed to resolve source metadata for {reference}"))
+            failure.with_step(&format!("failed to resolve source metadata for {reference}"))
         })
     }
 
@@ -35,13 +35,16 @@ impl<'a> Build<'a> {
         skips_local: bool,
     ) -> Result<BaseImage> {
         self.check_policy(format!("docker-image://{reference}"), <_>::default()).await?;
-        let is_native = platform.is_like(&self.builder.platform);
+        let is_native = platform.matches_ignoring_variant(&self.builder.platform);
         if !skips_local
             && let Some(record) =
-                self.image_sharing().provide_for_build(reference).await.map_err(Failure::new)?
+                self.image_sharing().provide_for_build(reference).await.map_err(BuildError::new)?
         {
             let image = BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
-            if is_native || Platform::of_image(&image.document).is_like(platform) {
+            if is_native
+                || ImagePlatform::from_image_config(&image.document)
+                    .matches_ignoring_variant(platform)
+            {
                 return Ok(image);
             }
         }
@@ -56,18 +59,18 @@ impl<'a> Build<'a> {
             .runtime()
             .images()
             .registry()
-            .config(reference, self.login(reference).await?)
+            .fetch_config(reference, self.login(reference).await?)
             .await;
         let is_from_worker = self
             .image_sharing()
             .shared_image(reference)
             .is_some_and(|image| image.is_from_worker());
         base_image(&config.map_err(|error| match is_from_worker {
-            true => Failure::new(error).during(
+            true => BuildError::new(error).with_step(
                 "a worker has an image of this name, but builds on other nodes never use it \
                  (build it on a manager); from the registry",
             ),
-            false => Failure::new(error),
+            false => BuildError::new(error),
         })?)
     }
 
@@ -76,7 +79,7 @@ impl<'a> Build<'a> {
         reference: &str,
         id: &str,
         vertex: &Vertex,
-    ) -> Result<Snapshot> {
+    ) -> Result<LayerStack> {
         if let Some((_, snapshot)) = self.input(reference)? {
             return Ok(snapshot.clone());
         }
@@ -84,7 +87,9 @@ impl<'a> Build<'a> {
             return Ok(snapshot);
         }
         let mut items = self.runtime().pull_image(reference, self.login(reference).await?);
-        while let Some(PullItem::Progress(step)) = items.try_next().await.map_err(Failure::new)? {
+        while let Some(PullItem::Progress(step)) =
+            items.try_next().await.map_err(BuildError::new)?
+        {
             match step.status.as_str() {
                 "Downloading" => vertex.count(&step.id, step.current, step.total),
                 _ if step.total > 0 => vertex.done(&step.id, step.total),
@@ -96,10 +101,10 @@ impl<'a> Build<'a> {
     }
 
     /// The result of another target, if the reference names one.
-    fn input(self, reference: &str) -> Result<Option<(&'a str, &'a Snapshot)>> {
+    fn input(self, reference: &str) -> Result<Option<(&'a str, &'a LayerStack)>> {
         let Some(key) = reference.strip_prefix("input:") else { return Ok(None) };
-        if let Some(Input::Artifact(artifact)) = self.job.inputs.get(key)
-            && let Outcome::Image { config_json, snapshot } = Outcome::of(&**artifact)?
+        if let Some(BuildInput::Artifact(artifact)) = self.job.inputs.get(key)
+            && let BuildOutput::Image { config_json, snapshot } = BuildOutput::of(&**artifact)?
         {
             return Ok(Some((config_json, snapshot)));
         }
@@ -107,9 +112,9 @@ impl<'a> Build<'a> {
     }
 
     async fn login(self, reference: &str) -> Result<Option<RegistryAuth>> {
-        let registry = ImageName::parse(reference).map_err(Failure::new)?.registry;
+        let registry = ImageName::parse(reference).map_err(BuildError::new)?.registry;
         if let Some(login) = self.job.logins.get(&registry) {
-            return Ok(RegistryAuth::of_json(login.as_bytes()));
+            return Ok(RegistryAuth::from_json(login.as_bytes()));
         }
         let Some(client) = &self.job.client else { return Ok(None) };
         Ok(client.credentials(&registry).await?.map(|login| match login.username.as_str() {
@@ -122,6 +127,6 @@ impl<'a> Build<'a> {
 fn base_image(config: &[u8]) -> Result<BaseImage> {
     Ok(BaseImage {
         id: digest(config),
-        document: serde_json::from_slice(config).map_err(Failure::new)?,
+        document: serde_json::from_slice(config).map_err(BuildError::new)?,
     })
 }

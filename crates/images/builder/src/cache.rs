@@ -4,7 +4,7 @@
 //! synced, so a crash may lose the latest records but never leaves a wrong one.
 
 mod database;
-mod folders;
+mod directories;
 mod prune;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,21 +14,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use runtime::ContainerRuntime;
-use runtime::build::{Layer, Snapshot};
+use runtime::build::{BuildLayer, LayerStack};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::database::Row;
-use self::folders::Folder;
-use crate::{Config, Result, blocking, locked};
+use self::directories::CacheDir;
+use crate::{BuilderConfig, Result, blocking, locked};
 
-pub struct Cache {
+pub struct BuildCache {
     runtime: ContainerRuntime,
     dir: PathBuf,
     bytes_max: u64,
-    index: Mutex<Index>,
+    index: Mutex<CacheIndex>,
     /// Held while the disk is brought up to the index.
     saving: Mutex<()>,
     /// A build has ended.
@@ -36,10 +36,10 @@ pub struct Cache {
 }
 
 #[derive(Default)]
-struct Index {
-    records: BTreeMap<String, Record>,
+struct CacheIndex {
+    records: BTreeMap<String, CacheRecord>,
     /// By the names of their directories.
-    folders: BTreeMap<String, Folder>,
+    dirs: BTreeMap<String, CacheDir>,
     /// Keys of records and folders whose rows are out of date.
     unsaved: BTreeSet<String>,
     /// Layers were added since the last sync.
@@ -48,34 +48,34 @@ struct Index {
     pruned_ns: u64,
     /// The latest `stored_ns` of any record.
     stored_ns: u64,
-    turns: BTreeMap<String, Weak<Queue>>,
+    turns: BTreeMap<String, Weak<StepQueue>>,
     builds: Vec<Weak<RunningBuild>>,
 }
 
 /// The builds that want to perform the same step.
 #[derive(Default)]
-struct Queue {
+struct StepQueue {
     lock: Arc<tokio::sync::Mutex<()>>,
     /// How often the step has run since the queue formed.
     runs: AtomicU64,
 }
 
 /// The exclusive right to perform a step.
-pub(crate) struct Turn {
-    queue: Arc<Queue>,
+pub(crate) struct StepGuard {
+    queue: Arc<StepQueue>,
     /// Another build ran the step while this one waited, so even `--no-cache` may use the result.
     pub(crate) is_result_new: bool,
     _guard: OwnedMutexGuard<()>,
 }
 
-impl Turn {
+impl StepGuard {
     pub(crate) fn note_run(&self) {
         self.queue.runs.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-struct Record {
-    stack: Stack,
+struct CacheRecord {
+    stack: StepResult,
     usage: Usage,
 }
 
@@ -89,15 +89,15 @@ struct Usage {
 
 /// The result of a step.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stack {
-    pub(crate) snapshot: Snapshot,
+pub(crate) struct StepResult {
+    pub(crate) snapshot: LayerStack,
     /// One for each layer above the base image.
-    pub(crate) stamps: Vec<Stamp>,
+    pub(crate) stamps: Vec<LayerStamp>,
 }
 
 /// The cache keys and the time with which a layer was first built.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Stamp {
+pub(crate) struct LayerStamp {
     pub(crate) recipe: String,
     pub(crate) content: String,
     pub(crate) created_ns: u64,
@@ -115,8 +115,8 @@ impl Drop for RunningBuild {
     }
 }
 
-impl Stack {
-    pub(crate) fn top(&self) -> Option<(Layer, Stamp)> {
+impl StepResult {
+    pub(crate) fn top(&self) -> Option<(BuildLayer, LayerStamp)> {
         self.snapshot.layers().last().cloned().zip(self.stamps.last().cloned())
     }
 }
@@ -133,29 +133,31 @@ impl Usage {
     }
 }
 
-impl Cache {
+impl BuildCache {
     /// To be called before anything else uses the runtime, whose first sweep would take the layers.
     pub async fn open(
         runtime: &ContainerRuntime,
         data_dir: &Path,
-        config: Config,
+        config: BuilderConfig,
     ) -> Result<Arc<Self>> {
         let dir = data_dir.join("build");
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(folders::DIR))?;
-        let disk = nix::sys::statvfs::statvfs(&dir).map_err(Failure::new)?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir.join(directories::DIR))?;
+        let disk = nix::sys::statvfs::statvfs(&dir).map_err(BuildError::new)?;
         let bytes_max = config.cache_bytes_max.unwrap_or(disk.blocks() * disk.fragment_size() / 10);
-        let mut index = Index::default();
+        let mut index = CacheIndex::default();
         for (key, row) in database::read(&dir) {
             match row {
                 Row::Step { layers, stamps, usage } => match runtime.images().pin(layers).await {
-                    Ok(snapshot) => drop(
-                        index
-                            .records
-                            .insert(key, Record { stack: Stack { snapshot, stamps }, usage }),
-                    ),
+                    Ok(snapshot) => drop(index.records.insert(
+                        key,
+                        CacheRecord { stack: StepResult { snapshot, stamps }, usage },
+                    )),
                     Err(_) => drop(index.unsaved.insert(key)),
                 },
-                Row::Mount(label) => drop(index.folders.insert(key, Folder::new(label))),
+                Row::Mount(label) => drop(index.dirs.insert(key, CacheDir::new(label))),
                 Row::Pruned { at_ns } => index.pruned_ns = at_ns,
             }
         }
@@ -173,16 +175,16 @@ impl Cache {
     }
 
     /// Enforces the size limit and saves the cache, at the start and after builds. Never returns.
-    pub async fn keep(self: Arc<Self>) {
+    pub async fn run_maintenance(self: Arc<Self>) {
         loop {
-            Arc::clone(&self).tidy().await;
-            let _ = tokio::time::timeout(UPKEEP_PERIOD, self.due.notified()).await;
-            tokio::time::sleep(UPKEEP_DELAY).await;
+            Arc::clone(&self).maintain().await;
+            let _ = tokio::time::timeout(MAINTENANCE_PERIOD, self.due.notified()).await;
+            tokio::time::sleep(MAINTENANCE_DELAY).await;
         }
     }
 
     /// Enforces the size limit and saves the cache once.
-    pub async fn tidy(self: Arc<Self>) {
+    pub async fn maintain(self: Arc<Self>) {
         let tidied = blocking(move || {
             self.enforce_limits();
             self.save()
@@ -206,7 +208,7 @@ impl Cache {
     }
 
     /// With the time at which it was stored.
-    pub(crate) fn find(&self, key: &str) -> Option<(Stack, u64)> {
+    pub(crate) fn find(&self, key: &str) -> Option<(StepResult, u64)> {
         let index = &mut *locked(&self.index);
         let record = index.records.get_mut(key)?;
         record.usage.touch();
@@ -214,20 +216,20 @@ impl Cache {
         Some((record.stack.clone(), record.usage.stored_ns))
     }
 
-    pub(crate) fn store(&self, key: &str, stack: &Stack, description: &str) {
+    pub(crate) fn store(&self, key: &str, stack: &StepResult, description: &str) {
         let mut index = locked(&self.index);
         let mut usage = Usage::new(description);
         // The solver orders results by this time, so it must not go back with the clock.
         usage.stored_ns = usage.stored_ns.max(index.stored_ns.saturating_add(1));
         index.stored_ns = usage.stored_ns;
-        index.records.insert(key.to_owned(), Record { stack: stack.clone(), usage });
+        index.records.insert(key.to_owned(), CacheRecord { stack: stack.clone(), usage });
         index.unsaved.insert(key.to_owned());
         index.has_new_layers = true;
     }
 
     /// Waits for another build that performs the step with this key.
-    pub(crate) async fn turn(&self, key: &str) -> Turn {
-        let queue: Arc<Queue> = {
+    pub(crate) async fn lock_step(&self, key: &str) -> StepGuard {
+        let queue: Arc<StepQueue> = {
             let turns = &mut locked(&self.index).turns;
             turns.retain(|_, turn| turn.strong_count() > 0);
             let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
@@ -237,7 +239,7 @@ impl Cache {
         let runs = queue.runs.load(Ordering::Relaxed);
         let guard = Arc::clone(&queue.lock).lock_owned().await;
         let is_result_new = queue.runs.load(Ordering::Relaxed) != runs;
-        Turn { queue, is_result_new, _guard: guard }
+        StepGuard { queue, is_result_new, _guard: guard }
     }
 
     pub(crate) fn pruned_ns(&self) -> u64 {
@@ -247,8 +249,8 @@ impl Cache {
     /// Deletes first: on a full disk nothing can be written before there is room. Blocks.
     fn save(&self) -> Result<()> {
         let _alone = locked(&self.saving);
-        self.runtime.images().sweep_layers();
-        self.sweep_folders()?;
+        self.runtime.images().collect_garbage();
+        self.remove_unknown_dirs()?;
         let (rows, has_new_layers) = {
             let mut index = locked(&self.index);
             let keys = std::mem::take(&mut index.unsaved).into_iter();
@@ -258,7 +260,7 @@ impl Cache {
             )
         };
         let synced = if has_new_layers {
-            self.runtime.images().sync_layers().map_err(Failure::new)
+            self.runtime.images().sync_layers().map_err(BuildError::new)
         } else {
             Ok(())
         };
@@ -270,17 +272,14 @@ impl Cache {
     }
 }
 
-impl Index {
+impl CacheIndex {
     fn row(&self, key: &str) -> Option<Row> {
-        if let Some(Record { stack, usage }) = self.records.get(key) {
+        if let Some(CacheRecord { stack, usage }) = self.records.get(key) {
             let (layers, stamps) = (stack.snapshot.layers().to_vec(), stack.stamps.clone());
             return Some(Row::Step { layers, stamps, usage: usage.clone() });
         }
-        let mount = self
-            .folders
-            .get(key)
-            .map(|folder| &folder.label)
-            .filter(|label| label.mount_id.is_some());
+        let mount =
+            self.dirs.get(key).map(|dir| &dir.label).filter(|label| label.mount_id.is_some());
         mount
             .cloned()
             .map(Row::Mount)
@@ -291,6 +290,6 @@ impl Index {
 const PRUNED_KEY: &str = "pruned";
 const DESCRIPTION_CHARS_MAX: usize = 500;
 /// Lets a build export, and the next one begin, before the disk is synced.
-const UPKEEP_DELAY: Duration = Duration::from_secs(2);
+const MAINTENANCE_DELAY: Duration = Duration::from_secs(2);
 /// A build's result holds its layers for a while after the maintenance that follows the build.
-const UPKEEP_PERIOD: Duration = Duration::from_secs(300);
+const MAINTENANCE_PERIOD: Duration = Duration::from_secs(300);

@@ -11,7 +11,7 @@
 use dockerfile::plan::{Change, StepNumber, Work};
 use serde::Serialize;
 
-use crate::cache::Stamp;
+use crate::cache::LayerStamp;
 
 /// Raise this when the same instruction starts to produce different files.
 const KEY_VERSION: u32 = 1;
@@ -31,7 +31,7 @@ pub(crate) fn definition_key(work: &Work, inputs: &[String]) -> String {
 pub(crate) fn content_key(
     change: &Change,
     lower_diff_ids: &impl Serialize,
-    previous: Option<&Stamp>,
+    previous: Option<&LayerStamp>,
     source_digests: &[String],
 ) -> String {
     let previous = previous.map(|stamp| (&stamp.content, stamp.created_ns));
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(definition_key(&Work::Scratch, &inputs), expected);
 
         let change = serde_json::to_string(&workdir()).unwrap();
-        let stamp = Stamp { recipe: "r".into(), content: "c".into(), created_ns: 7 };
+        let stamp = LayerStamp { recipe: "r".into(), content: "c".into(), created_ns: 7 };
         let encoded = format!(r#"[1,["content",{change},["layer"],["c",7],["base"]]]"#);
         assert_eq!(
             content_key(&workdir(), &["layer"], Some(&stamp), &inputs),
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn a_step_that_ran_again_changes_the_next_content_key_even_without_a_layer() {
         let key = |created_ns| {
-            let stamp = Stamp { recipe: "r".into(), content: "c".into(), created_ns };
+            let stamp = LayerStamp { recipe: "r".into(), content: "c".into(), created_ns };
             content_key(&workdir(), &["layer"], Some(&stamp), &[])
         };
         assert_ne!(key(1), key(2));

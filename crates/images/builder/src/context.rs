@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-use buildkit::{Failure, FileFilter, Input, Vertex};
+use buildkit::{BuildError, BuildInput, FileFilter, Vertex};
 use bytes::Bytes;
 use dockerfile::plan::CONTEXT;
-use dockerfile::report::Source;
-use dockerfile::{GitSource, Patterns, is_url, parse_ignore_file};
+use dockerfile::report::DockerfileSource;
+use dockerfile::{GitSource, IgnorePatterns, is_url, parse_ignore_file};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use runtime::build::{is_archive, unpack_archive};
@@ -21,7 +21,7 @@ use crate::tree::{Tree, set_mode};
 use crate::{Build, Result, blocking};
 
 /// A context that the client sent as one archive.
-pub struct Upload(pub(crate) Tree);
+pub struct UploadedContext(pub(crate) Tree);
 
 pub(crate) struct Contexts<'a> {
     build: Build<'a>,
@@ -36,19 +36,19 @@ impl<'a> Contexts<'a> {
     pub(crate) async fn open(
         build: Build<'a>,
         named: &'a BTreeMap<String, String>,
-        upload: Option<Upload>,
-    ) -> Result<(Self, Source, Vertex)> {
+        upload: Option<UploadedContext>,
+    ) -> Result<(Self, DockerfileSource, Vertex)> {
         let (job, name, is_upload) =
             (build.job, build.attr_or("filename", "Dockerfile"), upload.is_some());
         let main = match (upload, job.inputs.get(CONTEXT), job.attr(CONTEXT)) {
-            (Some(Upload(tree)), ..) => Some(tree),
-            (None, Some(Input::Remote(url)), _) => Some(build.remote_context(url).await?),
+            (Some(UploadedContext(tree)), ..) => Some(tree),
+            (None, Some(BuildInput::Remote(url)), _) => Some(build.remote_context(url).await?),
             (None, _, "") => None,
             (None, _, url) => Some(build.remote_context(url).await?),
         };
         let main = main.map(|tree| tree.below(job.attr("contextsubdir"))).transpose()?;
         let vertex = job.vertex(&format!("[internal] load build definition from {name}"));
-        let folder = main.as_ref().filter(|_| job.attr("dockerfilekey").is_empty());
+        let dir = main.as_ref().filter(|_| job.attr("dockerfilekey").is_empty());
         let general = async {
             let vertex = job.vertex("[internal] load .dockerignore");
             match &main {
@@ -61,7 +61,7 @@ impl<'a> Contexts<'a> {
             }
         };
         let ((source, own), general) =
-            futures::try_join!(vertex.run(build.dockerfile(name, folder, &vertex)), general)?;
+            futures::try_join!(vertex.run(build.dockerfile(name, dir, &vertex)), general)?;
         if let Some(tree) = main.as_ref().filter(|_| is_upload) {
             remove_if_ignored(tree, [name, IGNORE_FILE])?;
         }
@@ -87,7 +87,7 @@ impl<'a> Contexts<'a> {
                     None => return build.remote_context(value).await,
                 },
             };
-        let client = build.job.back_channel()?;
+        let client = build.job.session()?;
         // A named context has a key of its own.
         let key = [
             &client.shared_key,
@@ -106,7 +106,8 @@ impl<'a> Contexts<'a> {
 
 /// A client that packs the context sends these two even when they are ignored.
 fn remove_if_ignored(tree: &Tree, names: [&str; 2]) -> Result<()> {
-    let ignored = Patterns::new(&parse_ignore_file(&tree.read(IGNORE_FILE)?.unwrap_or_default()))?;
+    let ignored =
+        IgnorePatterns::new(&parse_ignore_file(&tree.read(IGNORE_FILE)?.unwrap_or_default()))?;
     for name in names.iter().filter(|name| ignored.excludes(&base::path::clean(name))) {
         Some(tree.locate(name)?)
             .filter(|path| path.is_file())
@@ -128,10 +129,7 @@ impl<'a> Build<'a> {
         vertex: &Vertex,
     ) -> Result<Tree> {
         let room_bytes = self.runtime().images().free_bytes();
-        self.job
-            .back_channel()?
-            .receive((directory, filter), into.clone(), room_bytes, vertex)
-            .await?;
+        self.job.session()?.receive((directory, filter), into.clone(), room_bytes, vertex).await?;
         Ok(into)
     }
 
@@ -161,7 +159,7 @@ impl<'a> Build<'a> {
         name: &str,
         folder: Option<&Tree>,
         vertex: &Vertex,
-    ) -> Result<(Source, Option<Vec<String>>)> {
+    ) -> Result<(DockerfileSource, Option<Vec<String>>)> {
         let lower = name
             .strip_suffix("Dockerfile")
             .map_or_else(|| name.to_owned(), |dir| format!("{dir}dockerfile"));
@@ -184,7 +182,7 @@ impl<'a> Build<'a> {
         let text =
             base::decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
         Ok((
-            Source { name: name.to_owned(), text },
+            DockerfileSource { name: name.to_owned(), text },
             tree.read(&names[2])?.as_deref().map(parse_ignore_file),
         ))
     }
@@ -223,7 +221,7 @@ impl<'a> Build<'a> {
                 std::fs::rename(file, tree.locate(name)?)
             };
             done.map(|()| tree)
-                .map_err(|error| Failure::new(error).during("cannot unpack the context"))
+                .map_err(|error| BuildError::new(error).with_step("cannot unpack the context"))
         })
         .await
     }
@@ -253,7 +251,7 @@ impl<'a> Build<'a> {
             .registry()
             .download_with(url, login)
             .await
-            .map_err(Failure::new)?;
+            .map_err(BuildError::new)?;
         let tree = self.save(content, name, checksum, vertex).await?;
         std::fs::File::open(tree.locate(name)?)?.set_modified(modified.unwrap_or(UNIX_EPOCH))?;
         Ok(tree)
@@ -278,9 +276,9 @@ impl<'a> Build<'a> {
             BUFFER_BYTES,
             tokio::fs::File::create(&path).await?,
         );
-        let stalled = |_| Failure::new("the transfer has stalled");
+        let stalled = |_| BuildError::new("the transfer has stalled");
         while let Some(piece) =
-            tokio::time::timeout(SILENCE_LIMIT, content.try_next()).await.map_err(stalled)??
+            tokio::time::timeout(IDLE_TIMEOUT, content.try_next()).await.map_err(stalled)??
         {
             bytes += piece.len() as u64;
             if bytes > room_bytes {
@@ -312,4 +310,4 @@ pub(crate) fn host_of(url: &str) -> &str {
 
 const IGNORE_FILE: &str = ".dockerignore";
 const BUFFER_BYTES: usize = 1 << 20;
-const SILENCE_LIMIT: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use dockerfile::Mode;
+use dockerfile::Chmod;
 use dockerfile::plan::{Copy, Ownership, Selection};
 use nix::sys::stat::{SFlag, mknod};
 use nix::sys::time::TimeSpec;
@@ -32,7 +32,7 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
     let writer = Writer { into, owner: owner(into, &copy.chown)?, mode: copy.chmod.as_ref() };
     for (selection, tree) in copy.sources.iter().zip(trees) {
         for found in select(tree, selection)? {
-            room_bytes = take_room(room_bytes, &found)?;
+            room_bytes = reserve_space(room_bytes, &found)?;
             writer.place(&found, &copy.destination, selection.unpack)?;
         }
     }
@@ -49,15 +49,15 @@ pub(crate) fn duplicate(
 ) -> Result<()> {
     let writer = Writer { into, owner: None, mode: None };
     for found in select(tree, selection)? {
-        room_bytes = take_room(room_bytes, &found)?;
+        room_bytes = reserve_space(room_bytes, &found)?;
         writer.place(&found, name, false)?;
-        writer.describe(&found.path, &found.meta, &into.locate(name)?)?;
+        writer.copy_metadata(&found.path, &found.meta, &into.locate(name)?)?;
     }
     Ok(())
 }
 
 /// Returns the disk space that is left after copying `found`. Hard links within it are copied once.
-fn take_room(room_bytes: u64, found: &Match) -> Result<u64> {
+fn reserve_space(room_bytes: u64, found: &Match) -> Result<u64> {
     let mut seen = BTreeSet::new();
     let all = found.entries.iter().map(|entry| &entry.meta).chain([&found.meta]);
     let rest = all
@@ -67,8 +67,8 @@ fn take_room(room_bytes: u64, found: &Match) -> Result<u64> {
 }
 
 /// Blocks.
-pub(crate) fn make_dir(into: &Tree, path: &str, user: &str) -> Result<()> {
-    Writer { into, owner: owner(into, user)?, mode: None }.make_dirs(&into.locate(path)?)
+pub(crate) fn create_dir(into: &Tree, path: &str, user: &str) -> Result<()> {
+    Writer { into, owner: owner(into, user)?, mode: None }.create_dirs(&into.locate(path)?)
 }
 
 /// Unknown names are root, and a number without a group is the group too, as with BuildKit.
@@ -100,48 +100,50 @@ fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
 struct Writer<'a> {
     into: &'a Tree,
     owner: Option<(u32, u32)>,
-    mode: Option<&'a Mode>,
+    mode: Option<&'a Chmod>,
 }
 
 impl Writer<'_> {
     fn place(&self, found: &Match, destination: &str, unpack: bool) -> Result<()> {
         let mut target = self.into.locate(destination)?;
         if unpack && found.meta.is_file() && is_archive(&found.path) {
-            Writer { mode: None, ..*self }.make_dirs(&target)?;
+            Writer { mode: None, ..*self }.create_dirs(&target)?;
             let name = found.name.display();
             return Ok(unpack_archive(&found.path, &target, self.owner)
                 .map_err(|error| format!("cannot unpack {name}: {error}"))?);
         }
         if found.meta.is_dir() {
-            self.make_dirs(&target)?;
+            self.create_dirs(&target)?;
             return self.fill(&target, found);
         }
         if destination.ends_with('/') || target.is_dir() {
             target.push(&found.name);
         }
-        target.parent().map_or(Ok(()), |parent| self.make_dirs(parent))?;
+        target.parent().map_or(Ok(()), |parent| self.create_dirs(parent))?;
         self.clear(&target)?;
         Ok(self.write(&found.path, &found.meta, &target)?)
     }
 
     /// `dir` has no links inside the tree.
-    fn make_dirs(&self, dir: &Path) -> Result<()> {
+    fn create_dirs(&self, dir: &Path) -> Result<()> {
         let (uid, gid) = self.owner.unwrap_or_default();
-        let mode = if let Some(Mode::Octal(bits)) = self.mode { bits & 0o777 } else { 0o755 };
+        let mode = if let Some(Chmod::Octal(bits)) = self.mode { bits & 0o777 } else { 0o755 };
         for missing in
             Vec::from_iter(dir.ancestors().take_while(|path| !path.is_dir())).into_iter().rev()
         {
-            self.make_one(missing)?;
+            self.create_one_dir(missing)?;
             set_ownership(missing, Ownership { uid, gid, mode })?;
         }
         Ok(())
     }
 
     /// Returns `false` if the directory was there.
-    fn make_one(&self, dir: &Path) -> Result<bool> {
+    fn create_one_dir(&self, dir: &Path) -> Result<bool> {
         match dir.symlink_metadata() {
             Ok(meta) if meta.is_dir() => Ok(false),
-            Ok(_) => Err(format!("cannot copy to non-directory: {}", self.shown(dir)).into()),
+            Ok(_) => {
+                Err(format!("cannot copy to non-directory: {}", self.display_path(dir)).into())
+            }
             Err(_) => Ok(fs::create_dir(dir).map(|()| true)?),
         }
     }
@@ -153,7 +155,7 @@ impl Writer<'_> {
                 (found.path.join(&entry.relative), &entry.meta, dir.join(&entry.relative));
             safefs::check_path(&to)?;
             if meta.is_dir() {
-                if self.make_one(&to)? || entry.is_selected {
+                if self.create_one_dir(&to)? || entry.is_selected {
                     dirs.push((from, meta, to));
                 }
                 continue;
@@ -166,13 +168,14 @@ impl Writer<'_> {
             first_names.extend((meta.nlink() > 1).then(|| ((meta.dev(), meta.ino()), to)));
         }
         // Last, because writing inside them changes their times.
-        Ok(dirs.iter().try_for_each(|(from, meta, to)| self.describe(from, meta, to))?)
+        Ok(dirs.iter().try_for_each(|(from, meta, to)| self.copy_metadata(from, meta, to))?)
     }
 
     fn clear(&self, file: &Path) -> Result<()> {
         match file.symlink_metadata() {
             Ok(meta) if meta.is_dir() => {
-                Err(format!("cannot replace directory {} with a file", self.shown(file)).into())
+                Err(format!("cannot replace directory {} with a file", self.display_path(file))
+                    .into())
             }
             Ok(_) => Ok(fs::remove_file(file)?),
             Err(_) => Ok(()),
@@ -192,11 +195,11 @@ impl Writer<'_> {
                 meta.rdev(),
             )?;
         }
-        self.describe(from, meta, to)
+        self.copy_metadata(from, meta, to)
     }
 
     /// Sets the owner first, because changing it clears the setuid bit and capabilities.
-    fn describe(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
+    fn copy_metadata(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
         let (uid, gid) = self.owner.unwrap_or((meta.uid(), meta.gid()));
         let fd = safefs::open(to)?;
         safefs::set_owner(&fd, uid, gid)?;
@@ -210,7 +213,7 @@ impl Writer<'_> {
         safefs::set_times(&fd, time, time)
     }
 
-    fn shown(&self, path: &Path) -> String {
+    fn display_path(&self, path: &Path) -> String {
         format!("/{}", path.strip_prefix(&self.into.root).unwrap_or(path).display())
     }
 }

@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use buildkit::{Failure, RemoteBuilder};
-use interfaces::runtime::Runtime;
+use buildkit::{BuildError, RemoteBuilder};
+use interfaces::runtime::ContainerBackend;
 
-use crate::artifact::Outcome;
-use crate::options::Options;
+use crate::artifact::BuildOutput;
+use crate::options::JobOptions;
 use crate::{Build, Result, export};
 
 impl Build<'_> {
     /// `None`: this node builds.
-    pub(crate) async fn delegate(self, options: &Options) -> Result<Option<Outcome>> {
+    pub(crate) async fn delegate(self, options: &JobOptions) -> Result<Option<BuildOutput>> {
         let Some((place, name)) = self.job.placement.as_ref().zip(self.portable_name(options))
         else {
             return Ok(None);
@@ -32,12 +32,12 @@ impl Build<'_> {
         let vertex = self.job.vertex(&format!("fetching the image from node {node}"));
         match is_named_here {
             true => vertex.run(self.fetch_result(&node_id, id)).await.map(Some),
-            false => vertex.run(self.take_back(&name, id)).await.map(Some),
+            false => vertex.run(self.fetch_by_name(&name, id)).await.map(Some),
         }
     }
 
     /// The name by which the image comes back, unless the build needs something of this node.
-    fn portable_name(self, options: &Options) -> Option<String> {
+    fn portable_name(self, options: &JobOptions) -> Option<String> {
         let job = self.job;
         let is_portable = job.client.is_some()
             && job.policy.is_none()
@@ -45,7 +45,7 @@ impl Build<'_> {
             && job.entitlements.is_empty()
             && job.attr("requestid").is_empty()
             && matches!(options.plan.network.as_str(), "" | "none")
-            && options.plan.target_platform.is_like(&options.plan.build_platform);
+            && options.plan.target_platform.matches_ignoring_variant(&options.plan.build_platform);
         match &job.exporters[..] {
             [only] if is_portable && only.kind == "moby" => export::names(only).ok()?.pop(),
             _ => None,
@@ -53,26 +53,26 @@ impl Build<'_> {
     }
 
     /// Fetches the image by its ID, so that the builder needs no authority over its name.
-    async fn fetch_result(self, builder: &str, id: &str) -> Result<Outcome> {
-        let builder = builder.parse().map_err(Failure::new)?;
-        self.image_sharing().fetch_from_builder(builder, id).await.map_err(Failure::new)?;
+    async fn fetch_result(self, builder: &str, id: &str) -> Result<BuildOutput> {
+        let builder = builder.parse().map_err(BuildError::new)?;
+        self.image_sharing().fetch_from_builder(builder, id).await.map_err(BuildError::new)?;
         self.outcome_of(id).await?.ok_or_else(|| format!("{id} was removed meanwhile").into())
     }
 
-    async fn outcome_of(self, id: &str) -> Result<Option<Outcome>> {
-        let Some(image) = self.runtime().find_image(id).await.map_err(Failure::new)? else {
+    async fn outcome_of(self, id: &str) -> Result<Option<BuildOutput>> {
+        let Some(image) = self.runtime().find_image(id).await.map_err(BuildError::new)? else {
             return Ok(None);
         };
-        let snapshot = self.runtime().images().pin_image(id).await.map_err(Failure::new)?;
-        Ok(Some(Outcome::Image { config_json: image.config_json, snapshot }))
+        let snapshot = self.runtime().images().pin_image(id).await.map_err(BuildError::new)?;
+        Ok(Some(BuildOutput::Image { config_json: image.config_json, snapshot }))
     }
 
     /// Below format level 4 the builder names the image, and it comes back under that name.
-    async fn take_back(self, name: &str, id: &str) -> Result<Outcome> {
+    async fn fetch_by_name(self, name: &str, id: &str) -> Result<BuildOutput> {
         // The record of the name may reach this node a moment later.
         for _ in 0..TRIES_MAX {
             if self.image_sharing().shared_image(name).is_some_and(|image| image.id == id) {
-                self.image_sharing().provide_image(name).await.map_err(Failure::new)?;
+                self.image_sharing().provide_image(name).await.map_err(BuildError::new)?;
             }
             if let Some(outcome) = self.outcome_of(id).await? {
                 return Ok(outcome);

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use buildkit::proto::Exporter;
-use buildkit::{Artifact, Failure, Vertex, digest};
-use runtime::build::{Snapshot, pack_directory};
+use buildkit::{Artifact, BuildError, Vertex, digest};
+use runtime::build::{LayerStack, pack_directory};
 use types::{ImageName, ImageOrigin};
 
-use crate::artifact::Outcome;
+use crate::artifact::BuildOutput;
 use crate::delegation::NAMED_BY_MANAGER;
 use crate::{Build, Result};
 
@@ -62,8 +62,8 @@ pub(crate) fn names(exporter: &Exporter) -> Result<Vec<String>> {
 }
 
 impl Build<'_> {
-    pub(crate) async fn export(self, outcome: &Outcome) -> Result<BTreeMap<String, String>> {
-        let Outcome::Image { config_json, snapshot } = outcome else {
+    pub(crate) async fn export(self, outcome: &BuildOutput) -> Result<BTreeMap<String, String>> {
+        let BuildOutput::Image { config_json, snapshot } = outcome else {
             return Ok(outcome.metadata());
         };
         let mut response = BTreeMap::new();
@@ -85,10 +85,10 @@ impl Build<'_> {
                 let archive = self
                     .runtime()
                     .images()
-                    .save_snapshot(config_json.clone(), snapshot.clone(), names)
-                    .map_err(Failure::new)?;
+                    .save_stack(config_json.clone(), snapshot.clone(), names)
+                    .map_err(BuildError::new)?;
                 let vertex = self.job.vertex(&format!("exporting to {kind} image format"));
-                vertex.run(self.job.back_channel()?.send_file(number, archive)).await?;
+                vertex.run(self.job.session()?.send_file(number, archive)).await?;
             } else {
                 let vertex = self.job.vertex("exporting to image");
                 vertex.run(self.record(config_json, snapshot, &names, &vertex)).await?;
@@ -97,9 +97,10 @@ impl Build<'_> {
         Ok(response)
     }
 
-    async fn send_files(self, exporter: usize, kind: &str, snapshot: &Snapshot) -> Result<()> {
-        let client = self.job.back_channel()?;
-        let workspace = self.runtime().mount(snapshot.clone()).await.map_err(Failure::new)?;
+    async fn send_files(self, exporter: usize, kind: &str, snapshot: &LayerStack) -> Result<()> {
+        let client = self.job.session()?;
+        let workspace =
+            self.runtime().mount_workspace(snapshot.clone()).await.map_err(BuildError::new)?;
         match kind {
             "tar" => client.send_file(exporter, pack_directory(&workspace.root())?).await,
             _ => {
@@ -113,7 +114,7 @@ impl Build<'_> {
     async fn record(
         self,
         config_json: &str,
-        snapshot: &Snapshot,
+        snapshot: &LayerStack,
         names: &[String],
         vertex: &Vertex,
     ) -> Result<()> {
@@ -123,7 +124,7 @@ impl Build<'_> {
             snapshot.clone(),
             names.to_vec(),
         );
-        recorded.await.map_err(Failure::new)?;
+        recorded.await.map_err(BuildError::new)?;
         vertex.done("exporting layers", 0);
         vertex.done(&format!("writing image {id}"), 0);
         events.emit("image", "create", &id, &[("name", &id)]);
@@ -134,7 +135,7 @@ impl Build<'_> {
                 vertex.log(2, format!("WARNING: {name}: {fault}\n"));
             }
             vertex.done(&format!("naming to {name}"), 0);
-            events.emit("image", "tag", &id, &[("name", docker_api::object::familiar(name))]);
+            events.emit("image", "tag", &id, &[("name", docker_api::object::familiar_name(name))]);
         }
         Ok(())
     }

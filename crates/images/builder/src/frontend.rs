@@ -5,28 +5,31 @@
 
 use std::sync::Arc;
 
-use buildkit::Failure;
-use dockerfile::plan::Plan;
-use dockerfile::report::{self, Source};
-use dockerfile::{Budget, Checks, Decision, Dockerfile, Error, Facts, Patterns, redacted};
+use buildkit::BuildError;
+use dockerfile::plan::BuildPlan;
+use dockerfile::report::{self, DockerfileSource};
+use dockerfile::{
+    Dockerfile, DockerfileError, IgnorePatterns, Linter, PlanInputs, PlanOutcome, PlanningBudget,
+    redacted,
+};
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 
-use crate::artifact::{Outcome, configuration};
-use crate::context::{Contexts, Upload};
-use crate::options::Options;
+use crate::artifact::{BuildOutput, configuration};
+use crate::context::{Contexts, UploadedContext};
+use crate::options::JobOptions;
 use crate::solver::Solver;
 use crate::{Build, Result, blocking};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
-    SideBySide,
+pub enum StepOrder {
+    Concurrent,
     /// As the old builder: one instruction after the other, each announced in the log.
-    InOrder,
+    Sequential,
 }
 
 /// Stops the planner's thread when the build is dropped, for example because the client has left.
-struct CancelOnDrop(Budget);
+struct CancelOnDrop(PlanningBudget);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
@@ -35,10 +38,14 @@ impl Drop for CancelOnDrop {
 }
 
 impl Build<'_> {
-    pub(crate) async fn solve(self, upload: Option<Upload>, pace: Pace) -> Result<Outcome> {
-        let options = Options::parse(self.job, &self.builder.platform)?;
+    pub(crate) async fn solve(
+        self,
+        upload: Option<UploadedContext>,
+        pace: StepOrder,
+    ) -> Result<BuildOutput> {
+        let options = JobOptions::parse(self.job, &self.builder.platform)?;
         if upload.is_none()
-            && pace == Pace::SideBySide
+            && pace == StepOrder::Concurrent
             && let Some(outcome) = self.delegate(&options).await?
         {
             return Ok(outcome);
@@ -46,16 +53,18 @@ impl Build<'_> {
         let _running = self.cache().begin_build();
         let (contexts, source, vertex) =
             Contexts::open(self, &options.plan.contexts, upload).await?;
-        let mut checks = Checks::default();
+        let mut checks = Linter::default();
         let file = Dockerfile::parse(&source.text, &options.plan.args, &mut checks).map(Arc::new);
         // Errors and warnings quote the source, and end up in the logs of CI systems.
-        let source = Arc::new(Source { text: redacted(&source.text), ..source });
-        let placed = |error: Error| Failure::new(redacted(&error.message)).at(&source, error.lines);
+        let source = Arc::new(DockerfileSource { text: redacted(&source.text), ..source });
+        let placed = |error: DockerfileError| {
+            BuildError::new(redacted(&error.message)).at(&source, error.lines)
+        };
         let call = self.job.attr("requestid");
         match call {
             "" | "frontend.lint" | "frontend.outline" => {}
             "frontend.targets" => {
-                return Ok(Outcome::Report(report::targets(&source, &*file.map_err(placed)?)));
+                return Ok(BuildOutput::Report(report::targets(&source, &*file.map_err(placed)?)));
             }
             other => {
                 return Err(format!(
@@ -69,12 +78,16 @@ impl Build<'_> {
             Err(error) => Err(error.clone()),
         };
         if call == "frontend.lint" {
-            return Ok(Outcome::Report(report::lint(&source, &checks, planned.as_ref().err())));
+            return Ok(BuildOutput::Report(report::lint(&source, &checks, planned.as_ref().err())));
         }
         checks.warnings().for_each(|warning| vertex.warn(warning, &source));
         let plan = planned.map_err(placed)?;
         if call == "frontend.outline" {
-            return Ok(Outcome::Report(report::outline(&source, &*file.map_err(placed)?, &plan)));
+            return Ok(BuildOutput::Report(report::outline(
+                &source,
+                &*file.map_err(placed)?,
+                &plan,
+            )));
         }
         checks.verdict().map_err(placed)?;
         self.check_entitlements(&plan, &source)?;
@@ -82,34 +95,41 @@ impl Build<'_> {
             Solver::new(self, &plan, &source, &options.sandbox, &contexts).solve(pace).await?;
         let mut image = configuration(&plan, &stack, options.epoch_ns);
         self.embed_cache(&mut image, &stack, options.epoch_ns);
-        Ok(Outcome::Image { config_json: image.to_string(), snapshot: stack.snapshot })
+        Ok(BuildOutput::Image { config_json: image.to_string(), snapshot: stack.snapshot })
     }
 
     async fn plan(
         self,
         file: &Arc<Dockerfile>,
-        options: &Options,
+        options: &JobOptions,
         contexts: &Contexts<'_>,
-        checks: &mut Checks,
-    ) -> std::result::Result<Box<Plan>, Error> {
-        let mut facts = Facts { ignored: Patterns::new(&contexts.ignored)?, ..Facts::default() };
-        let planning = CancelOnDrop(Budget::default());
+        checks: &mut Linter,
+    ) -> std::result::Result<Box<BuildPlan>, DockerfileError> {
+        let mut facts = PlanInputs {
+            ignored: IgnorePatterns::new(&contexts.ignored)?,
+            ..PlanInputs::default()
+        };
+        let planning = CancelOnDrop(PlanningBudget::default());
         while facts.images.len() <= IMAGES_MAX {
             let mut own = (Arc::clone(file), options.plan.clone(), facts.clone(), checks.clone());
             let budget = planning.0.clone();
             let decided = blocking(move || {
-                Ok((dockerfile::decide(&own.0, &own.1, &own.2, &mut own.3, &budget), own.3))
+                Ok((dockerfile::plan_build(&own.0, &own.1, &own.2, &mut own.3, &budget), own.3))
             });
             let (decision, warned) = decided.await.map_err(|failure| failure.message)?;
             *checks = warned;
             let needed = match decision? {
-                Decision::Plan(plan) => return Ok(plan),
-                Decision::Need(needed) => Vec::from_iter(needed.into_iter().take(IMAGES_MAX)),
+                PlanOutcome::Plan(plan) => return Ok(plan),
+                PlanOutcome::NeedImages(needed) => {
+                    Vec::from_iter(needed.into_iter().take(IMAGES_MAX))
+                }
             };
             let mut lookups = Vec::new();
             for (request, lines) in &needed {
-                let placed =
-                    |failure: Failure| Error { message: failure.message, lines: Some(*lines) };
+                let placed = |failure: BuildError| DockerfileError {
+                    message: failure.message,
+                    lines: Some(*lines),
+                };
                 lookups.push(
                     self.resolve_image(request)
                         .map_ok(|image| (request.clone(), image))
@@ -121,7 +141,7 @@ impl Build<'_> {
         Err(format!("the Dockerfile names more than {IMAGES_MAX} images").into())
     }
 
-    fn check_entitlements(self, plan: &Plan, source: &Arc<Source>) -> Result<()> {
+    fn check_entitlements(self, plan: &BuildPlan, source: &Arc<DockerfileSource>) -> Result<()> {
         let has = |name: &str| self.job.entitlements.iter().any(|granted| granted == name);
         for (step, run) in plan.runs() {
             let mut needed =
@@ -140,7 +160,7 @@ impl Build<'_> {
                 }
                 None => continue,
             };
-            return Err(Failure::new(problem).at(source, step.lines));
+            return Err(BuildError::new(problem).at(source, step.lines));
         }
         Ok(())
     }

@@ -5,25 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use buildkit::{Failure, Vertex};
+use buildkit::{BuildError, Vertex};
 use dockerfile::ImageRequest;
 use serde_json::{Value, json};
 use types::ImageOrigin;
 
-use crate::cache::{Stack, Stamp};
+use crate::cache::{LayerStamp, StepResult};
 use crate::options::{is_on, list};
 use crate::{Build, Result, export};
 
 /// Layers of imported images by their content keys. Only the build that imports them sees them: a
 /// content key is known only when its step is due, so the image could name any other build's.
-pub(crate) type Imported = BTreeMap<String, Stack>;
+pub(crate) type Imported = BTreeMap<String, StepResult>;
 
 impl Build<'_> {
-    pub(crate) fn embed_cache(self, image: &mut Value, stack: &Stack, epoch_ns: Option<u64>) {
+    pub(crate) fn embed_cache(self, image: &mut Value, stack: &StepResult, epoch_ns: Option<u64>) {
         let is_asked = !self.job.cache_exports.is_empty()
             || is_on(self.job, "build-arg:BUILDKIT_INLINE_CACHE");
         if is_asked || epoch_ns.is_none() && self.image_sharing().is_in_cluster() {
-            let dated = |stamp: &Stamp| Stamp {
+            let dated = |stamp: &LayerStamp| LayerStamp {
                 created_ns: epoch_ns.unwrap_or(stamp.created_ns),
                 ..stamp.clone()
             };
@@ -36,7 +36,9 @@ impl Build<'_> {
     pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) -> Imported {
         let mut imported = Imported::new();
         let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));
-        named.extend(self.job.cache_imports.iter().filter_map(|one| one.attrs.get("ref").cloned()));
+        named.extend(
+            self.job.cache_imports.iter().filter_map(|item| item.attrs.get("ref").cloned()),
+        );
         for reference in named {
             let vertex = self.job.vertex(&format!("importing cache manifest from {reference}"));
             // The first build has none; the vertex shows the reason.
@@ -70,7 +72,7 @@ impl Build<'_> {
         let mut imported = Imported::new();
         let request = ImageRequest { reference, platform: self.builder.platform.clone() };
         let image = self.find_image(&request, false).await?;
-        let stamps: Vec<Stamp> =
+        let stamps: Vec<LayerStamp> =
             serde_json::from_value(image.document[FIELD].clone()).unwrap_or_default();
         // A user who prunes the cache expects the steps to run again.
         let is_pruned = stamps.iter().any(|stamp| stamp.created_ns < self.cache().pruned_ns());
@@ -81,15 +83,16 @@ impl Build<'_> {
         }
         let whole = self.image_layers(&request.reference, &image.id, vertex).await?;
         let base = whole.layers().len().checked_sub(stamps.len());
-        let base = base.ok_or_else(|| Failure::new("the image has more cache keys than layers"))?;
+        let base =
+            base.ok_or_else(|| BuildError::new("the image has more cache keys than layers"))?;
         for (count, stamp) in (1..).zip(&stamps) {
             let snapshot = self
                 .runtime()
                 .images()
                 .pin(whole.layers()[..base + count].to_vec())
                 .await
-                .map_err(Failure::new)?;
-            let stack = Stack { snapshot, stamps: stamps[..count].to_vec() };
+                .map_err(BuildError::new)?;
+            let stack = StepResult { snapshot, stamps: stamps[..count].to_vec() };
             if wanted.contains(&stamp.recipe) && self.cache().find(&stamp.recipe).is_none() {
                 let description = format!("imported from {}", request.reference);
                 self.cache().store(&stamp.recipe, &stack, &description);

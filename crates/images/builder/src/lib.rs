@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use buildkit::proto::{PruneRequest, UsageRecord};
-use buildkit::{Artifact, Backend, Failure, Job};
-use dockerfile::Platform;
-use events::Events;
+use buildkit::{Artifact, BuildBackend, BuildError, BuildJob};
+use dockerfile::ImagePlatform;
+use events::EventLog;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -36,14 +36,14 @@ use node_network::NetworkAttacher;
 use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
-pub use crate::cache::Cache;
+pub use crate::cache::BuildCache;
 use crate::cache_key::key_of;
-pub use crate::context::Upload;
-pub use crate::frontend::Pace;
+pub use crate::context::UploadedContext;
+pub use crate::frontend::StepOrder;
 
 /// The node's settings for builds.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Config {
+pub struct BuilderConfig {
     /// `None`: a tenth of the disk.
     pub cache_bytes_max: Option<u64>,
     /// `RUN --security=insecure` may be granted.
@@ -55,7 +55,7 @@ pub struct BuildHost {
     pub runtime: ContainerRuntime,
     pub networks: Arc<NetworkAttacher>,
     pub image_sharing: Arc<ImageSharing>,
-    pub events: Events,
+    pub events: EventLog,
     pub ids: SharedIds,
     /// As `uname -m` prints it.
     pub architecture: String,
@@ -64,20 +64,22 @@ pub struct BuildHost {
 
 pub struct Builder {
     host: BuildHost,
-    cache: Arc<Cache>,
-    config: Config,
-    platform: Platform,
+    cache: Arc<BuildCache>,
+    config: BuilderConfig,
+    platform: ImagePlatform,
     /// One for each RUN step that may run at a time, over all builds.
     slots: Semaphore,
 }
 
-type Result<T> = std::result::Result<T, Failure>;
+type Result<T> = std::result::Result<T, BuildError>;
 
 impl Builder {
     #[must_use]
-    pub fn new(host: BuildHost, cache: Arc<Cache>, config: Config) -> Self {
-        let platform =
-            Platform::parse(&format!("linux/{}", host.architecture), &Platform::default());
+    pub fn new(host: BuildHost, cache: Arc<BuildCache>, config: BuilderConfig) -> Self {
+        let platform = ImagePlatform::parse(
+            &format!("linux/{}", host.architecture),
+            &ImagePlatform::default(),
+        );
         let slots = Semaphore::new((host.cpus as usize).max(SLOTS_MIN));
         Self { host, cache, config, platform: platform.unwrap_or_default(), slots }
     }
@@ -92,28 +94,28 @@ impl Builder {
     /// Takes a context that comes as one archive.
     pub async fn upload(
         &self,
-        job: &Job,
+        job: &BuildJob,
         archive: BoxStream<'static, std::io::Result<bytes::Bytes>>,
-    ) -> Result<Upload> {
+    ) -> Result<UploadedContext> {
         let build = Build { builder: self, job };
         let packed = build.save(archive, dockerfile::plan::CONTEXT, "", &job.vertex("")).await?;
-        build.unpack(packed).await.map(Upload)
+        build.unpack(packed).await.map(UploadedContext)
     }
 
     /// Builds and exports, for `POST /build`. Returns the exporters' response.
     pub async fn build(
         &self,
-        job: &Job,
-        context: Option<Upload>,
-        pace: Pace,
+        job: &BuildJob,
+        context: Option<UploadedContext>,
+        pace: StepOrder,
     ) -> Result<BTreeMap<String, String>> {
         let build = Build { builder: self, job };
         build.export(&build.solve(context, pace).await?).await
     }
 }
 
-impl Backend for Builder {
-    fn platform(&self) -> Platform {
+impl BuildBackend for Builder {
+    fn platform(&self) -> ImagePlatform {
         self.platform.clone()
     }
 
@@ -121,14 +123,14 @@ impl Backend for Builder {
         self.host.networks.network().host_gateway().to_string()
     }
 
-    fn solve<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
-        let solved = Build { builder: self, job }.solve(None, Pace::SideBySide);
+    fn solve<'a>(&'a self, job: &'a BuildJob) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
+        let solved = Build { builder: self, job }.solve(None, StepOrder::Concurrent);
         solved.map(|outcome| Ok(Arc::new(outcome?) as _)).boxed()
     }
 
     fn fetch<'a>(
         &'a self,
-        job: &'a Job,
+        job: &'a BuildJob,
         url: &'a str,
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
@@ -137,15 +139,15 @@ impl Backend for Builder {
             Some(name) => build.fetch(url, name).boxed(),
             None => build.remote_context(url).boxed(),
         };
-        fetched.map(|tree| Ok(Arc::new(artifact::Outcome::Files(tree?)) as _)).boxed()
+        fetched.map(|tree| Ok(Arc::new(artifact::BuildOutput::Files(tree?)) as _)).boxed()
     }
 
     fn export<'a>(
         &'a self,
-        job: &'a Job,
+        job: &'a BuildJob,
         artifact: Arc<dyn Artifact>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
-        async move { Build { builder: self, job }.export(artifact::Outcome::of(&*artifact)?).await }
+        async move { Build { builder: self, job }.export(artifact::BuildOutput::of(&*artifact)?).await }
             .boxed()
     }
 
@@ -157,7 +159,7 @@ impl Backend for Builder {
     fn prune(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
         let (cache, events) = (Arc::clone(&self.cache), self.host.events.clone());
         let tell = move |all: &Vec<UsageRecord>| {
-            events.pruned("builder", all.iter().map(|one| one.size as u64).sum())
+            events.pruned("builder", all.iter().map(|item| item.size as u64).sum())
         };
         blocking(move || cache.prune(&choice).inspect(tell)).boxed()
     }
@@ -167,7 +169,7 @@ impl Backend for Builder {
 #[derive(Clone, Copy)]
 struct Build<'a> {
     builder: &'a Builder,
-    job: &'a Job,
+    job: &'a BuildJob,
 }
 
 impl<'a> Build<'a> {
@@ -179,7 +181,7 @@ impl<'a> Build<'a> {
         &self.builder.host.runtime
     }
 
-    fn cache(self) -> &'a Arc<Cache> {
+    fn cache(self) -> &'a Arc<BuildCache> {
         &self.builder.cache
     }
 
@@ -201,7 +203,7 @@ impl<'a> Build<'a> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    interfaces::run_blocking(work).await.map_err(Failure::new)?
+    interfaces::run_blocking(work).await.map_err(BuildError::new)?
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use buildkit::{Failure, Input, Job};
-use dockerfile::{Platform, Stages};
-use runtime::Limits;
+use buildkit::{BuildError, BuildInput, BuildJob};
+use dockerfile::{ImagePlatform, StageSelection};
+use runtime::ResourceLimits;
 use types::Ulimit;
 
 use crate::Result;
 
-pub(crate) struct Options {
-    pub(crate) plan: dockerfile::Options,
+pub(crate) struct JobOptions {
+    pub(crate) plan: dockerfile::PlannerOptions,
     pub(crate) sandbox: Sandbox,
     /// `SOURCE_DATE_EPOCH`.
     pub(crate) epoch_ns: Option<u64>,
@@ -22,29 +22,30 @@ pub(crate) struct Sandbox {
     pub(crate) hosts: Vec<String>,
     pub(crate) shm_bytes: i64,
     pub(crate) ulimits: Vec<Ulimit>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: ResourceLimits,
     pub(crate) cgroup_parent: String,
 }
 
-impl Options {
-    pub(crate) fn parse(job: &Job, own: &Platform) -> Result<Self> {
+impl JobOptions {
+    pub(crate) fn parse(job: &BuildJob, own: &ImagePlatform) -> Result<Self> {
         check_supported(job)?;
         crate::export::check(&job.exporters)?;
         let target_platform = match job.attr("platform") {
             "" => own.clone(),
             several if several.contains(',') => {
-                return Err(Failure::new(
+                return Err(BuildError::new(
                     "--platform: several platforms in one build are not supported",
                 ));
             }
-            one => Platform::parse(one, own).map_err(|problem| format!("--platform: {problem}"))?,
+            item => ImagePlatform::parse(item, own)
+                .map_err(|problem| format!("--platform: {problem}"))?,
         };
         let context = |(name, value): (String, String)| {
             let input = value.strip_prefix("input:").and_then(|key| job.inputs.get(key));
-            let value = if let Some(Input::Remote(url)) = input { url.clone() } else { value };
+            let value = if let Some(BuildInput::Remote(url)) = input { url.clone() } else { value };
             (name.split("::").next().unwrap_or_default().to_owned(), value)
         };
-        let plan = dockerfile::Options {
+        let plan = dockerfile::PlannerOptions {
             target: job.attr("target").to_owned(),
             args: with_prefix(job, "build-arg:"),
             labels: with_prefix(job, "label:"),
@@ -52,9 +53,9 @@ impl Options {
             build_platform: own.clone(),
             target_platform,
             no_cache: match job.attrs.get("no-cache").map(String::as_str) {
-                None => Stages::None,
-                Some("") => Stages::All,
-                Some(_) => Stages::Named(list(job, "no-cache")),
+                None => StageSelection::None,
+                Some("") => StageSelection::All,
+                Some(_) => StageSelection::Named(list(job, "no-cache")),
             },
             network: match job.attr("force-network-mode") {
                 "default" | "sandbox" | "bridge" => String::new(),
@@ -72,7 +73,7 @@ impl Options {
 }
 
 impl Sandbox {
-    fn parse(job: &Job) -> Result<Self> {
+    fn parse(job: &BuildJob) -> Result<Self> {
         let count = |key| number(job, key).map(Option::unwrap_or_default);
         let ulimit = |text: &String| {
             let (name, values) = text.split_once('=')?;
@@ -87,8 +88,8 @@ impl Sandbox {
         Ok(Self {
             hosts: list(job, "add-hosts"),
             shm_bytes: count("shm-size")?,
-            ulimits: ulimits.ok_or_else(|| Failure::new("--ulimit: write NAME=SOFT[:HARD]"))?,
-            limits: Limits {
+            ulimits: ulimits.ok_or_else(|| BuildError::new("--ulimit: write NAME=SOFT[:HARD]"))?,
+            limits: ResourceLimits {
                 memory: count("memory")?,
                 memory_swap: count("memswap")?,
                 cpu_shares: count("cpushares")?,
@@ -96,26 +97,26 @@ impl Sandbox {
                 cpu_quota: count("cpuquota")?,
                 cpuset_cpus: job.attr("cpusetcpus").to_owned(),
                 cpuset_mems: job.attr("cpusetmems").to_owned(),
-                ..Limits::default()
+                ..ResourceLimits::default()
             },
             cgroup_parent: job.attr("cgroup-parent").to_owned(),
         })
     }
 }
 
-fn check_supported(job: &Job) -> Result<()> {
+fn check_supported(job: &BuildJob) -> Result<()> {
     let is_wanted =
         |value: &str| !value.contains("disabled=true") && !value.contains("inline-only=true");
     if let Some((kind, _)) = with_prefix(job, "attest:").iter().find(|(_, value)| is_wanted(value))
     {
         return Err(format!("--attest type={kind} is not supported").into());
     }
-    if let Some(other) = job.cache_exports.iter().find(|one| one.kind != "inline") {
+    if let Some(other) = job.cache_exports.iter().find(|item| item.kind != "inline") {
         return Err(
             format!("--cache-to type={} is not supported: use type=inline", other.kind).into()
         );
     }
-    if let Some(other) = job.cache_imports.iter().find(|one| one.kind != "registry") {
+    if let Some(other) = job.cache_imports.iter().find(|item| item.kind != "registry") {
         return Err(
             format!("--cache-from type={} is not supported: name an image", other.kind).into()
         );
@@ -123,22 +124,22 @@ fn check_supported(job: &Job) -> Result<()> {
     Ok(())
 }
 
-fn with_prefix(job: &Job, prefix: &str) -> BTreeMap<String, String> {
+fn with_prefix(job: &BuildJob, prefix: &str) -> BTreeMap<String, String> {
     let entry = |(key, value): (&String, &String)| {
         Some((key.strip_prefix(prefix)?.to_owned(), value.clone()))
     };
     job.attrs.iter().filter_map(entry).collect()
 }
 
-pub(crate) fn list(job: &Job, key: &str) -> Vec<String> {
+pub(crate) fn list(job: &BuildJob, key: &str) -> Vec<String> {
     job.attr(key).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-pub(crate) fn is_on(job: &Job, key: &str) -> bool {
+pub(crate) fn is_on(job: &BuildJob, key: &str) -> bool {
     matches!(job.attr(key), "1" | "true")
 }
 
-fn number<T: std::str::FromStr>(job: &Job, key: &str) -> Result<Option<T>> {
+fn number<T: std::str::FromStr>(job: &BuildJob, key: &str) -> Result<Option<T>> {
     let text = job.attr(key);
     let wrong = |_| format!("{key}: {text:?} is not a whole number in range").into();
     (!text.is_empty()).then(|| text.parse().map_err(wrong)).transpose()

@@ -3,29 +3,35 @@
 //! A step locks its cache mounts before it takes a slot, so that no slot is held while waiting for
 //! a lock.
 
-mod agent;
 mod mask;
 mod mounts;
 mod network;
+mod ssh_agent;
 
-use buildkit::{Failure, Vertex};
+use buildkit::{BuildError, Vertex};
 use dockerfile::plan::Run;
 use interfaces::runtime::RuntimeError;
-use runtime::build::{Snapshot, StepConfig, StepEnd};
+use runtime::build::{BuildStepConfig, BuildStepOutcome, LayerStack};
 use types::{ContainerSpec, DeviceRequest};
 
-pub(crate) use self::agent::AgentSocket;
-use self::mask::Mask;
+use self::mask::SecretMask;
 use self::mounts::Mounts;
-pub(crate) use self::network::Networks;
+pub(crate) use self::network::NamespacePool;
+pub(crate) use self::ssh_agent::AgentSocket;
 use crate::Result;
 use crate::solver::Solver;
 
 impl Solver<'_> {
-    pub(crate) async fn run(&self, run: &Run, base: Snapshot, vertex: &Vertex) -> Result<Snapshot> {
+    pub(crate) async fn run(
+        &self,
+        run: &Run,
+        base: LayerStack,
+        vertex: &Vertex,
+    ) -> Result<LayerStack> {
         let (limits, cgroup_parent) =
             (self.sandbox.limits.clone(), self.sandbox.cgroup_parent.clone());
-        let mut config = StepConfig { base, limits, cgroup_parent, ..StepConfig::default() };
+        let mut config =
+            BuildStepConfig { base, limits, cgroup_parent, ..BuildStepConfig::default() };
         config.container.id = format!("build-{}", buildkit::random_id());
         config.container.spec = self.spec(run).await;
         let Mounts { mut config, held, secrets, .. } =
@@ -35,9 +41,9 @@ impl Solver<'_> {
         let (container, setup) = (&mut config.container, network.setup.clone());
         (container.netns, container.hosts, container.resolv_conf) =
             (setup.netns, setup.hosts, setup.resolv_conf);
-        let (sender, mut output) = tokio::sync::mpsc::channel::<(bool, bytes::Bytes)>(PIECES_MAX);
+        let (sender, mut output) = tokio::sync::mpsc::channel::<(bool, bytes::Bytes)>(CHUNKS_MAX);
         let shown = async move {
-            let mut masks = [Mask::new(&secrets), Mask::new(&secrets)];
+            let mut masks = [SecretMask::new(&secrets), SecretMask::new(&secrets)];
             while let Some((is_stderr, bytes)) = output.recv().await {
                 vertex.log(1 + i64::from(is_stderr), masks[usize::from(is_stderr)].push(&bytes));
             }
@@ -47,20 +53,20 @@ impl Solver<'_> {
             futures::join!(self.build.runtime().run_step(config, sender, Box::new(held)), shown);
         // A privileged step may have changed it.
         if !run.insecure {
-            self.networks.give_back(network);
+            self.networks.put_back(network);
         }
         let command = run.args.join(" ");
-        let exit = if let Ok(StepEnd::Failed { code, .. }) = &end {
+        let exit = if let Ok(BuildStepOutcome::Failed { code, .. }) = &end {
             Some((command.clone(), *code))
         } else {
             None
         };
         let reason = match end {
-            Ok(StepEnd::Done(snapshot)) => return Ok(snapshot),
-            Ok(StepEnd::Failed { code, is_out_of_memory: true }) => {
+            Ok(BuildStepOutcome::Done(snapshot)) => return Ok(snapshot),
+            Ok(BuildStepOutcome::Failed { code, is_out_of_memory: true }) => {
                 format!("exit code: {code}: out of memory")
             }
-            Ok(StepEnd::Failed { code, .. }) => format!("exit code: {code}"),
+            Ok(BuildStepOutcome::Failed { code, .. }) => format!("exit code: {code}"),
             Err(RuntimeError::NotExecutable { message, .. }) => {
                 vertex.log(2, message + "\n");
                 "exit code: 1".to_owned()
@@ -69,7 +75,7 @@ impl Solver<'_> {
             Err(other) => other.to_string(),
         };
         let message = format!("process {command:?} did not complete successfully: {reason}");
-        Err(Failure { message, place: None, exit })
+        Err(BuildError { message, place: None, exit })
     }
 
     async fn spec(&self, run: &Run) -> ContainerSpec {
@@ -101,4 +107,4 @@ impl Solver<'_> {
     }
 }
 
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;

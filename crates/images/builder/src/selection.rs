@@ -11,9 +11,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use dockerfile::plan::Selection;
-use dockerfile::{Glob, Patterns, has_wildcard};
+use dockerfile::{Glob, IgnorePatterns, has_wildcard};
 use ring::digest::{Context, Digest, SHA256};
 
 use crate::tree::{Tree, attributes, is_missing};
@@ -38,8 +38,8 @@ pub(crate) struct Entry {
 
 /// Blocks.
 pub(crate) fn select(tree: &Tree, selection: &Selection) -> Result<Vec<Match>> {
-    let exclude = Patterns::new(&selection.exclude)?;
-    let include = selection.include.as_deref().map(Glob::of_path).transpose()?;
+    let exclude = IgnorePatterns::new(&selection.exclude)?;
+    let include = selection.include.as_deref().map(Glob::for_path).transpose()?;
     let named = if selection.wildcards {
         expand(tree, &selection.path)?
     } else {
@@ -73,7 +73,7 @@ pub(crate) fn select(tree: &Tree, selection: &Selection) -> Result<Vec<Match>> {
     Ok(matches)
 }
 
-fn not_found(path: &Path) -> Failure {
+fn not_found(path: &Path) -> BuildError {
     format!("failed to compute cache key: {:?}: not found", path.to_string_lossy()).into()
 }
 
@@ -85,7 +85,7 @@ fn expand(tree: &Tree, pattern: &str) -> Result<Vec<PathBuf>> {
             found.iter_mut().for_each(|path| path.push(part));
             continue;
         }
-        let glob = Glob::of_path(part)?;
+        let glob = Glob::for_path(part)?;
         for dir in std::mem::take(&mut found) {
             let real = Some(tree.locate(&dir)?).filter(|real| real.is_dir());
             let names = real.as_deref().map(children).transpose()?.unwrap_or_default();
@@ -110,7 +110,7 @@ fn children(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
     Ok(all)
 }
 
-fn walk(dir: &Path, include: Option<&Glob>, exclude: &Patterns) -> io::Result<Vec<Entry>> {
+fn walk(dir: &Path, include: Option<&Glob>, exclude: &IgnorePatterns) -> io::Result<Vec<Entry>> {
     let inside = |relative: &Path| -> io::Result<Vec<_>> {
         Ok(children(&dir.join(relative))?
             .into_iter()
@@ -122,11 +122,11 @@ fn walk(dir: &Path, include: Option<&Glob>, exclude: &Patterns) -> io::Result<Ve
         (Vec::new(), Vec::<Entry>::new(), inside(Path::new(""))?);
     while let Some((relative, meta)) = waiting.pop() {
         let text = relative.to_string_lossy();
-        let is_included = include.is_none_or(|glob| glob.covers(&text));
+        let is_included = include.is_none_or(|glob| glob.matches_path_or_parent(&text));
         let is_selected = is_included && !exclude.excludes(&text);
         if meta.is_dir()
             && !exclude.excludes_tree(&text)
-            && (is_included || include.is_some_and(|glob| glob.reaches_below(&text)))
+            && (is_included || include.is_some_and(|glob| glob.may_match_below(&text)))
         {
             waiting.extend(inside(&relative)?);
         }

@@ -8,28 +8,28 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use buildkit::{Failure, Vertex};
-use dockerfile::plan::{Change, MountKind, Plan, Selection, StepNumber, Work};
-use dockerfile::report::Source;
+use buildkit::{BuildError, Vertex};
+use dockerfile::plan::{BuildPlan, Change, MountKind, Selection, StepNumber, Work};
+use dockerfile::report::DockerfileSource;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use runtime::build::Snapshot;
+use runtime::build::LayerStack;
 use tokio::sync::{OnceCell, SetOnce};
 
-use crate::cache::{Stack, Stamp};
+use crate::cache::{LayerStamp, StepResult};
 use crate::context::Contexts;
 use crate::inline_cache::Imported;
 use crate::options::Sandbox;
-use crate::run::Networks;
+use crate::run::NamespacePool;
 use crate::tree::{Tree, set_mode};
-use crate::{Build, Pace, Result, blocking, cache_key, copy, selection};
+use crate::{Build, Result, StepOrder, blocking, cache_key, copy, selection};
 
 pub(crate) struct Solver<'a> {
     pub(crate) build: Build<'a>,
     pub(crate) sandbox: &'a Sandbox,
-    pub(crate) networks: Networks,
-    plan: &'a Plan,
-    source: &'a Arc<Source>,
+    pub(crate) networks: NamespacePool,
+    plan: &'a BuildPlan,
+    source: &'a Arc<DockerfileSource>,
     contexts: &'a Contexts<'a>,
     states: Vec<StepState>,
     imported: Imported,
@@ -43,9 +43,9 @@ struct StepState {
     /// `--no-cache` applies to this step or to one that it depends on.
     is_fresh: bool,
     /// Its result in the cache.
-    hit: Option<Stack>,
+    hit: Option<StepResult>,
     /// Set when the step is done. A step that only yields files has no layers.
-    stack: SetOnce<Stack>,
+    stack: SetOnce<StepResult>,
     tree: OnceCell<Tree>,
 }
 
@@ -54,8 +54,8 @@ type FileChange = Box<dyn FnOnce(&Tree) -> Result<()> + Send>;
 impl<'a> Solver<'a> {
     pub(crate) fn new(
         build: Build<'a>,
-        plan: &'a Plan,
-        source: &'a Arc<Source>,
+        plan: &'a BuildPlan,
+        source: &'a Arc<DockerfileSource>,
         sandbox: &'a Sandbox,
         contexts: &'a Contexts<'a>,
     ) -> Self {
@@ -63,7 +63,7 @@ impl<'a> Solver<'a> {
         Self {
             build,
             sandbox,
-            networks: Networks::new(&build.builder.host),
+            networks: NamespacePool::new(&build.builder.host),
             plan,
             source,
             contexts,
@@ -72,7 +72,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    pub(crate) async fn solve(mut self, pace: Pace) -> Result<Stack> {
+    pub(crate) async fn solve(mut self, pace: StepOrder) -> Result<StepResult> {
         let all = 0..self.states.len();
         self.perform_all(all.clone().filter(|at| is_known_by_files(self.work(*at))).collect())
             .await?;
@@ -91,8 +91,8 @@ impl<'a> Solver<'a> {
         self.empty_cache_mounts();
         let needed = self.needed();
         let performed = match pace {
-            Pace::InOrder => self.perform_in_order(&needed).await,
-            Pace::SideBySide => {
+            StepOrder::Sequential => self.perform_in_order(&needed).await,
+            StepOrder::Concurrent => {
                 for at in all.filter(|at| !self.states[*at].stack.initialized()) {
                     if needed.contains(&at) {
                         self.vertex(at).announce()
@@ -126,7 +126,7 @@ impl<'a> Solver<'a> {
     }
 
     /// Waits until the step is done.
-    pub(crate) async fn stack(&self, at: StepNumber) -> &Stack {
+    pub(crate) async fn stack(&self, at: StepNumber) -> &StepResult {
         self.states[at].stack.wait().await
     }
 
@@ -137,7 +137,8 @@ impl<'a> Solver<'a> {
             if snapshot.layers().is_empty() {
                 return Tree::scratch(self.build.runtime());
             }
-            let workspace = self.build.runtime().mount(snapshot).await.map_err(Failure::new)?;
+            let workspace =
+                self.build.runtime().mount_workspace(snapshot).await.map_err(BuildError::new)?;
             Ok(Tree::new(workspace.root(), workspace))
         };
         self.states[at].tree.get_or_try_init(mount).await.cloned()
@@ -253,16 +254,16 @@ impl<'a> Solver<'a> {
         Ok(())
     }
 
-    async fn make(&self, at: StepNumber) -> Result<Stack> {
+    async fn make(&self, at: StepNumber) -> Result<StepResult> {
         let (build, vertex) = (self.build, self.vertex(at));
         let tree = match self.work(at) {
-            Work::Scratch => return Ok(Stack::default()),
+            Work::Scratch => return Ok(StepResult::default()),
             Work::Layer { base, change } => {
                 return self.layer(at, self.stack(*base).await, change).await;
             }
             Work::Image { reference, id } => {
                 let snapshot = vertex.run(build.image_layers(reference, id, &vertex)).await?;
-                return Ok(Stack { snapshot, stamps: Vec::new() });
+                return Ok(StepResult { snapshot, stamps: Vec::new() });
             }
             Work::Context { name, paths } => {
                 vertex.run(self.contexts.load(name, paths, &vertex)).await?
@@ -278,30 +279,35 @@ impl<'a> Solver<'a> {
             }
         };
         let _ = self.states[at].tree.set(tree);
-        Ok(Stack::default())
+        Ok(StepResult::default())
     }
 
     /// Adds one layer to `base`, from the cache if its content key is there.
-    async fn layer(&self, at: StepNumber, base: &Stack, change: &Change) -> Result<Stack> {
+    async fn layer(
+        &self,
+        at: StepNumber,
+        base: &StepResult,
+        change: &Change,
+    ) -> Result<StepResult> {
         let step = &self.plan.steps[at];
         let cache = self.build.cache();
         let vertex = self.vertex(at);
         // `COPY --link` does not see the layers below it, so they are not part of its key either.
         let is_linked = matches!(change, Change::Copy(copy) if copy.link);
-        let lower = if is_linked { Snapshot::default() } else { base.snapshot.clone() };
+        let lower = if is_linked { LayerStack::default() } else { base.snapshot.clone() };
         let previous = base.stamps.last().filter(|_| !is_linked);
         let digests = self.source_digests(at, change).await?;
         let content_key = cache_key::content_key(change, &lower.diff_ids(), previous, &digests);
 
         // If another build is performing the same step, wait for it and use its result.
-        let guard = cache.turn(&content_key).await;
+        let guard = cache.lock_step(&content_key).await;
         let may_use_cache = !step.no_cache || guard.is_result_new;
         let cached = cache.find(&content_key).map(|(stack, _)| stack);
         let cached = cached.or_else(|| self.imported.get(&content_key).cloned());
         // Overlayfs rejects a stack that has the same directory twice.
         let reusable = cached
             .as_ref()
-            .and_then(Stack::top)
+            .and_then(StepResult::top)
             .filter(|(layer, _)| may_use_cache && !base.snapshot.layers().contains(layer));
 
         let mut stamps = base.stamps.clone();
@@ -309,18 +315,18 @@ impl<'a> Solver<'a> {
             vertex.cached();
             stamps.push(stamp);
             let layers = [base.snapshot.layers(), &[layer]].concat();
-            self.build.runtime().images().pin(layers).await.map_err(Failure::new)?
+            self.build.runtime().images().pin(layers).await.map_err(BuildError::new)?
         } else {
             let snapshot = vertex.run(self.change(change, lower, &base.snapshot, &vertex)).await?;
             guard.note_run();
-            stamps.push(Stamp {
+            stamps.push(LayerStamp {
                 recipe: self.definition_key(at).to_owned(),
                 content: content_key.clone(),
                 created_ns: buildkit::now().ns(),
             });
             snapshot
         };
-        let stack = Stack { snapshot, stamps };
+        let stack = StepResult { snapshot, stamps };
         cache.store(&content_key, &stack, &step.name);
         cache.store(self.definition_key(at), &stack, &step.name);
         Ok(stack)
@@ -342,15 +348,15 @@ impl<'a> Solver<'a> {
     async fn change(
         &self,
         change: &Change,
-        lower: Snapshot,
-        base: &Snapshot,
+        lower: LayerStack,
+        base: &LayerStack,
         vertex: &Vertex,
-    ) -> Result<Snapshot> {
+    ) -> Result<LayerStack> {
         let (runtime, mut trees) = (self.build.runtime(), Vec::new());
         let write: FileChange = match change.clone() {
             Change::Run(run) => return self.run(&run, lower, vertex).await,
             Change::MakeDir { path, user } => {
-                Box::new(move |into| copy::make_dir(into, &path, &user))
+                Box::new(move |into| copy::create_dir(into, &path, &user))
             }
             Change::Copy(copy) => {
                 for source in &copy.sources {
@@ -360,10 +366,10 @@ impl<'a> Solver<'a> {
                 Box::new(move |into| copy::copy(into, &copy, &trees, room_bytes))
             }
         };
-        let workspace = runtime.mount(lower).await.map_err(Failure::new)?;
+        let workspace = runtime.mount_workspace(lower).await.map_err(BuildError::new)?;
         let workspace =
             blocking(move || write(&Tree::new(workspace.root(), ())).map(|()| workspace)).await?;
-        runtime.seal(workspace, base.clone()).await.map_err(Failure::new)
+        runtime.commit_workspace(workspace, base.clone()).await.map_err(BuildError::new)
     }
 }
 

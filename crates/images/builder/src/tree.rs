@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use runtime::ContainerRuntime;
 
 use crate::Result;
@@ -32,7 +32,7 @@ impl Tree {
 
     /// An empty one that goes with its last clone. Users of a container may read it.
     pub(crate) fn scratch(runtime: &ContainerRuntime) -> Result<Self> {
-        let dir = runtime.images().scratch().map_err(Failure::new)?;
+        let dir = runtime.images().scratch().map_err(BuildError::new)?;
         set_mode(dir.path(), 0o755)?;
         Ok(Self::new(dir.path().to_owned(), dir))
     }

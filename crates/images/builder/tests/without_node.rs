@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::IdSource;
-use builder::{BuildHost, Builder, Cache, Config, Pace};
-use buildkit::Job;
+use base::IdGenerator;
+use builder::{BuildCache, BuildHost, Builder, BuilderConfig, StepOrder};
+use buildkit::BuildJob;
 use buildkit::proto::Exporter;
 use docker_api::object::CreateRequest;
-use events::Events;
+use events::EventLog;
 use futures::StreamExt as _;
 use image_sharing::ImageSharing;
 use interfaces::SharedIds;
@@ -24,7 +24,7 @@ use nix::sched::{CloneFlags, unshare};
 use node_network::{NetworkAttacher, NodeNetwork};
 use peers::Peers;
 use runtime::ContainerRuntime;
-use standalone::{Goal, Keeper, WaitCondition};
+use standalone::{ContainerGoal, Supervisor, WaitCondition};
 
 const BUSYBOX: &str = "/bin/busybox";
 const DOCKERFILE: &str = r#"
@@ -60,7 +60,7 @@ fn in_namespaces() {
         let test = tokio::spawn(build_and_run(host, dir.path().join("data")));
         let result = tokio::time::timeout(Duration::from_secs(120), test).await;
         network.remove_all().await.unwrap();
-        runtime.release_groups().await.unwrap();
+        runtime.release_cgroups().await.unwrap();
         result.unwrap().unwrap();
     });
     nix::mount::umount2(&run_dir, nix::mount::MntFlags::MNT_DETACH).unwrap();
@@ -69,7 +69,7 @@ fn in_namespaces() {
 async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
     std::fs::create_dir(data_dir).unwrap();
     let instance = format!("t{}", std::process::id());
-    let runtime = ContainerRuntime::open(runtime::Options {
+    let runtime = ContainerRuntime::open(runtime::RuntimeOptions {
         data_dir: data_dir.into(),
         run_dir: run_dir.into(),
         instance_id: instance.clone(),
@@ -80,7 +80,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         cdi_dirs: Vec::new(),
     });
     let runtime = runtime.await.unwrap();
-    let network = NodeNetwork::open(node_network::Options {
+    let network = NodeNetwork::open(node_network::NodeNetworkOptions {
         data_dir: data_dir.into(),
         run_dir: run_dir.into(),
         keys_dir: data_dir.join("keys"),
@@ -88,7 +88,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         encryption: Default::default(),
         build: "test".into(),
     });
-    let ids = SharedIds::new(IdSource::new(1));
+    let ids = SharedIds::new(IdGenerator::new(1));
     let cluster = Arc::new(NoCluster);
     let networks = NetworkAttacher::new(network.await.unwrap(), cluster.clone(), ids.clone());
     let peers = Arc::new(Peers::new(cluster.clone()));
@@ -99,7 +99,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         runtime,
         networks: Arc::new(networks),
         image_sharing: Arc::new(sharing),
-        events: Events::default(),
+        events: EventLog::default(),
         ids,
         architecture,
         cpus: 1,
@@ -107,27 +107,28 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
 }
 
 async fn build_and_run(host: BuildHost, data_dir: std::path::PathBuf) {
-    let cache = Cache::open(&host.runtime, &data_dir, Config::default()).await.unwrap();
+    let cache = BuildCache::open(&host.runtime, &data_dir, BuilderConfig::default()).await.unwrap();
     let events = host.events.clone();
     let networks = Arc::clone(&host.networks);
-    let containers = Keeper::open(host.runtime.clone(), networks, events.clone(), host.ids.clone());
+    let containers =
+        Supervisor::open(host.runtime.clone(), networks, events.clone(), host.ids.clone());
     let containers = containers.await.unwrap();
-    let builder = Builder::new(host, cache, Config::default());
+    let builder = Builder::new(host, cache, BuilderConfig::default());
 
     let attrs = [("name".to_owned(), "app:1".to_owned())].into();
     let exporters = vec![Exporter { kind: "moby".into(), attrs }];
-    let job = Job { id: "job".into(), exporters, ..Job::default() };
+    let job = BuildJob { id: "job".into(), exporters, ..BuildJob::default() };
     let archive = futures::stream::iter([Ok(context().into())]).boxed();
     let upload = builder.upload(&job, archive).await.unwrap();
-    builder.build(&job, Some(upload), Pace::SideBySide).await.unwrap();
+    builder.build(&job, Some(upload), StepOrder::Concurrent).await.unwrap();
 
     let request = CreateRequest::parse(serde_json::json!({ "Image": "app:1" })).unwrap();
     containers.create("app", request).await.unwrap();
     let container = containers.all().pop().unwrap();
-    let exit = Keeper::wait(Arc::clone(&container), WaitCondition::NextExit);
+    let exit = Supervisor::wait(Arc::clone(&container), WaitCondition::NextExit);
     assert!(containers.start(&container).await.unwrap());
     assert_eq!(exit.await.0, 7);
-    containers.remove(&container, Goal::Removed).await.unwrap();
+    containers.remove(&container, ContainerGoal::Removed).await.unwrap();
     containers.close().await;
 
     let actions: Vec<String> = events.follow().0.into_iter().map(|event| event.action).collect();

@@ -11,31 +11,31 @@ use futures::future::BoxFuture;
 
 use crate::grpc::Connection;
 use crate::proto::{Exporter, PruneRequest, UsageRecord};
-use crate::{BackChannel, Failure, Progress, Vertex};
+use crate::{BuildError, BuildProgress, ClientSession, Vertex};
 
 /// One build, as the client requested it.
 #[derive(Clone, Default)]
-pub struct Job {
+pub struct BuildJob {
     pub id: String,
     /// Options of the Dockerfile frontend, such as `target` and `build-arg:NAME`.
     pub attrs: BTreeMap<String, String>,
-    pub inputs: BTreeMap<String, Input>,
+    pub inputs: BTreeMap<String, BuildInput>,
     pub entitlements: Vec<String>,
     pub exporters: Vec<Exporter>,
     pub cache_imports: Vec<Exporter>,
     pub cache_exports: Vec<Exporter>,
     /// Logins in JSON by registry, of a client without a back channel.
     pub logins: BTreeMap<String, String>,
-    pub client: Option<BackChannel>,
+    pub client: Option<ClientSession>,
     /// To be asked before each image, URL and repository.
-    pub policy: Option<BackChannel>,
-    pub progress: Progress,
+    pub policy: Option<ClientSession>,
+    pub progress: BuildProgress,
     /// `None` for a job that another node has placed here.
     pub placement: Option<Placement>,
 }
 
 /// Finds another node to build.
-pub type Placement = Arc<dyn Fn() -> Answer<'static, Option<RemoteBuilder>> + Send + Sync>;
+pub type Placement = Arc<dyn Fn() -> BackendFuture<'static, Option<RemoteBuilder>> + Send + Sync>;
 
 /// A node that takes a build, and a connection to its builder.
 pub struct RemoteBuilder {
@@ -45,7 +45,7 @@ pub struct RemoteBuilder {
 }
 
 #[derive(Clone)]
-pub enum Input {
+pub enum BuildInput {
     /// The result of another target.
     Artifact(Arc<dyn Artifact>),
     /// A git repository or a URL.
@@ -57,43 +57,43 @@ pub trait Artifact: Any + Send + Sync {
     fn metadata(&self) -> BTreeMap<String, String>;
 
     /// The place of one of its files on this machine, with all links resolved inside it.
-    fn locate(&self, path: &str) -> Result<PathBuf, Failure>;
+    fn locate(&self, path: &str) -> Result<PathBuf, BuildError>;
 }
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+type BackendFuture<'a, T> = BoxFuture<'a, Result<T, BuildError>>;
 
-pub trait Backend: Send + Sync {
-    fn platform(&self) -> dockerfile::Platform;
+pub trait BuildBackend: Send + Sync {
+    fn platform(&self) -> dockerfile::ImagePlatform;
 
     /// The address at which steps reach this host; empty if there is none.
     fn host_gateway(&self) -> String;
 
-    fn solve<'a>(&'a self, job: &'a Job) -> Answer<'a, Arc<dyn Artifact>>;
+    fn solve<'a>(&'a self, job: &'a BuildJob) -> BackendFuture<'a, Arc<dyn Artifact>>;
 
     /// Fetches a remote source for a client that wants to read it. A download gets `name`; without
     /// one it is unpacked as a context.
     fn fetch<'a>(
         &'a self,
-        job: &'a Job,
+        job: &'a BuildJob,
         url: &'a str,
         name: Option<&'a str>,
-    ) -> Answer<'a, Arc<dyn Artifact>>;
+    ) -> BackendFuture<'a, Arc<dyn Artifact>>;
 
     /// Runs the job's exporters, and returns their response.
     fn export<'a>(
         &'a self,
-        job: &'a Job,
+        job: &'a BuildJob,
         artifact: Arc<dyn Artifact>,
-    ) -> Answer<'a, BTreeMap<String, String>>;
+    ) -> BackendFuture<'a, BTreeMap<String, String>>;
 
     /// The records of the cache that pass the filters and the age of `choice`.
-    fn usage(&self, choice: PruneRequest) -> Answer<'_, Vec<UsageRecord>>;
+    fn usage(&self, choice: PruneRequest) -> BackendFuture<'_, Vec<UsageRecord>>;
 
     /// Returns the records that were removed.
-    fn prune(&self, choice: PruneRequest) -> Answer<'_, Vec<UsageRecord>>;
+    fn prune(&self, choice: PruneRequest) -> BackendFuture<'_, Vec<UsageRecord>>;
 }
 
-impl Job {
+impl BuildJob {
     /// Empty when it is not given.
     #[must_use]
     pub fn attr(&self, key: &str) -> &str {
@@ -108,9 +108,9 @@ impl Job {
 
     /// # Errors
     /// The client has opened none.
-    pub fn back_channel(&self) -> Result<&BackChannel, Failure> {
+    pub fn session(&self) -> Result<&ClientSession, BuildError> {
         self.client
             .as_ref()
-            .ok_or_else(|| Failure::new("the client has opened no session for its files"))
+            .ok_or_else(|| BuildError::new("the client has opened no session for its files"))
     }
 }

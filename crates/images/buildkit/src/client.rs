@@ -16,13 +16,13 @@ use tonic::Status;
 use crate::grpc::{self, Channel, Connection, Services};
 use crate::progress::to_events;
 use crate::proto::{CacheOptions, Credentials, Exporter, Name, SolveRequest, SolveResponse};
-use crate::{BackChannel, Event, Failure, Job, method, random_id};
+use crate::{BuildError, BuildJob, ClientSession, ProgressEvent, method, random_id};
 
 /// Finds the login for a registry's host. It may block.
 pub type Logins = Box<dyn Fn(&str) -> Option<Credentials> + Send + Sync>;
 
 #[derive(Default)]
-pub struct Options {
+pub struct BuildOptions {
     /// Options of the Dockerfile frontend.
     pub attrs: BTreeMap<String, String>,
     /// `context`, `dockerfile`, and each `NAME` that an attribute gives as `local:NAME`.
@@ -42,14 +42,14 @@ pub struct Options {
 /// Builds over a connection that `POST /grpc` has upgraded, and returns the exporters' response.
 pub async fn build(
     stream: Box<dyn Connection>,
-    options: Options,
-    on_event: &mut (dyn FnMut(Event) + Send),
-) -> Result<BTreeMap<String, String>, Failure> {
+    options: BuildOptions,
+    on_event: &mut (dyn FnMut(ProgressEvent) + Send),
+) -> Result<BTreeMap<String, String>, BuildError> {
     let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
     let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
     let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
     let (request, options) = (solve_request(&options), Arc::new(options));
-    let services = Box::new(move |call| services::answer(Arc::clone(&options), call).boxed());
+    let services = Box::new(move |call| services::serve(Arc::clone(&options), call).boxed());
     solve(stream, request, (shared_key, services), on_event).await
 }
 
@@ -57,18 +57,18 @@ pub async fn build(
 /// take the place of the job's.
 pub async fn delegate(
     stream: Box<dyn Connection>,
-    job: &Job,
+    job: &BuildJob,
     attrs: BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, Failure> {
-    let BackChannel { channel, shared_key } = job.back_channel()?.clone();
-    let request = solve_request(&Options {
+) -> Result<BTreeMap<String, String>, BuildError> {
+    let ClientSession { channel, shared_key } = job.session()?.clone();
+    let request = solve_request(&BuildOptions {
         attrs,
         exporters: job.exporters.clone(),
         cache: CacheOptions {
             imports: job.cache_imports.clone(),
             exports: job.cache_exports.clone(),
         },
-        ..Options::default()
+        ..BuildOptions::default()
     });
     let services = Box::new(move |call| channel.clone().forward(call).boxed());
     solve(stream, request, (shared_key, services), &mut |event| job.progress.push(event)).await
@@ -78,8 +78,8 @@ async fn solve(
     stream: Box<dyn Connection>,
     request: SolveRequest,
     back: (String, Services),
-    on_event: &mut (dyn FnMut(Event) + Send),
-) -> Result<BTreeMap<String, String>, Failure> {
+    on_event: &mut (dyn FnMut(ProgressEvent) + Send),
+) -> Result<BTreeMap<String, String>, BuildError> {
     let ((channel, connection), id) = (Channel::open(stream).await?, request.reference.clone());
     let solved = channel.unary(method::SOLVE, request);
     let shown = async {
@@ -93,12 +93,12 @@ async fn solve(
     // Their failure is also that of the build, which says it better.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(connection);
-    tasks.spawn(serve_back_channel(channel.clone(), id.clone(), back).map(drop));
+    tasks.spawn(serve_session(channel.clone(), id.clone(), back).map(drop));
     let SolveResponse { exporter_response } = futures::join!(solved, shown).0?;
     Ok(exporter_response)
 }
 
-fn solve_request(options: &Options) -> SolveRequest {
+fn solve_request(options: &BuildOptions) -> SolveRequest {
     let id = random_id();
     let (mut frontend_attrs, mut exporters) = (options.attrs.clone(), options.exporters.clone());
     exporters.iter_mut().for_each(|exporter| drop(exporter.attrs.remove("dest")));
@@ -117,14 +117,14 @@ fn solve_request(options: &Options) -> SolveRequest {
     }
 }
 
-async fn serve_back_channel(
+async fn serve_session(
     channel: Channel,
     id: String,
     (shared_key, services): (String, Services),
 ) -> Result<(), Status> {
     let headers =
         grpc::metadata(&[(method::CHANNEL_ID, &[id]), (method::SHARED_KEY, &[shared_key])])?;
-    let (near, far) = tokio::io::duplex(grpc::PIECE_BYTES);
+    let (near, far) = tokio::io::duplex(grpc::CHUNK_BYTES);
     let (reader, writer) = tokio::io::split(near);
     let incoming = channel
         .stream(method::SESSION, headers, grpc::until_error(grpc::read_data(reader)))

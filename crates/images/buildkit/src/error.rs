@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dockerfile::Lines;
-use dockerfile::report::{Source, location};
+use dockerfile::LineRange;
+use dockerfile::report::{DockerfileSource, location};
 use prost::Message;
 use serde_json::Value;
 use tonic::{Code, Status};
@@ -16,53 +16,53 @@ use tonic::{Code, Status};
 use crate::proto::{Any, RpcStatus};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Failure {
+pub struct BuildError {
     pub message: String,
-    pub place: Option<(Arc<Source>, Lines)>,
+    pub place: Option<(Arc<DockerfileSource>, LineRange)>,
     /// Command and exit code of a RUN step, which the old builder reports in its own words.
     pub exit: Option<(String, i32)>,
 }
 
-impl Failure {
+impl BuildError {
     pub fn new(message: impl fmt::Display) -> Self {
         Self { message: message.to_string(), ..Self::default() }
     }
 
     #[must_use]
-    pub fn at(self, source: &Arc<Source>, lines: Option<Lines>) -> Self {
+    pub fn at(self, source: &Arc<DockerfileSource>, lines: Option<LineRange>) -> Self {
         Self { place: lines.map(|lines| (Arc::clone(source), lines)), ..self }
     }
 
     /// Adds what was being done.
     #[must_use]
-    pub fn during(self, step: &str) -> Self {
+    pub fn with_step(self, step: &str) -> Self {
         Self { message: format!("{step}: {}", self.message), ..self }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for BuildError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for BuildError {}
 
-impl From<String> for Failure {
+impl From<String> for BuildError {
     fn from(message: String) -> Self {
         Self::new(message)
     }
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for BuildError {
     fn from(error: std::io::Error) -> Self {
         Self::new(error)
     }
 }
 
-impl From<Failure> for Status {
-    fn from(Failure { message, place, .. }: Failure) -> Self {
-        let detail = |(source, lines): (Arc<Source>, Lines)| {
+impl From<BuildError> for Status {
+    fn from(BuildError { message, place, .. }: BuildError) -> Self {
+        let detail = |(source, lines): (Arc<DockerfileSource>, LineRange)| {
             let mut value = location(lines);
             value["info"] = source.info();
             Any { type_url: SOURCE_TYPE.into(), value: value.to_string().into() }
@@ -83,13 +83,13 @@ impl From<RpcStatus> for Status {
     }
 }
 
-impl From<Status> for Failure {
+impl From<Status> for BuildError {
     fn from(status: Status) -> Self {
         Self { place: place_in(status.details()), ..Self::new(status.message()) }
     }
 }
 
-fn place_in(details: &[u8]) -> Option<(Arc<Source>, Lines)> {
+fn place_in(details: &[u8]) -> Option<(Arc<DockerfileSource>, LineRange)> {
     let detail = RpcStatus::decode(details)
         .ok()?
         .details
@@ -99,8 +99,11 @@ fn place_in(details: &[u8]) -> Option<(Arc<Source>, Lines)> {
     let (info, ranges) = (&value["info"], value["ranges"].as_array()?);
     let line = |range: &Value| u32::try_from(range["start"]["line"].as_u64()?).ok();
     let text = String::from_utf8(STANDARD.decode(info["data"].as_str()?).ok()?).ok()?;
-    let source = Source { name: info["filename"].as_str()?.to_owned(), text };
-    Some((Arc::new(source), Lines { first: line(ranges.first()?)?, last: line(ranges.last()?)? }))
+    let source = DockerfileSource { name: info["filename"].as_str()?.to_owned(), text };
+    Some((
+        Arc::new(source),
+        LineRange { first: line(ranges.first()?)?, last: line(ranges.last()?)? },
+    ))
 }
 
 const SOURCE_TYPE: &str = "github.com/moby/buildkit/errdefs.Source+json";

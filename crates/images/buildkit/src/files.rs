@@ -86,25 +86,25 @@ fn modified_ns(meta: &Metadata) -> i64 {
 /// Waits for the peer's next packet, on a thread that may block.
 fn next_packet(incoming: &mut impl Packets) -> Result<Packet, Status> {
     let next = tokio::runtime::Handle::current()
-        .block_on(tokio::time::timeout(SILENCE_LIMIT, incoming.next()));
-    let packet = next.ok().flatten().ok_or_else(broken)??;
+        .block_on(tokio::time::timeout(IDLE_TIMEOUT, incoming.next()));
+    let packet = next.ok().flatten().ok_or_else(connection_lost)??;
     if packet.kind() == PacketKind::Error {
         return Err(Status::unknown(String::from_utf8_lossy(&packet.data)));
     }
     Ok(packet)
 }
 
-fn broken() -> Status {
+fn connection_lost() -> Status {
     Status::aborted("the transfer of files broke off")
 }
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| broken())?
+    tokio::task::spawn_blocking(work).await.map_err(|_| connection_lost())?
 }
 
-fn about(path: &Path) -> impl Fn(io::Error) -> Status {
+fn path_error(path: &Path) -> impl Fn(io::Error) -> Status {
     move |error| Status::unknown(format!("{}: {error}", safefs::abbreviate(path, SHOWN_BYTES_MAX)))
 }
 
@@ -122,7 +122,7 @@ const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000,
 const SHOWN_BYTES_MAX: usize = 512;
 pub(crate) const PACKETS_MAX: usize = 64;
 /// A client may walk a large tree without finding anything to send.
-const SILENCE_LIMIT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests;

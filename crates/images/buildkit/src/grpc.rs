@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::io;
 use std::task::{Context, Poll};
 
-use base::percent::{decoded, escaped};
+use base::percent::{percent_decode, percent_encode};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -109,9 +109,9 @@ impl tower::Service<http::Request<Body>> for Channel {
 }
 
 /// Answers calls until the connection ends.
-pub(crate) async fn serve(stream: Box<dyn Connection>, answer: Services) {
+pub(crate) async fn serve(stream: Box<dyn Connection>, response: Services) {
     let service = hyper::service::service_fn(move |call| {
-        answer(call).map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http)))
+        response(call).map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http)))
     });
     let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -164,7 +164,7 @@ pub(crate) fn metadata(entries: &[(&'static str, &[String])]) -> Result<HeaderMa
             values.iter().all(|value| value.bytes().all(|byte| matches!(byte, b' '..=b'~')));
         for value in *values {
             let value =
-                HeaderValue::try_from(if is_plain { value.clone() } else { escaped(value) });
+                HeaderValue::try_from(if is_plain { value.clone() } else { percent_encode(value) });
             headers.try_append(*key, value.map_err(|_| wrong())?).map_err(|_| wrong())?;
         }
         if !is_plain && let Ok(mark) = HeaderName::try_from(format!("{key}-encoded")) {
@@ -175,7 +175,8 @@ pub(crate) fn metadata(entries: &[(&'static str, &[String])]) -> Result<HeaderMa
 }
 
 pub(crate) fn values(headers: &HeaderMap, key: &str) -> Vec<String> {
-    let read = if headers.contains_key(format!("{key}-encoded")) { decoded } else { str::to_owned };
+    let read =
+        if headers.contains_key(format!("{key}-encoded")) { percent_decode } else { str::to_owned };
     headers.get_all(key).iter().filter_map(|value| value.to_str().ok()).map(read).collect()
 }
 
@@ -186,7 +187,7 @@ pub(crate) fn value(headers: &HeaderMap, key: &str) -> String {
 /// All that a reader gives, as messages.
 pub(crate) fn read_data(reader: impl AsyncRead + Unpin + Send + 'static) -> Replies<Data> {
     Box::pin(futures::stream::try_unfold(reader, |mut reader| async {
-        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+        let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
         let count = reader.read_buf(&mut piece).await?;
         Ok((count > 0).then(|| (Data { data: piece.freeze() }, reader)))
     }))
@@ -210,7 +211,7 @@ pub(crate) async fn write_data(
 }
 
 /// Replies that end when `work` has ended too, with its error if it has one.
-pub(crate) fn beside<R: Message>(
+pub(crate) fn replies_with_work<R: Message>(
     messages: Replies<R>,
     work: BoxFuture<'static, Result<(), Status>>,
 ) -> Reply {
@@ -222,11 +223,12 @@ pub(crate) fn beside<R: Message>(
 }
 
 pub(crate) fn bytes_of(messages: Streaming<Data>) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    messages
-        .map(|item| item.map(|one| one.data).map_err(|status| io::Error::other(status.message())))
+    messages.map(|item| {
+        item.map(|entry| entry.data).map_err(|status| io::Error::other(status.message()))
+    })
 }
 
-pub(crate) const PIECE_BYTES: usize = 256 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 /// With these a context arrives as fast as the client reads it.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;

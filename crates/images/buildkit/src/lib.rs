@@ -1,17 +1,17 @@
 //! A server and a client for BuildKit's protocol, which `docker build`, buildx and Compose speak.
 //!
-//! A [`Backend`] does the building. A build belongs to its client's calls, and is cancelled when
+//! A [`BuildBackend`] does the building. A build belongs to its client's calls, and is cancelled when
 //! they are dropped.
 
-mod back_channel;
 mod backend;
 pub mod client;
-mod failure;
+mod error;
 mod files;
 mod grpc;
 mod method;
 mod progress;
 mod server;
+mod session;
 
 /// The messages of `proto/buildkit`.
 #[allow(clippy::all, unreachable_pub)]
@@ -19,11 +19,11 @@ pub mod proto {
     include!("generated/buildkit.rs");
 }
 
-pub use back_channel::{BackChannel, FileFilter};
-pub use backend::{Artifact, Backend, Input, Job, Placement, RemoteBuilder};
-pub use failure::Failure;
-pub use progress::{Event, Progress, Vertex, encode_events, now};
-pub use server::Server;
+pub use backend::{Artifact, BuildBackend, BuildInput, BuildJob, Placement, RemoteBuilder};
+pub use error::BuildError;
+pub use progress::{BuildProgress, ProgressEvent, Vertex, encode_events, now};
+pub use server::BuildkitServer;
+pub use session::{ClientSession, FileFilter};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -7,17 +7,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use dockerfile::Warning;
-use dockerfile::report::Source;
+use dockerfile::LintWarning;
+use dockerfile::report::DockerfileSource;
 use futures::Stream;
 use prost::Message;
 use tokio::sync::Notify;
 
 use crate::proto::{self, StatusResponse, Timestamp, VertexLog, VertexStatus, VertexWarning};
-use crate::{Failure, locked};
+use crate::{BuildError, locked};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Event {
+pub enum ProgressEvent {
     /// A step is planned, has started, or has completed.
     Vertex(proto::Vertex),
     Status(VertexStatus),
@@ -27,11 +27,11 @@ pub enum Event {
 
 /// Clones share the queue.
 #[derive(Clone, Debug, Default)]
-pub struct Progress(Arc<(Mutex<Queue>, Notify)>);
+pub struct BuildProgress(Arc<(Mutex<Queue>, Notify)>);
 
 #[derive(Debug, Default)]
 struct Queue {
-    events: Vec<Event>,
+    events: Vec<ProgressEvent>,
     bytes: usize,
     is_closed: bool,
 }
@@ -39,7 +39,7 @@ struct Queue {
 /// One line of the progress. Without a name it says nothing.
 #[derive(Clone, Debug)]
 pub struct Vertex {
-    progress: Progress,
+    progress: BuildProgress,
     planned: proto::Vertex,
     /// Time of the last count that was sent.
     counted: Arc<Mutex<Option<Instant>>>,
@@ -64,7 +64,7 @@ impl Timestamp {
     }
 }
 
-impl Progress {
+impl BuildProgress {
     /// Clients show vertexes with the same digest as one, also across the targets of a bake.
     #[must_use]
     pub fn vertex(&self, digest: String, name: &str) -> Vertex {
@@ -78,7 +78,7 @@ impl Progress {
     }
 
     /// All events in batches, until the queue is closed and empty. For one reader.
-    pub fn batches(&self) -> impl Stream<Item = Vec<Event>> + Send + use<> {
+    pub fn batches(&self) -> impl Stream<Item = Vec<ProgressEvent>> + Send + use<> {
         futures::stream::unfold(self.clone(), |this| async move {
             loop {
                 let (events, is_closed) = {
@@ -95,20 +95,22 @@ impl Progress {
     }
 
     /// Vertexes and warnings are never left out: the Dockerfile bounds their number.
-    pub(crate) fn push(&self, mut event: Event) {
+    pub(crate) fn push(&self, mut event: ProgressEvent) {
         let mut queue = locked(&self.0.0);
         match &mut event {
-            Event::Log(_) | Event::Status(_) if queue.bytes >= QUEUE_BYTES_MAX => return,
-            Event::Log(log) if log.msg.is_empty() => return,
-            Event::Log(log) => {
+            ProgressEvent::Log(_) | ProgressEvent::Status(_) if queue.bytes >= QUEUE_BYTES_MAX => {
+                return;
+            }
+            ProgressEvent::Log(log) if log.msg.is_empty() => return,
+            ProgressEvent::Log(log) => {
                 queue.bytes += log.encoded_len();
                 if queue.bytes >= QUEUE_BYTES_MAX {
                     log.msg =
                         Bytes::from_static(b"\n[output clipped, the client does not keep up]\n");
                 }
             }
-            Event::Status(status) => queue.bytes += status.encoded_len(),
-            Event::Vertex(_) | Event::Warning(_) => {}
+            ProgressEvent::Status(status) => queue.bytes += status.encoded_len(),
+            ProgressEvent::Vertex(_) | ProgressEvent::Warning(_) => {}
         }
         queue.events.push(event);
         self.0.1.notify_one();
@@ -118,12 +120,12 @@ impl Progress {
 impl Vertex {
     /// Lets the client count it before it starts.
     pub fn announce(&self) {
-        self.push(Event::Vertex(self.planned.clone()));
+        self.push(ProgressEvent::Vertex(self.planned.clone()));
     }
 
     pub fn cached(&self) {
         let at = Some(now());
-        self.push(Event::Vertex(proto::Vertex {
+        self.push(ProgressEvent::Vertex(proto::Vertex {
             cached: true,
             started: at,
             completed: at,
@@ -134,10 +136,10 @@ impl Vertex {
     /// Shows it as running while `work` runs.
     pub async fn run<T>(
         &self,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, BuildError>>,
+    ) -> Result<T, BuildError> {
         let started = proto::Vertex { started: Some(now()), ..self.planned.clone() };
-        self.push(Event::Vertex(started.clone()));
+        self.push(ProgressEvent::Vertex(started.clone()));
         // Clients show CANCELED for exactly these words.
         let mut end =
             Completion(self, proto::Vertex { error: "context canceled".into(), ..started });
@@ -151,7 +153,7 @@ impl Vertex {
         let mut counted = locked(&self.counted);
         if counted.is_none_or(|last| last.elapsed() >= COUNT_PERIOD) {
             *counted = Some(Instant::now());
-            self.push(Event::Status(VertexStatus {
+            self.push(ProgressEvent::Status(VertexStatus {
                 total: total as i64,
                 ..self.status(part, current)
             }));
@@ -160,7 +162,7 @@ impl Vertex {
 
     /// Says that a part is done.
     pub fn done(&self, part: &str, bytes: u64) {
-        self.push(Event::Status(VertexStatus {
+        self.push(ProgressEvent::Status(VertexStatus {
             completed: Some(now()),
             ..self.status(part, bytes)
         }));
@@ -169,7 +171,7 @@ impl Vertex {
     /// `stream` is 1 for standard output and 2 for errors.
     pub fn log(&self, stream: i64, msg: impl Into<Bytes>) {
         let vertex = self.planned.digest.clone();
-        self.push(Event::Log(VertexLog {
+        self.push(ProgressEvent::Log(VertexLog {
             vertex,
             timestamp: Some(now()),
             stream,
@@ -177,7 +179,7 @@ impl Vertex {
         }));
     }
 
-    pub fn warn(&self, warning: &Warning, source: &Source) {
+    pub fn warn(&self, warning: &LintWarning, source: &DockerfileSource) {
         let at = |line| Some(proto::Position { line });
         let lines = warning.lines.first..=warning.lines.last;
         let info = || proto::SourceInfo {
@@ -185,7 +187,7 @@ impl Vertex {
             data: source.text.clone().into(),
             language: "Dockerfile".into(),
         };
-        self.push(Event::Warning(VertexWarning {
+        self.push(ProgressEvent::Warning(VertexWarning {
             vertex: self.planned.digest.clone(),
             level: 1,
             short: warning.to_string(),
@@ -207,7 +209,7 @@ impl Vertex {
         }
     }
 
-    fn push(&self, event: Event) {
+    fn push(&self, event: ProgressEvent) {
         if !self.planned.name.is_empty() {
             self.progress.push(event);
         }
@@ -219,28 +221,31 @@ struct Completion<'a>(&'a Vertex, proto::Vertex);
 
 impl Drop for Completion<'_> {
     fn drop(&mut self) {
-        self.0.push(Event::Vertex(proto::Vertex { completed: Some(now()), ..self.1.clone() }));
+        self.0.push(ProgressEvent::Vertex(proto::Vertex {
+            completed: Some(now()),
+            ..self.1.clone()
+        }));
     }
 }
 
 /// Messages in which the events keep their order: each ends before an event of an earlier field.
-pub(crate) fn to_responses(events: Vec<Event>) -> Vec<StatusResponse> {
+pub(crate) fn to_responses(events: Vec<ProgressEvent>) -> Vec<StatusResponse> {
     let (mut all, mut last) = (Vec::new(), StatusResponse::default());
     for event in events {
         let filled = [last.statuses.len(), last.logs.len(), last.warnings.len()];
         let later = match event {
-            Event::Vertex(_) => 0,
-            Event::Status(_) => 1,
-            Event::Log(_) | Event::Warning(_) => 2,
+            ProgressEvent::Vertex(_) => 0,
+            ProgressEvent::Status(_) => 1,
+            ProgressEvent::Log(_) | ProgressEvent::Warning(_) => 2,
         };
         if filled[later..].iter().any(|count| *count > 0) {
             all.push(std::mem::take(&mut last));
         }
         match event {
-            Event::Vertex(one) => last.vertexes.push(one),
-            Event::Status(one) => last.statuses.push(one),
-            Event::Log(one) => last.logs.push(one),
-            Event::Warning(one) => last.warnings.push(one),
+            ProgressEvent::Vertex(item) => last.vertexes.push(item),
+            ProgressEvent::Status(item) => last.statuses.push(item),
+            ProgressEvent::Log(item) => last.logs.push(item),
+            ProgressEvent::Warning(item) => last.warnings.push(item),
         }
     }
     all.push(last);
@@ -248,15 +253,19 @@ pub(crate) fn to_responses(events: Vec<Event>) -> Vec<StatusResponse> {
 }
 
 /// The form in which `POST /build?version=2` carries events.
-pub fn encode_events(events: Vec<Event>) -> impl Iterator<Item = Vec<u8>> {
+pub fn encode_events(events: Vec<ProgressEvent>) -> impl Iterator<Item = Vec<u8>> {
     to_responses(events).into_iter().map(|response| response.encode_to_vec())
 }
 
-pub(crate) fn to_events(response: StatusResponse) -> impl Iterator<Item = Event> {
+pub(crate) fn to_events(response: StatusResponse) -> impl Iterator<Item = ProgressEvent> {
     let StatusResponse { vertexes, statuses, logs, warnings } = response;
-    let events =
-        vertexes.into_iter().map(Event::Vertex).chain(statuses.into_iter().map(Event::Status));
-    events.chain(logs.into_iter().map(Event::Log)).chain(warnings.into_iter().map(Event::Warning))
+    let events = vertexes
+        .into_iter()
+        .map(ProgressEvent::Vertex)
+        .chain(statuses.into_iter().map(ProgressEvent::Status));
+    events
+        .chain(logs.into_iter().map(ProgressEvent::Log))
+        .chain(warnings.into_iter().map(ProgressEvent::Warning))
 }
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;

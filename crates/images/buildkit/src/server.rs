@@ -18,25 +18,28 @@ use tonic::Status;
 use crate::grpc::{self, Call, Channel, Connection, Reply, replies, reply, request};
 use crate::progress::to_responses;
 use crate::proto::{self, Exporter, Name, PruneRequest, ReturnRequest, SolveRequest, UsageRecord};
-use crate::{Artifact, BackChannel, Backend, Failure, Job, Placement, Progress, locked, method};
+use crate::{
+    Artifact, BuildBackend, BuildError, BuildJob, BuildProgress, ClientSession, Placement, locked,
+    method,
+};
 
 /// Clones share everything.
 #[derive(Clone)]
-pub struct Server {
+pub struct BuildkitServer {
     shared: Arc<Shared>,
     /// Of one connection.
     placement: Option<Placement>,
 }
 
 struct Shared {
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn BuildBackend>,
     builds: Mutex<BTreeMap<String, Weak<Build>>>,
-    channels: watch::Sender<BTreeMap<String, BackChannel>>,
+    channels: watch::Sender<BTreeMap<String, ClientSession>>,
 }
 
 #[derive(Default)]
 struct Build {
-    progress: Progress,
+    progress: BuildProgress,
     request: SetOnce<SolveRequest>,
     /// The end of the client's part, when it drives the build over the bridge.
     returned: SetOnce<ReturnRequest>,
@@ -45,20 +48,20 @@ struct Build {
 }
 
 /// Ends a build, also when its call is dropped.
-struct Ending(Arc<Build>);
+struct EndOnDrop(Arc<Build>);
 
-impl Drop for Ending {
+impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.progress.close();
         let (build, _) = (Arc::clone(&self.0), self.0.ended.set(()));
         // A late `Status` call, and a target that builds on this one, still need the record.
-        tokio::spawn(tokio::time::sleep(MEETING_LIMIT).map(|()| drop(build)));
+        tokio::spawn(tokio::time::sleep(RENDEZVOUS_TIMEOUT).map(|()| drop(build)));
     }
 }
 
-impl Server {
+impl BuildkitServer {
     #[must_use]
-    pub fn new(backend: Arc<dyn Backend>) -> Self {
+    pub fn new(backend: Arc<dyn BuildBackend>) -> Self {
         let shared = Shared { backend, builds: Mutex::default(), channels: <_>::default() };
         Self { shared: Arc::new(shared), placement: None }
     }
@@ -66,12 +69,12 @@ impl Server {
     /// Answers gRPC on a connection until it ends.
     pub async fn serve(mut self, stream: Box<dyn Connection>, placement: Option<Placement>) {
         self.placement = placement;
-        grpc::serve(stream, Box::new(move |call| self.clone().answer(call).boxed())).await;
+        grpc::serve(stream, Box::new(move |call| self.clone().dispatch(call).boxed())).await;
     }
 
     /// Keeps a connection as the back channel that `headers` name, until it ends.
     pub async fn attach(self, headers: HeaderMap, stream: Box<dyn Connection>) {
-        struct Listed(Server, String);
+        struct Listed(BuildkitServer, String);
         impl Drop for Listed {
             fn drop(&mut self) {
                 self.0.shared.channels.send_modify(|all| drop(all.remove(&self.1)));
@@ -82,32 +85,32 @@ impl Server {
             (grpc::value(&headers, method::CHANNEL_ID), grpc::value(&headers, method::SHARED_KEY));
         self.shared
             .channels
-            .send_modify(|all| drop(all.insert(id.clone(), BackChannel { channel, shared_key })));
+            .send_modify(|all| drop(all.insert(id.clone(), ClientSession { channel, shared_key })));
         let _listed = Listed(self, id);
         connection.await;
     }
 
     /// Waits for the session with this ID. An empty ID has none.
-    pub async fn back_channel(&self, id: &str) -> Result<Option<BackChannel>, Failure> {
+    pub async fn session(&self, id: &str) -> Result<Option<ClientSession>, BuildError> {
         if id.is_empty() {
             return Ok(None);
         }
         let mut channels = self.shared.channels.subscribe();
-        match timeout(MEETING_LIMIT, channels.wait_for(|all| all.contains_key(id))).await {
+        match timeout(RENDEZVOUS_TIMEOUT, channels.wait_for(|all| all.contains_key(id))).await {
             Ok(Ok(all)) => Ok(all.get(id).cloned()),
             _ => Err(format!("no active session for {id}").into()),
         }
     }
 
     /// Prunes the cache, of which builds that have ended hold nothing then.
-    pub async fn prune(&self, choice: PruneRequest) -> Result<Vec<UsageRecord>, Failure> {
+    pub async fn prune(&self, choice: PruneRequest) -> Result<Vec<UsageRecord>, BuildError> {
         for build in self.builds().iter().filter(|build| build.ended.initialized()) {
             locked(&build.artifacts).clear();
         }
         self.shared.backend.prune(choice).await
     }
 
-    async fn answer(self, call: Call) -> Result<Reply, Status> {
+    async fn dispatch(self, call: Call) -> Result<Reply, Status> {
         Ok(match call.uri().path() {
             method::WORKERS => reply(proto::Workers { records: vec![self.worker(call).await?] }),
             method::INFO => reply(proto::Info { version: self.worker(call).await?.version }),
@@ -125,12 +128,12 @@ impl Server {
                 )
             }
             method::SESSION => {
-                let (near, far) = tokio::io::duplex(grpc::PIECE_BYTES);
+                let (near, far) = tokio::io::duplex(grpc::CHUNK_BYTES);
                 let (reader, writer) = tokio::io::split(near);
                 let attached = self.attach(call.headers().clone(), Box::new(far));
                 let both =
                     futures::future::join(grpc::write_data(grpc::requests(call), writer), attached);
-                grpc::beside(grpc::read_data(reader), both.map(|_| Ok(())).boxed())
+                grpc::replies_with_work(grpc::read_data(reader), both.map(|_| Ok(())).boxed())
             }
             method::USAGE => {
                 let proto::UsageRequest { filter, age_limit } = request(call).await?;
@@ -140,7 +143,7 @@ impl Server {
             method::PRUNE => replies(
                 futures::stream::iter(self.prune(request(call).await?).await?).map(Ok).boxed(),
             ),
-            _ => self.answer_bridge(call).await?,
+            _ => self.dispatch_bridge(call).await?,
         })
     }
 
@@ -163,7 +166,7 @@ impl Server {
         let taken =
             |_| Status::already_exists(format!("build {} exists already", request.reference));
         build.request.set(request.clone()).map_err(taken)?;
-        let _ending = Ending(Arc::clone(&build));
+        let _ending = EndOnDrop(Arc::clone(&build));
         if request.definition.is_some() {
             return Err(bridge::not_a_dockerfile("LLB").into());
         }
@@ -183,17 +186,17 @@ impl Server {
         Ok(self.shared.backend.export(&job, artifact).await?)
     }
 
-    async fn job(&self, build: &Build) -> Result<Job, Failure> {
+    async fn job(&self, build: &Build) -> Result<BuildJob, BuildError> {
         let request = build.request.wait().await.clone();
         if request.source_policy.is_some_and(|policy| !policy.rules.is_empty()) {
-            return Err(Failure::new("source policies with fixed rules are not supported"));
+            return Err(BuildError::new("source policies with fixed rules are not supported"));
         }
         let (mut exporters, cache) = (request.exporters, request.cache.unwrap_or_default());
         if exporters.is_empty() && !request.old_exporter.is_empty() {
             exporters
                 .push(Exporter { kind: request.old_exporter, attrs: request.old_exporter_attrs });
         }
-        Ok(Job {
+        Ok(BuildJob {
             id: request.reference,
             attrs: request.frontend_attrs,
             inputs: BTreeMap::new(),
@@ -202,8 +205,8 @@ impl Server {
             exporters,
             cache_imports: cache.imports,
             cache_exports: cache.exports,
-            client: self.back_channel(&request.session).await?,
-            policy: self.back_channel(&request.policy_session).await?,
+            client: self.session(&request.session).await?,
+            policy: self.session(&request.policy_session).await?,
             progress: build.progress.clone(),
             placement: self.placement.clone(),
         })
@@ -232,13 +235,13 @@ impl Server {
     /// The build, once its `Solve` call has come.
     async fn started(&self, id: &str) -> Result<Arc<Build>, Status> {
         let build = self.build(id)?;
-        timeout(MEETING_LIMIT, build.request.wait())
+        timeout(RENDEZVOUS_TIMEOUT, build.request.wait())
             .await
             .map_err(|_| Status::not_found(format!("no such job {id}")))?;
         Ok(build)
     }
 
-    fn artifact(&self, id: &str) -> Result<Arc<dyn Artifact>, Failure> {
+    fn artifact(&self, id: &str) -> Result<Arc<dyn Artifact>, BuildError> {
         let found =
             self.builds().iter().find_map(|build| locked(&build.artifacts).get(id).cloned());
         found.ok_or_else(|| format!("the result {id} is gone: build it again").into())
@@ -249,5 +252,5 @@ impl Server {
 const PROTOCOL_VERSION: &str = "v0.32.2";
 /// Buildx puts its value in the place of `host-gateway` in `--add-host`.
 const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
-const MEETING_LIMIT: Duration = Duration::from_secs(30);
+const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(30);
 const BUILDS_MAX: usize = 10_000;

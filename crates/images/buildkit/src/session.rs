@@ -18,10 +18,10 @@ use tonic::{Code, Status};
 use crate::files::{self, Destination};
 use crate::grpc::{self, Channel, Message, metadata};
 use crate::proto::{self, Credentials, Data, Empty, Name, PolicyResponse};
-use crate::{Failure, Vertex, method};
+use crate::{BuildError, Vertex, method};
 
 #[derive(Clone, Debug)]
-pub struct BackChannel {
+pub struct ClientSession {
     pub(crate) channel: Channel,
     /// The same for each build of one directory by one client; may be empty.
     pub shared_key: String,
@@ -35,7 +35,7 @@ pub struct FileFilter {
     pub exclude: Vec<String>,
 }
 
-impl BackChannel {
+impl ClientSession {
     /// Makes `dir` a copy of the client's directory `name`; only changed files travel, at most
     /// `room_bytes`. `dir` is kept until the last write, also when the future is dropped.
     pub async fn receive(
@@ -44,7 +44,7 @@ impl BackChannel {
         dir: impl AsRef<Path> + Send + 'static,
         room_bytes: u64,
         vertex: &Vertex,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BuildError> {
         let headers = metadata(&[
             (method::DIRECTORY, &[name.to_owned()]),
             (method::FOLLOW, &filter.paths),
@@ -62,7 +62,7 @@ impl BackChannel {
         &self,
         exporter: usize,
         dir: impl AsRef<Path> + Clone + Send + 'static,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BuildError> {
         let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
         let (packets, outgoing) = mpsc::channel(files::PACKETS_MAX);
         // The client answers only once it has packets.
@@ -77,7 +77,7 @@ impl BackChannel {
         &self,
         exporter: usize,
         mut content: BoxStream<'static, io::Result<Bytes>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BuildError> {
         let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
         let (pieces, outgoing) = mpsc::channel(files::PACKETS_MAX);
         let sent = async move {
@@ -86,7 +86,7 @@ impl BackChannel {
             {}
             Ok::<_, Status>(())
         };
-        let answered = async {
+        let responded = async {
             let call = self.channel.stream::<_, Empty>(
                 method::FILES_OUT,
                 headers,
@@ -94,14 +94,14 @@ impl BackChannel {
             );
             call.await?.trailers().await
         };
-        Ok(futures::try_join!(sent, answered).map(drop)?)
+        Ok(futures::try_join!(sent, responded).map(drop)?)
     }
 
     /// The context behind `url`, if that names a stream of the client.
     pub async fn upload(
         &self,
         url: &str,
-    ) -> Result<Option<BoxStream<'static, io::Result<Bytes>>>, Failure> {
+    ) -> Result<Option<BoxStream<'static, io::Result<Bytes>>>, BuildError> {
         let Some(path) = url.strip_prefix(method::UPLOAD_URL).filter(|path| path.starts_with('/'))
         else {
             return Ok(None);
@@ -116,23 +116,23 @@ impl BackChannel {
     }
 
     /// Without a user name the secret is an identity token.
-    pub async fn credentials(&self, registry: &str) -> Result<Option<Credentials>, Failure> {
+    pub async fn credentials(&self, registry: &str) -> Result<Option<Credentials>, BuildError> {
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
         let found: Option<Credentials> =
-            self.ask(method::CREDENTIALS, Name { name: host.into() }).await?;
+            self.call(method::CREDENTIALS, Name { name: host.into() }).await?;
         Ok(found.filter(|login| !login.secret.is_empty()))
     }
 
-    pub async fn secret(&self, id: &str) -> Result<Option<Bytes>, Failure> {
-        Ok(self.ask(method::SECRET, Name { name: id.into() }).await?.map(|found: Data| found.data))
+    pub async fn secret(&self, id: &str) -> Result<Option<Bytes>, BuildError> {
+        Ok(self.call(method::SECRET, Name { name: id.into() }).await?.map(|found: Data| found.data))
     }
 
     pub async fn has_agent(&self, id: &str) -> bool {
-        matches!(self.ask(method::CHECK_AGENT, Name { name: id.into() }).await, Ok(Some(Empty {})))
+        matches!(self.call(method::CHECK_AGENT, Name { name: id.into() }).await, Ok(Some(Empty {})))
     }
 
     /// Joins one connection to the client's ssh agent.
-    pub async fn forward_agent(&self, id: &str, connection: UnixStream) -> Result<(), Failure> {
+    pub async fn forward_agent(&self, id: &str, connection: UnixStream) -> Result<(), BuildError> {
         let (reader, writer) = connection.into_split();
         let headers = metadata(&[(method::AGENT_ID, &[id.to_owned()])])?;
         let answers = self.channel.stream(
@@ -148,41 +148,44 @@ impl BackChannel {
     pub async fn check_policy(
         &self,
         source: proto::SourceOp,
-        platform: dockerfile::Platform,
-    ) -> Result<(), Failure> {
+        platform: dockerfile::ImagePlatform,
+    ) -> Result<(), BuildError> {
         let name = source.identifier.clone();
         let source = Some(proto::PolicySource { source: Some(source) });
         let request = proto::PolicyRequest { platform: Some(platform.into()), source };
-        let answer: Option<PolicyResponse> = self.ask(method::POLICY, request).await?;
-        let reason = match answer.and_then(|answer| answer.decision) {
+        let response: Option<PolicyResponse> = self.call(method::POLICY, request).await?;
+        let reason = match response.and_then(|response| response.decision) {
             Some(decision) if decision.action == ALLOW => return Ok(()),
             Some(decision) if decision.action == DENY => decision
                 .messages
                 .iter()
-                .fold("action DENY".to_owned(), |all, one| all + ": " + &one.name),
+                .fold("action DENY".to_owned(), |all, item| all + ": " + &item.name),
             Some(_) => "a policy that converts sources is not supported".into(),
             None => "a policy that needs more than the source's name is not supported".into(),
         };
         Err(format!("source {name:?} not allowed by policy: {reason}").into())
     }
 
-    async fn ask<Q: Message, R: Message>(
+    async fn call<Q: Message, R: Message>(
         &self,
         path: &'static str,
         question: Q,
-    ) -> Result<Option<R>, Failure> {
-        let answer = tokio::time::timeout(ANSWER_LIMIT, self.channel.unary(path, question)).await;
-        match answer.map_err(|_| Failure::new("the client does not answer"))? {
+    ) -> Result<Option<R>, BuildError> {
+        let response =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.channel.unary(path, question)).await;
+        match response.map_err(|_| BuildError::new("the client does not answer"))? {
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
                 Ok(None)
             }
-            answer => Ok(Some(answer?)),
+            response => Ok(Some(response?)),
         }
     }
 }
 
-impl From<dockerfile::Platform> for proto::Platform {
-    fn from(dockerfile::Platform { os, architecture, variant }: dockerfile::Platform) -> Self {
+impl From<dockerfile::ImagePlatform> for proto::Platform {
+    fn from(
+        dockerfile::ImagePlatform { os, architecture, variant }: dockerfile::ImagePlatform,
+    ) -> Self {
         Self { architecture, os, variant }
     }
 }
@@ -190,4 +193,4 @@ impl From<dockerfile::Platform> for proto::Platform {
 const ALLOW: i32 = 0;
 const DENY: i32 = 1;
 /// Long, because a credential helper may prompt the user.
-const ANSWER_LIMIT: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_format_3_is_read_whole() {
+    fn a_format_3_file_is_read_completely() {
         let text = r#"{"scope":"c/1","own":{"n":{"id":"i","origin":"Built","claim":"Announced"}},
             "withdrawn":[["w","j"]],"received":[["r","k"]]}"#;
         let ledger: Ledger = serde_json::from_str(text).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_count_only_in_the_cluster_that_gave_them() {
+    fn versions_are_reset_in_another_cluster() {
         let own = OwnName {
             id: "i".into(),
             origin: ImageOrigin::Built,

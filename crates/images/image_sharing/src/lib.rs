@@ -7,7 +7,7 @@
 mod ledger;
 mod names;
 mod prune;
-mod spares;
+mod replicas;
 mod transfer;
 mod trust;
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 use agent::{ImageLinks, SharedImages};
 use futures::future::BoxFuture;
 use interfaces::membership::{MembershipView, NoCluster};
-use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
 use peers::Peers;
 use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -31,7 +31,7 @@ use wire::v1::image_report::Report;
 use ledger::LedgerFile;
 
 /// If another node has the image, a registry that takes this long counts as unreachable.
-pub const REGISTRY_MAX: Duration = Duration::from_secs(5);
+pub const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The call to the leader that image sharing needs.
 pub trait ImageReporter: MembershipView {
@@ -100,7 +100,7 @@ impl ImageSharing {
     /// ID, so a record alone does not open an image that may have needed a login.
     pub fn is_shared(&self, image: &ImageRecord) -> bool {
         let ledger = self.ledger.read();
-        !is_of_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
+        !is_from_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
     }
 
     /// Drops the cluster's records when this node leaves the cluster.
@@ -116,7 +116,7 @@ impl ImageSharing {
     }
 
     /// Allows one fetch of an image at a time.
-    async fn turn(&self, image: &str) -> OwnedMutexGuard<()> {
+    async fn lock_image(&self, image: &str) -> OwnedMutexGuard<()> {
         let mut fetches = self.fetches.lock().await;
         fetches.retain(|_, turn| turn.strong_count() > 0);
         let turn = fetches.get(image).and_then(Weak::upgrade).unwrap_or_default();
@@ -126,7 +126,7 @@ impl ImageSharing {
     }
 }
 
-fn is_of_registry(image: &ImageRecord) -> bool {
+fn is_from_registry(image: &ImageRecord) -> bool {
     image.digests.iter().any(|pinned| !pinned.ends_with(&image.id))
 }
 
@@ -140,7 +140,7 @@ impl ImageSharing {
     /// Returns the cluster's record for a reference, unless this node has changed the name since.
     pub fn shared_image(&self, reference: &str) -> Option<SharedImage> {
         let name = ImageName::parse(reference).ok()?;
-        let record = self.table.borrow().as_ref()?.meant_by(&name)?.clone();
+        let record = self.table.borrow().as_ref()?.resolve(&name)?.clone();
         (name.digest.is_some() || !self.ledger.read().overrules(&record)).then_some(record)
     }
 
@@ -190,7 +190,7 @@ impl ImageSharing {
         login: Option<RegistryAuth>,
     ) -> Result<bool, RuntimeError> {
         let record = match self.runnable_image(reference) {
-            Some(record) if self.prevails(&record, reference, login).await? => record,
+            Some(record) if self.record_wins(&record, reference, login).await? => record,
             _ => return self.untag_copy_from_worker(reference).await.map(|()| false),
         };
         if self.runtime.find_image(reference).await?.is_some_and(|local| local.id == record.id) {
@@ -206,7 +206,7 @@ impl ImageSharing {
     }
 
     /// `true` if the cluster's record wins over this node's own image and over the registry's.
-    async fn prevails(
+    async fn record_wins(
         &self,
         record: &SharedImage,
         reference: &str,
@@ -219,20 +219,21 @@ impl ImageSharing {
             if is_here || is_pinned || record.origin == ImageOrigin::Built {
                 return Ok(true);
             }
-            let is_pulled = local.as_ref().is_some_and(is_of_registry);
+            let is_pulled = local.as_ref().is_some_and(is_from_registry);
             return Ok(!is_pulled && !self.registry_has(reference, login).await);
         }
         match local {
             Some(_) if is_pinned => Ok(is_here),
             Some(local) if !self.has_name_from_peer(&local, &record.name) => Ok(is_here),
-            _ if !is_pinned && ImageName::is_written_with_registry(reference) => Ok(false),
+            _ if !is_pinned && ImageName::has_explicit_registry(reference) => Ok(false),
             _ => Ok(!self.registry_has(reference, login).await),
         }
     }
 
     async fn registry_has(&self, reference: &str, login: Option<RegistryAuth>) -> bool {
         matches!(
-            timeout(REGISTRY_MAX, self.runtime.images().registry().look_up(reference, login)).await,
+            timeout(REGISTRY_TIMEOUT, self.runtime.images().registry().look_up(reference, login))
+                .await,
             Ok(Ok(_))
         )
     }
@@ -243,7 +244,7 @@ impl ImageSharing {
         login: Option<RegistryAuth>,
     ) -> Result<(), RuntimeError> {
         let is_from_worker =
-            || self.shared_image(reference).is_some_and(|one| one.is_from_worker());
+            || self.shared_image(reference).is_some_and(|item| item.is_from_worker());
         match self.provide_shared(reference, login.clone()).await {
             Ok(true) => Ok(()),
             Ok(false) => self.pull_for_task(reference, login).await,
@@ -266,7 +267,7 @@ impl ImageSharing {
         if let Some(local) = self.runtime.find_image(reference).await? {
             // The copy of a name that has left the cluster stays while a container has it.
             let is_stale = self.table.borrow().is_some()
-                && !is_of_registry(&local)
+                && !is_from_registry(&local)
                 && self.ledger.read().received.contains(&(name.clone(), local.id));
             return match is_stale && self.registry_has(reference, login.clone()).await {
                 true => agent::pull(&self.runtime, reference, login).await,

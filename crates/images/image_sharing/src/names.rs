@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent::SharedImages;
-use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, NodeId, SharedImage};
@@ -18,9 +18,9 @@ use crate::ledger::{Claim, OwnName};
 use crate::{ImageSharing, no_leader};
 
 /// How long a user waits for the leader. After that the report is sent in the background.
-pub(crate) const REPORT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a stored record to come back to this node.
-const ECHO_MAX: Duration = Duration::from_secs(2);
+const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Names that the leader has rejected, with its reasons.
 type Rejections = BTreeMap<String, Fault>;
@@ -51,7 +51,7 @@ impl ImageSharing {
         };
         let version = known.map_or(0, |known| known.version);
         // Taken before the change, so that a rejection reaches this user and not only the log.
-        let turn = timeout(REPORT_MAX, self.announcing.lock()).await;
+        let turn = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
         let noted = self.ledger.change(|ledger| {
             let key = (name.clone(), image.id.clone());
             ledger.received.remove(&key);
@@ -61,7 +61,7 @@ impl ImageSharing {
         });
         noted.await.map_err(internal)?;
         match self.announce_now(turn.ok()).await?.remove(&name) {
-            Some(rejection) => Err(stays_here(&rejection.message)),
+            Some(rejection) => Err(not_shared(&rejection.message)),
             None => Ok(()),
         }
     }
@@ -74,8 +74,7 @@ impl ImageSharing {
     pub async fn withdraw_image(&self, name: &str) -> Result<(), Fault> {
         let parsed = ImageName::parse(name)?;
         let Some(name) = parsed.tagged() else { return Ok(()) };
-        let record =
-            self.table.borrow().as_ref().and_then(|table| table.meant_by(&parsed).cloned());
+        let record = self.table.borrow().as_ref().and_then(|table| table.resolve(&parsed).cloned());
         let local = self.runtime.find_image(&name).await.map_err(internal)?;
         let noted = self.ledger.change(|ledger| {
             ledger.local.remove(&name);
@@ -91,7 +90,7 @@ impl ImageSharing {
             }
         });
         noted.await.map_err(internal)?;
-        let turn = timeout(REPORT_MAX, self.announcing.lock()).await;
+        let turn = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
         self.announce_now(turn.ok()).await.map(drop)
     }
 
@@ -113,9 +112,9 @@ impl ImageSharing {
         let own =
             self.ledger.read().own.values().find(|own| own.id == image.id).map(|own| own.origin);
         let table = self.table.borrow();
-        let told =
-            table.iter().flat_map(|table| table.records.values()).find(|one| one.id == image.id);
-        let origin = own.or(told.map(|record| record.origin)).unwrap_or(ImageOrigin::Built);
+        let reported =
+            table.iter().flat_map(|table| table.records.values()).find(|item| item.id == image.id);
+        let origin = own.or(reported.map(|record| record.origin)).unwrap_or(ImageOrigin::Built);
         self.is_shared(image).then_some(origin)
     }
 
@@ -126,7 +125,7 @@ impl ImageSharing {
             return Ok(Rejections::new());
         }
         let announced = match turn {
-            Some(turn) => timeout(REPORT_MAX, self.announce_in(turn)).await.ok(),
+            Some(turn) => timeout(REPORT_TIMEOUT, self.announce_in(turn)).await.ok(),
             None => None,
         };
         announced.unwrap_or_else(|| Err(no_leader())).map_err(|fault| {
@@ -164,7 +163,8 @@ impl ImageSharing {
                     id: key.1.clone(),
                 }))
                 .await?;
-            self.until_told(|table| table.records.get(key).is_none_or(|one| !one.is_current)).await;
+            self.wait_for_table(|table| table.records.get(key).is_none_or(|item| !item.is_current))
+                .await;
             file.change(|ledger| _ = ledger.withdrawn.remove(key)).await.map_err(internal)?;
         }
         for (name, own) in ledger.own.iter().filter(|(_, own)| own.claim != Claim::Announced) {
@@ -189,7 +189,7 @@ impl ImageSharing {
 
     fn id_of_name(&self, name: &str) -> Option<String> {
         let name = ImageName::parse(name).ok()?;
-        Some(self.table.borrow().as_ref()?.meant_by(&name)?.id.clone())
+        Some(self.table.borrow().as_ref()?.resolve(&name)?.id.clone())
     }
 
     /// Returns the leader's rejection, which would come again if the report were repeated.
@@ -208,7 +208,7 @@ impl ImageSharing {
             architecture: image.architecture,
             node,
             is_current: true,
-            keepers: Vec::new(),
+            replicas: Vec::new(),
             named_by: None,
             version: own.version,
             pruned_by: Vec::new(),
@@ -223,10 +223,10 @@ impl ImageSharing {
             reported => reported?,
         }
         let is_manager = self.is_manager();
-        self.until_told(|table| {
-            table.meant_by(&parsed).is_some_and(|one| match is_offer {
-                true => one.id == own.id || one.version >= own.version,
-                false => one.id == own.id && !(is_manager && one.is_from_worker()),
+        self.wait_for_table(|table| {
+            table.resolve(&parsed).is_some_and(|item| match is_offer {
+                true => item.id == own.id || item.version >= own.version,
+                false => item.id == own.id && !(is_manager && item.is_from_worker()),
             })
         })
         .await;
@@ -234,14 +234,14 @@ impl ImageSharing {
     }
 
     /// The wait is limited, because another node may have changed the name again.
-    async fn until_told(&self, is_told: impl Fn(&SharedImages) -> bool) {
+    async fn wait_for_table(&self, is_told: impl Fn(&SharedImages) -> bool) {
         let mut table = self.table.subscribe();
-        let _ =
-            timeout(ECHO_MAX, table.wait_for(|table| table.as_ref().is_none_or(&is_told))).await;
+        let _ = timeout(ECHO_TIMEOUT, table.wait_for(|table| table.as_ref().is_none_or(&is_told)))
+            .await;
     }
 }
 
-fn stays_here(reason: &str) -> Fault {
+fn not_shared(reason: &str) -> Fault {
     Fault::new(ErrorCode::PermissionDenied, format!("the image stays on this node: {reason}"))
 }
 

@@ -12,7 +12,7 @@ use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
 
 use crate::ImageSharing;
-use crate::names::REPORT_MAX;
+use crate::names::REPORT_TIMEOUT;
 
 /// A node that takes this long to fail counts as not answering.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
@@ -27,9 +27,9 @@ impl ImageSharing {
     ) -> Result<(Vec<String>, u64), RuntimeError> {
         let is_member = self.cluster.info_now().is_none_or(|facts| facts.member || facts.locked);
         // Names that are still on their way to the leader have no record that could protect them.
-        let announced = timeout(REPORT_MAX, self.announce()).await;
+        let announced = timeout(REPORT_TIMEOUT, self.announce()).await;
         let mut has_leader = self.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
-        let spares = self.spare_images();
+        let spares = self.replicas();
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
         for id in self.runtime.images().unused_images(among, all) {
@@ -39,10 +39,13 @@ impl ImageSharing {
             if !is_member || !self.may_be_shared(&id) {
                 released.push(id);
             } else if has_leader
-                && (self.is_alone() || self.is_kept_elsewhere(&id, &mut silent).await)
+                && (self.is_alone() || self.has_intact_replica_elsewhere(&id, &mut silent).await)
             {
-                match timeout(REPORT_MAX, self.cluster.report_image(Report::Pruning(id.clone())))
-                    .await
+                match timeout(
+                    REPORT_TIMEOUT,
+                    self.cluster.report_image(Report::Pruning(id.clone())),
+                )
+                .await
                 {
                     Ok(Ok(())) => released.push(id),
                     Ok(Err(fault)) => tracing::info!(image = id, %fault, "image is not pruned"),
@@ -65,13 +68,13 @@ impl ImageSharing {
     ///
     /// # Errors
     /// When the image has to stay.
-    pub async fn check_spare_removal(&self, image: &ImageRecord) -> Result<(), Fault> {
+    pub async fn check_replica_removal(&self, image: &ImageRecord) -> Result<(), Fault> {
         let outlives = |record: &SharedImage| {
             record.id == image.id
                 && !(image.references.contains(&record.name) && self.may_withdraw(record))
         };
-        let Some(record) = self.spare_images().into_iter().find(outlives) else { return Ok(()) };
-        if self.is_kept_elsewhere(&image.id, &mut BTreeSet::new()).await {
+        let Some(record) = self.replicas().into_iter().find(outlives) else { return Ok(()) };
+        if self.has_intact_replica_elsewhere(&image.id, &mut BTreeSet::new()).await {
             return Ok(());
         }
         let message = format!("this node has the cluster's last intact copy of {}", record.name);
@@ -81,21 +84,21 @@ impl ImageSharing {
 
     /// Asks the other replicas to verify their copy. `silent` collects the nodes that don't
     /// respond, so that each costs only one timeout.
-    async fn is_kept_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
+    async fn has_intact_replica_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
         let own = self.cluster.info_now().and_then(|facts| facts.node);
-        let keepers: BTreeSet<NodeId> = {
+        let replicas: BTreeSet<NodeId> = {
             let table = self.table.borrow();
             let records = table.iter().flat_map(|table| table.records.values());
-            records.filter(|one| one.id == id).flat_map(|one| one.keepers.clone()).collect()
+            records.filter(|item| item.id == id).flat_map(|item| item.replicas.clone()).collect()
         };
-        for keeper in keepers.into_iter().filter(|keeper| Some(*keeper) != own) {
-            if silent.contains(&keeper) {
+        for replica in replicas.into_iter().filter(|replica| Some(*replica) != own) {
+            if silent.contains(&replica) {
                 continue;
             }
-            let asked = Instant::now();
-            let Err(error) = self.verify_copy_on(keeper, id).await else { return true };
-            tracing::info!(image = id, node.id = %keeper, %error, "its copy is not verified");
-            silent.extend((asked.elapsed() >= SLOW_FAILURE).then_some(keeper));
+            let requested = Instant::now();
+            let Err(error) = self.verify_copy_on(replica, id).await else { return true };
+            tracing::info!(image = id, node.id = %replica, %error, "its copy is not verified");
+            silent.extend((requested.elapsed() >= SLOW_FAILURE).then_some(replica));
         }
         false
     }

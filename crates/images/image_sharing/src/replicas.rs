@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
-use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use types::{ImageKey, ImageOrigin, SharedImage};
 
 use crate::ImageSharing;
-use crate::is_of_registry;
+use crate::is_from_registry;
 use crate::ledger::Claim;
 
 /// How often to retry a replica that could not be fetched or removed.
-const LOOK_PERIOD: Duration = Duration::from_secs(3);
+const POLL_PERIOD: Duration = Duration::from_secs(3);
 
 impl ImageSharing {
     /// Runs until it is dropped. A long fetch holds up neither reports nor removals.
     pub async fn run(&self) {
         tokio::join!(
-            self.with_each_table(|| self.tidy_images()),
-            self.with_each_table(|| self.fetch_spares())
+            self.with_each_table(|| self.remove_stale_copies()),
+            self.with_each_table(|| self.fetch_replicas())
         );
     }
 
@@ -28,12 +28,12 @@ impl ImageSharing {
         loop {
             table.mark_unchanged();
             work().await;
-            let _ = tokio::time::timeout(LOOK_PERIOD, table.changed()).await;
+            let _ = tokio::time::timeout(POLL_PERIOD, table.changed()).await;
         }
     }
 
     /// Returns the records that this node holds a replica for, other than its own names.
-    pub fn spare_images(&self) -> Vec<SharedImage> {
+    pub fn replicas(&self) -> Vec<SharedImage> {
         let Some(node) = self.cluster.info_now().and_then(|facts| facts.node) else {
             return Vec::new();
         };
@@ -44,14 +44,14 @@ impl ImageSharing {
         let records = table.iter().flat_map(|table| table.records.values());
         records
             .filter(|record| {
-                record.keepers.contains(&node) && !is_own(record) && !ledger.is_ending(record)
+                record.replicas.contains(&node) && !is_own(record) && !ledger.is_ending(record)
             })
             .cloned()
             .collect()
     }
 
-    async fn fetch_spares(&self) {
-        for record in self.spare_images() {
+    async fn fetch_replicas(&self) {
+        for record in self.replicas() {
             // A user may just be giving its name to another image here.
             if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
                 continue;
@@ -101,7 +101,7 @@ impl ImageSharing {
         self.runtime.images().tag_image(&record.id, &record.name).await.map(drop)
     }
 
-    async fn tidy_images(&self) {
+    async fn remove_stale_copies(&self) {
         let epoch = self.table.borrow().as_ref().map(|table| table.epoch);
         if let Err(fault) = self.announce().await {
             return tracing::debug!(%fault, "names of images are reported later");
@@ -155,7 +155,7 @@ impl ImageSharing {
     /// `false`: another record still needs the image.
     async fn remove_copy(&self, (name, id): &ImageKey) -> Result<bool, RuntimeError> {
         let image = self.runtime.find_image(id).await?;
-        let Some(image) = image.filter(|image| !is_of_registry(image)) else { return Ok(true) };
+        let Some(image) = image.filter(|image| !is_from_registry(image)) else { return Ok(true) };
         let has_other_names = image.references.iter().any(|other| other != name);
         let is_needed = self
             .table

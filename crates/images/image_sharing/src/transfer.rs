@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use interfaces::peers::PeerStream;
-use interfaces::runtime::{ImageRecord, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ImageRecord, RuntimeError};
 use peers::PeerLink;
 use peers::protocol::{read_frame, write_frame};
 use runtime::ImageOffer;
@@ -27,13 +27,13 @@ use wire::v1::image_report::Report;
 use crate::ImageSharing;
 
 /// As long as a pull may take: for a turn, and for the receiver's work between two layers.
-const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// For a sender to read the image's layers once. After that the receiver tries another node.
-const OFFER_MAX: Duration = Duration::from_secs(5 * 60);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The receiver gives up on a sender that is silent for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an empty frame signals that the offer is still being prepared.
-const SIGN_PERIOD: Duration = Duration::from_secs(5);
+const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Failures of senders and of the leader; with the pause, more than an election takes.
 const FAILURES_MAX: u32 = 10;
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
@@ -57,11 +57,11 @@ impl ImageSharing {
 
     /// Fetches an image by its ID or whole reference from the nodes that the leader names.
     pub(crate) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
-        let _turn = self.turn(image).await;
+        let _turn = self.lock_image(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
-        let (begun, mut failures, mut last) = (Instant::now(), 0, None::<String>);
-        while failures < FAILURES_MAX && begun.elapsed() < WAIT_MAX {
-            if self.has_sound_image(image).await? {
+        let (started, mut failures, mut last) = (Instant::now(), 0, None::<String>);
+        while failures < FAILURES_MAX && started.elapsed() < TRANSFER_TIMEOUT {
+            if self.has_verified_image(image).await? {
                 return Ok(());
             }
             let fetched = match self.peers.request(None, &request).await {
@@ -103,10 +103,10 @@ impl ImageSharing {
 
     /// Fetches the image with this ID from the node that has built it for this manager.
     pub async fn fetch_from_builder(&self, builder: NodeId, id: &str) -> io::Result<()> {
-        let node = wire::bytes_of(builder.0);
+        let node = wire::id_bytes(builder.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
-        let _turn = self.turn(id).await;
-        if self.has_sound_image(id).await.map_err(io::Error::other)? {
+        let _turn = self.lock_image(id).await;
+        if self.has_verified_image(id).await.map_err(io::Error::other)? {
             return Ok(());
         }
         let (reply, stream) = self.peers.request(None, &request).await?;
@@ -114,8 +114,8 @@ impl ImageSharing {
     }
 
     /// Has a keeper of the image `id` read its copy, and succeeds if that is intact.
-    pub(crate) async fn verify_copy_on(&self, keeper: NodeId, id: &str) -> io::Result<()> {
-        let node = wire::bytes_of(keeper.0);
+    pub(crate) async fn verify_copy_on(&self, replica: NodeId, id: &str) -> io::Result<()> {
+        let node = wire::id_bytes(replica.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
         let (reply, stream) = self.peers.request(None, &request).await?;
         let mut link = self.peers.connect(reply, stream).await?;
@@ -125,21 +125,21 @@ impl ImageSharing {
             link.stream.flush().await?;
             read_result::<()>(&mut link.stream).await
         };
-        timeout(OFFER_MAX, verified).await?
+        timeout(OFFER_TIMEOUT, verified).await?
     }
 
     async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
-        let offer = timeout(OFFER_MAX, read_result::<ImageOffer>(&mut link.stream)).await??;
+        let offer = timeout(OFFER_TIMEOUT, read_result::<ImageOffer>(&mut link.stream)).await??;
         let (link, count) = (Arc::new(Mutex::new(link)), &self.received_bytes);
-        let fetch = |layer: usize| ask_for_layer(Arc::clone(&link), layer, Arc::clone(count));
+        let fetch = |layer: usize| request_layer(Arc::clone(&link), layer, Arc::clone(count));
         let was_pulled = offer.digests.iter().any(|pinned| !pinned.ends_with(&offer.id));
-        let offer = narrowed(offer, image)?;
+        let offer = restrict_offer(offer, image)?;
         // Without a digest it would pass for a built image, which any node may ask for.
         if was_pulled && offer.digests.is_empty() && offer.id != image {
             let noted = self.ledger.change(|ledger| _ = ledger.pulled.insert(offer.id.clone()));
             noted.await.map_err(io::Error::other)?;
         }
-        self.runtime.images().take_image(offer, fetch).await.map_err(io::Error::other)?;
+        self.runtime.images().receive_image(offer, fetch).await.map_err(io::Error::other)?;
         tracing::info!(image, "image fetched from another node");
         // Before the link ends: the next node in line then fetches from this one.
         if let Err(fault) = self.cluster.report_image(Report::Fetched(image.to_owned())).await {
@@ -151,7 +151,9 @@ impl ImageSharing {
     /// Serves a node that the leader has allowed this image.
     pub async fn send_image(&self, image: &str, stream: &mut PeerStream) -> io::Result<()> {
         let offer = send_result(stream, self.make_offer(image)).await?;
-        while let (Ok(layer), Ok(offer)) = (timeout(WAIT_MAX, stream.read_u32()).await?, &offer) {
+        while let (Ok(layer), Ok(offer)) =
+            (timeout(TRANSFER_TIMEOUT, stream.read_u32()).await?, &offer)
+        {
             if layer == VERIFY {
                 return send_result(stream, self.runtime.images().verify_image(&offer.id))
                     .await
@@ -187,11 +189,11 @@ impl ImageSharing {
 }
 
 async fn send(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
-    timeout(SILENCE_MAX, write_frame(stream, bytes)).await?
+    timeout(IDLE_TIMEOUT, write_frame(stream, bytes)).await?
 }
 
 async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
-    timeout(SILENCE_MAX, read_frame(stream, FRAME_BYTES_MAX)).await?
+    timeout(IDLE_TIMEOUT, read_frame(stream, FRAME_BYTES_MAX)).await?
 }
 
 /// Sends the result of `work` as one frame, and signs of life until it is there.
@@ -201,7 +203,7 @@ async fn send_result<T: Serialize>(
 ) -> io::Result<Result<T, String>> {
     let mut work = std::pin::pin!(work);
     let result = loop {
-        match timeout(SIGN_PERIOD, &mut work).await {
+        match timeout(KEEPALIVE_PERIOD, &mut work).await {
             Ok(result) => break result.map_err(|error| error.to_string()),
             Err(_) => send(stream, &[]).await?,
         }
@@ -221,7 +223,7 @@ async fn read_result<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result
 
 /// Leaves the offer the name that was asked for, with those digests of its repository that it
 /// proves.
-fn narrowed(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
+fn restrict_offer(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
     if !offer.references.iter().chain(&offer.digests).chain([&offer.id]).any(|name| name == image)
         || image.starts_with("sha256:") && offer.id != image
     {
@@ -237,7 +239,7 @@ fn narrowed(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
     Ok(offer)
 }
 
-async fn ask_for_layer(
+async fn request_layer(
     link: Arc<Mutex<PeerLink>>,
     layer: usize,
     count: Arc<AtomicU64>,

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ImageRecord, RegistryAuth, RuntimeError};
 use tokio::time::{Instant, timeout};
 use types::{ImageName, SharedImage};
 
 use crate::ImageSharing;
-use crate::{REGISTRY_MAX, is_of_registry};
+use crate::{REGISTRY_TIMEOUT, is_from_registry};
 
 impl ImageSharing {
     /// The cluster's record for a reference, if a manager's authority is behind it.
@@ -27,7 +27,7 @@ impl ImageSharing {
         let is_outranked = local.is_some_and(|local| {
             local.id != record.id && !self.has_name_from_peer(&local, &record.name)
         });
-        (!is_outranked && !ImageName::is_written_with_registry(reference)).then_some(record)
+        (!is_outranked && !ImageName::has_explicit_registry(reference)).then_some(record)
     }
 
     /// A warning for a user who is about to run this node's copy of another worker's image.
@@ -45,7 +45,7 @@ impl ImageSharing {
     /// `true` if the image has this whole name here only because a record of the cluster said so.
     pub(crate) fn has_name_from_peer(&self, image: &ImageRecord, name: &str) -> bool {
         let key = (name.to_owned(), image.id.clone());
-        !is_of_registry(image) && self.ledger.read().is_copy(&key)
+        !is_from_registry(image) && self.ledger.read().is_copy(&key)
     }
 
     /// `true` if the image came here under a worker's name, and nobody else vouches for it: not a
@@ -58,7 +58,7 @@ impl ImageSharing {
         let is_from_worker = ledger.from_workers.contains(&image.id)
             || records.iter().any(|record| ledger.is_copy(&record.key()));
         is_from_worker
-            && !is_of_registry(image)
+            && !is_from_registry(image)
             && records.iter().all(|record| record.is_from_worker())
             && ledger.own.values().all(|own| own.id != image.id)
     }
@@ -79,7 +79,7 @@ impl ImageSharing {
     }
 
     /// `true` if this node has the image, and none of its layers is known to differ from it.
-    pub(crate) async fn has_sound_image(&self, reference: &str) -> Result<bool, RuntimeError> {
+    pub(crate) async fn has_verified_image(&self, reference: &str) -> Result<bool, RuntimeError> {
         match self.runtime.images().has_unverified_layer(reference).await {
             Err(RuntimeError::ImageMissing { .. }) => Ok(false),
             checked => checked.map(|is_unverified| !is_unverified),
@@ -95,7 +95,7 @@ impl ImageSharing {
         let pinned = name.filter(|pinned| !pinned.ends_with(&image.id));
         let key = pinned.clone().unwrap_or_else(|| image.id.clone());
         // Whoever comes second waits here, so that it doesn't use the image meanwhile.
-        let _turn = self.turn(&format!("check {key}")).await;
+        let _turn = self.lock_image(&format!("check {key}")).await;
         if !self.checks.lock().await.is_due(&key) {
             return;
         }
@@ -131,8 +131,11 @@ impl ImageSharing {
 
     /// `false` if the registry can't say, or can't replace the image.
     async fn replace_if_forged(&self, pinned: &str, id: &str, login: Option<RegistryAuth>) -> bool {
-        match timeout(REGISTRY_MAX, self.runtime.images().confirm_digest(pinned, id, login.clone()))
-            .await
+        match timeout(
+            REGISTRY_TIMEOUT,
+            self.runtime.images().confirm_digest(pinned, id, login.clone()),
+        )
+        .await
         {
             Ok(Ok(true)) => true,
             Ok(Ok(false)) => {

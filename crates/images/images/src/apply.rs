@@ -20,50 +20,54 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use safefs::{Root, resolve};
 
-use crate::below::Below;
-use crate::files::{
-    Attributes, OPAQUE, find_at, is_dir, kind, link_target, make_plain_dir, modified, remove,
-    set_modified,
+use crate::merged_layers::MergedLayers;
+use crate::metadata::{
+    FileMetadata, OPAQUE_XATTR, create_implicit_dir, find_at, is_dir, kind, link_target, modified,
+    remove, set_modified,
 };
-use crate::unpack::{Layer, Needs, bad};
+use crate::unpack::{LayerDir, LowerDependencies, invalid_data};
 
 /// Applies the layer in `dest` on top of `below`, the directories of applied layers, lowest first.
-pub(crate) fn settle(dest: &Path, needs: Needs, below: &[PathBuf]) -> io::Result<()> {
+pub(crate) fn apply_layer(
+    dest: &Path,
+    needs: LowerDependencies,
+    below: &[PathBuf],
+) -> io::Result<()> {
     if needs.is_empty() {
         return Ok(());
     }
-    let mut settler = Settler {
-        layer: Layer(Root::open(dest)?),
-        below: Below::open(below)?,
-        undescribed: needs.parents.clone(),
+    let mut settler = LayerApplier {
+        layer: LayerDir(Root::open(dest)?),
+        below: MergedLayers::open(below)?,
+        implicit_dirs: needs.implicit_dirs.clone(),
         moved: Vec::new(),
-        removed: BTreeSet::new(),
-        emptied: BTreeSet::new(),
+        whiteouts: BTreeSet::new(),
+        opaque_dirs: BTreeSet::new(),
         times: BTreeMap::new(),
     };
-    settler.note_marks(&needs)?;
-    for path in needs.parents {
-        settler.dress_parent(&path)?;
+    settler.collect_whiteouts(&needs)?;
+    for path in needs.implicit_dirs {
+        settler.inherit_parent(&path)?;
     }
     let mut links: Vec<_> = needs.links.into_iter().collect();
     links.sort_by_key(|(_, (turn, _))| *turn);
     for (path, (_, target)) in links {
         settler.link(&path, &target)?;
     }
-    settler.mark()?;
+    settler.write_whiteouts()?;
     settler.restore_times()
 }
 
-struct Settler {
-    layer: Layer,
-    below: Below,
+struct LayerApplier {
+    layer: LayerDir,
+    below: MergedLayers,
     /// Directories of the layer that are still to get their attributes from below.
-    undescribed: BTreeSet<PathBuf>,
+    implicit_dirs: BTreeSet<PathBuf>,
     /// Directories that are links below, and where these lead.
     moved: Vec<(PathBuf, PathBuf)>,
     /// The whiteouts, by their resolved paths.
-    removed: BTreeSet<PathBuf>,
-    emptied: BTreeSet<PathBuf>,
+    whiteouts: BTreeSet<PathBuf>,
+    opaque_dirs: BTreeSet<PathBuf>,
     /// The original times of the directories that were changed.
     times: BTreeMap<PathBuf, TimeSpec>,
 }
@@ -78,19 +82,19 @@ struct Merge {
     names: std::vec::IntoIter<OsString>,
 }
 
-impl Settler {
+impl LayerApplier {
     /// Goes in sorted order, so that a whiteout is known before the paths below it are looked up.
-    fn note_marks(&mut self, needs: &Needs) -> io::Result<()> {
+    fn collect_whiteouts(&mut self, needs: &LowerDependencies) -> io::Result<()> {
         // They are about what was there before, so links of this layer do not count.
-        for path in &needs.removed {
+        for path in &needs.whiteouts {
             let name = path.file_name().unwrap_or_default();
             if let Some(directory) = self.resolve_below(path.parent().unwrap_or(Path::new("")))? {
-                self.removed.insert(directory.join(name));
+                self.whiteouts.insert(directory.join(name));
             }
         }
-        for path in &needs.emptied {
+        for path in &needs.opaque_dirs {
             if let Some(path) = self.resolve_below(path)? {
-                self.emptied.insert(path);
+                self.opaque_dirs.insert(path);
             }
         }
         Ok(())
@@ -105,7 +109,7 @@ impl Settler {
     }
 
     /// Resolves the directories of `path` in the merged view of all layers.
-    fn real(&self, path: &Path) -> io::Result<PathBuf> {
+    fn resolve_parents(&self, path: &Path) -> io::Result<PathBuf> {
         let directory = path.parent().unwrap_or(Path::new(""));
         let directory = resolve(directory, |path| self.link_at(path))?;
         Ok(directory.join(path.file_name().unwrap_or_default()))
@@ -113,7 +117,7 @@ impl Settler {
 
     fn link_at(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         match self.layer.find(path)? {
-            Some((_, stat)) if is_dir(&stat) && self.undescribed.contains(path) => {
+            Some((_, stat)) if is_dir(&stat) && self.implicit_dirs.contains(path) => {
                 target_of(self.find_below(path)?)
             }
             None => target_of(self.find_below(path)?),
@@ -124,26 +128,26 @@ impl Settler {
     /// Finds the entry that the lower layers have at `path`, unless a whiteout of this layer hides
     /// it.
     fn find_below(&self, path: &Path) -> io::Result<Option<(OwnedFd, FileStat)>> {
-        if self.removed.contains(path) || self.is_within_marks(path) {
+        if self.whiteouts.contains(path) || self.is_hidden(path) {
             return Ok(None);
         }
         self.below.find(path)
     }
 
-    fn is_within_marks(&self, path: &Path) -> bool {
+    fn is_hidden(&self, path: &Path) -> bool {
         let mut above = path.ancestors().skip(1);
-        above.any(|above| self.removed.contains(above) || self.emptied.contains(above))
+        above.any(|above| self.whiteouts.contains(above) || self.opaque_dirs.contains(above))
     }
 
     /// Handles a directory that exists only to hold the layer's entries. It keeps the metadata that
     /// it has below. If it is a symlink there, its contents move to the link's target.
-    fn dress_parent(&mut self, path: &Path) -> io::Result<()> {
-        let path = self.where_moved(path);
-        if !self.undescribed.contains(&path) {
+    fn inherit_parent(&mut self, path: &Path) -> io::Result<()> {
+        let path = self.moved_path(path);
+        if !self.implicit_dirs.contains(&path) {
             return Ok(());
         }
         match self.find_below(&path)? {
-            Some((fd, stat)) if is_dir(&stat) => self.dress(&path, &fd, &stat)?,
+            Some((fd, stat)) if is_dir(&stat) => self.inherit_metadata(&path, &fd, &stat)?,
             Some((fd, stat)) if kind(&stat) == SFlag::S_IFLNK => {
                 let target = path.parent().unwrap_or(Path::new("")).join(link_target(&fd)?);
                 let target = resolve(&target, |path| self.link_at(path))?;
@@ -151,17 +155,17 @@ impl Settler {
             }
             _ => {}
         }
-        self.undescribed.remove(&path);
+        self.implicit_dirs.remove(&path);
         Ok(())
     }
 
-    fn dress(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<()> {
-        let attributes = Attributes::read(fd, stat)?;
+    fn inherit_metadata(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<()> {
+        let attributes = FileMetadata::read(fd, stat)?;
         self.times.insert(path.to_owned(), attributes.modified);
         attributes.write(&self.layer.open_dir(path)?)
     }
 
-    fn where_moved(&self, path: &Path) -> PathBuf {
+    fn moved_path(&self, path: &Path) -> PathBuf {
         let mut path = path.to_owned();
         for (from, to) in &self.moved {
             if let Ok(rest) = path.strip_prefix(from) {
@@ -176,7 +180,7 @@ impl Settler {
         self.move_content(from, to)?;
         let parent = self.open_to_change(from.parent().unwrap_or(Path::new("")))?;
         unlinkat(&parent, from.file_name().unwrap_or_default(), UnlinkatFlags::RemoveDir)?;
-        self.undescribed.remove(from);
+        self.implicit_dirs.remove(from);
         self.times.remove(from);
         self.moved.push((from.to_owned(), to.to_owned()));
         Ok(())
@@ -211,7 +215,7 @@ impl Settler {
             let new = merge.to.join(&name);
             let Some((_, there)) = find_at(&target, &name)? else {
                 nix::fcntl::renameat(&source, name.as_os_str(), &target, name.as_os_str())?;
-                self.follow(&old, &new);
+                self.record_move(&old, &new);
                 continue;
             };
             let is_own_dir = find_at(&source, &name)?.is_some_and(|(_, stat)| is_dir(&stat));
@@ -223,7 +227,7 @@ impl Settler {
                 self.ensure_dir(&real)?;
                 return self.begin_merge(old, real, true).map(Some);
             }
-            self.undescribed.remove(&old);
+            self.implicit_dirs.remove(&old);
             remove(&source, &name)?;
         }
         Ok(None)
@@ -232,7 +236,7 @@ impl Settler {
     fn finish_merge(&mut self, Merge { from, to, is_link, .. }: Merge) -> io::Result<()> {
         let (parent, name) = self.layer.0.open_parent(&from)?;
         remove(&parent, name)?;
-        self.undescribed.remove(&from);
+        self.implicit_dirs.remove(&from);
         if is_link {
             self.moved.push((from, to));
         }
@@ -240,14 +244,14 @@ impl Settler {
     }
 
     /// Records that the directories below `old` are now below `new`.
-    fn follow(&mut self, old: &Path, new: &Path) {
+    fn record_move(&mut self, old: &Path, new: &Path) {
         let renamed = |path: &PathBuf| -> Option<PathBuf> {
             let rest = path.strip_prefix(old).ok()?;
             Some(if rest.as_os_str().is_empty() { new.to_owned() } else { new.join(rest) })
         };
-        let moved: Vec<PathBuf> = self.undescribed.iter().filter_map(renamed).collect();
-        self.undescribed.retain(|path| !path.starts_with(old));
-        self.undescribed.extend(moved);
+        let moved: Vec<PathBuf> = self.implicit_dirs.iter().filter_map(renamed).collect();
+        self.implicit_dirs.retain(|path| !path.starts_with(old));
+        self.implicit_dirs.extend(moved);
     }
 
     /// Creates `path` and its parents in the layer, with the metadata that they have below.
@@ -261,11 +265,11 @@ impl Settler {
             }
             let parent = self.open_to_change(&above)?;
             remove(&parent, name)?;
-            make_plain_dir(&parent, name)?;
+            create_implicit_dir(&parent, name)?;
             if let Some((fd, stat)) = self.find_below(&walked)?
                 && is_dir(&stat)
             {
-                self.dress(&walked, &fd, &stat)?;
+                self.inherit_metadata(&walked, &fd, &stat)?;
             }
         }
         Ok(())
@@ -273,22 +277,26 @@ impl Settler {
 
     /// Creates a hard link to a file of a lower layer, which is first copied into this one.
     fn link(&mut self, path: &Path, target: &Path) -> io::Result<()> {
-        let (path, target) = (self.real(path)?, self.real(target)?);
+        let (path, target) = (self.resolve_parents(path)?, self.resolve_parents(target)?);
         let own = self.layer.find(&target)?;
         let is_own = own.is_some();
         let found = own.map_or_else(|| self.find_below(&target), |own| Ok(Some(own)))?;
         let (fd, stat) = found.ok_or_else(|| {
-            bad(format!("{} links to {}, which is not there", path.display(), target.display()))
+            invalid_data(format!(
+                "{} links to {}, which is not there",
+                path.display(),
+                target.display()
+            ))
         })?;
         if is_dir(&stat) {
             let words = format!("{} links to the directory {}", path.display(), target.display());
-            return Err(bad(words));
+            return Err(invalid_data(words));
         }
         if !is_own {
             let directory = target.parent().unwrap_or(Path::new(""));
             self.ensure_dir(directory)?;
             let parent = self.open_to_change(directory)?;
-            copy(&fd, &stat, &parent, target.file_name().unwrap_or_default())?;
+            copy_entry(&fd, &stat, &parent, target.file_name().unwrap_or_default())?;
         }
         let directory = path.parent().unwrap_or(Path::new(""));
         self.ensure_dir(directory)?;
@@ -299,8 +307,8 @@ impl Settler {
     }
 
     /// Writes the whiteouts in the form that overlayfs expects.
-    fn mark(&mut self) -> io::Result<()> {
-        let (mut removed, emptied) = (self.removed.clone(), self.emptied.clone());
+    fn write_whiteouts(&mut self) -> io::Result<()> {
+        let (mut removed, emptied) = (self.whiteouts.clone(), self.opaque_dirs.clone());
         if emptied.contains(Path::new("")) {
             // The mark of the root itself is not looked at.
             removed.extend(self.below.names(Path::new(""))?.into_iter().map(PathBuf::from));
@@ -327,13 +335,13 @@ impl Settler {
 
     fn hide_below(&self, directory: &Path) -> io::Result<()> {
         let fd = self.layer.open_dir(directory)?;
-        safefs::set_attribute(&fd, OPAQUE, b"y")
+        safefs::set_attribute(&fd, OPAQUE_XATTR, b"y")
     }
 
     /// Writes a whiteout only if there is something to hide.
     fn whiteout(&mut self, path: &Path) -> io::Result<()> {
         let directory = path.parent().unwrap_or(Path::new(""));
-        let is_hidden = directory.file_name().is_some() && self.is_within_marks(path);
+        let is_hidden = directory.file_name().is_some() && self.is_hidden(path);
         if is_hidden || self.below.find(path)?.is_none() || self.is_replaced(directory)? {
             return Ok(());
         }
@@ -385,8 +393,8 @@ fn target_of(found: Option<(OwnedFd, FileStat)>) -> io::Result<Option<PathBuf>> 
 }
 
 /// Copies a file, symlink or device node with its metadata.
-fn copy(from: &OwnedFd, stat: &FileStat, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    let made = match kind(stat) {
+fn copy_entry(from: &OwnedFd, stat: &FileStat, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    let created = match kind(stat) {
         SFlag::S_IFREG => {
             let mut file = safefs::create_file(parent, name)?;
             io::copy(&mut safefs::open_regular(from, OFlag::empty())?, &mut file)?;
@@ -395,7 +403,7 @@ fn copy(from: &OwnedFd, stat: &FileStat, parent: &OwnedFd, name: &OsStr) -> io::
         SFlag::S_IFLNK => safefs::create_symlink(parent, name, link_target(from)?.as_os_str())?,
         node => safefs::create_node(parent, name, node, stat.st_rdev)?,
     };
-    Attributes::read(from, stat)?.write(&made)
+    FileMetadata::read(from, stat)?.write(&created)
 }
 
 #[cfg(test)]

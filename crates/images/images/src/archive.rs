@@ -11,17 +11,17 @@ use interfaces::runtime::{ImageProgress, RuntimeError};
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use registry::digest_of;
 use registry::manifest::{Descriptor, Manifest, ManifestIndex, choose_platform};
-use registry::parse_name;
+use registry::parse_image_name;
 use registry::{DOCUMENT_BYTES_MAX, ImageConfig};
 use serde::Deserialize;
 
 use crate::StoredImage;
 use crate::compression::{Compression, decompress};
 use crate::digest::HashingReader;
-use crate::room::Room;
+use crate::disk_space::SpaceBudget;
 use crate::store::DiskStore;
-use crate::store::layers::{LayerPosition, StoredLayer, places};
-use crate::tar::{Kind, Source, Tape};
+use crate::store::layers::{LayerPosition, StoredLayer, layer_positions};
+use crate::tar::{EntryKind, TarReader, TarSource};
 
 /// A callback that reports the progress of a load.
 pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;
@@ -32,11 +32,11 @@ pub(crate) fn load(
     path: &Path,
     progress: &mut Progress<'_>,
 ) -> Result<Vec<StoredImage>, RuntimeError> {
-    let plain = plain_file(path).map_err(io_failed("read the archive", path))?;
-    let index = Index::read(plain).map_err(io_failed("read the archive", path))?;
-    let images = if index.has(DOCKER_MANIFEST) {
+    let plain = uncompressed_file(path).map_err(io_failed("read the archive", path))?;
+    let index = ArchiveIndex::read(plain).map_err(io_failed("read the archive", path))?;
+    let images = if index.contains(DOCKER_MANIFEST) {
         docker_images(&index)?
-    } else if index.has(OCI_INDEX) {
+    } else if index.contains(OCI_INDEX) {
         oci_images(&index)?
     } else {
         return Err(invalid(
@@ -47,7 +47,7 @@ pub(crate) fn load(
     if images.is_empty() {
         return Err(invalid("archive", "it holds no image"));
     }
-    images.into_iter().map(|image| add(store, &index, image, progress)).collect()
+    images.into_iter().map(|image| add_image(store, &index, image, progress)).collect()
 }
 
 /// An image inside the archive.
@@ -67,7 +67,7 @@ struct DockerManifest {
     layers: Vec<String>,
 }
 
-fn docker_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
+fn docker_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> {
     let manifests: Vec<DockerManifest> = parse(&index.document(DOCKER_MANIFEST)?, DOCKER_MANIFEST)?;
     manifests
         .into_iter()
@@ -76,13 +76,16 @@ fn docker_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
             Ok(ArchivedImage {
                 config: index.document(&manifest.config)?,
                 layers: manifest.layers.into_iter().map(|layer| (layer, None)).collect(),
-                references: tags.iter().map(|t| normal(t)).collect::<Result<_, _>>()?,
+                references: tags
+                    .iter()
+                    .map(|t| normalize_reference(t))
+                    .collect::<Result<_, _>>()?,
             })
         })
         .collect()
 }
 
-fn oci_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
+fn oci_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> {
     let top: ManifestIndex = parse(&index.document(OCI_INDEX)?, OCI_INDEX)?;
     let mut images = Vec::new();
     for entry in &top.manifests {
@@ -96,7 +99,8 @@ fn oci_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
             .collect();
         // A name without a repository is only a tag, and a tag of what?
         let named = reference.filter(|name| name.contains(['/', ':']));
-        let references = named.iter().map(|name| normal(name)).collect::<Result<_, _>>()?;
+        let references =
+            named.iter().map(|name| normalize_reference(name)).collect::<Result<_, _>>()?;
         let config = index.blob(&manifest.config.digest)?;
         images.push(ArchivedImage { config, layers, references });
     }
@@ -105,7 +109,7 @@ fn oci_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
 
 /// Returns the manifest for this machine below an entry, if there is one.
 fn oci_manifest(
-    index: &Index,
+    index: &ArchiveIndex,
     entry: &Descriptor,
     nesting: u32,
 ) -> Result<Option<Manifest>, RuntimeError> {
@@ -119,16 +123,16 @@ fn oci_manifest(
     let list: ManifestIndex = parse(&bytes, &entry.digest)?;
     match choose_platform(&list.manifests) {
         // `docker save` lists every platform, also those that are not in the archive.
-        Some(chosen) if index.has(&blob_path(&chosen.digest)) => {
+        Some(chosen) if index.contains(&blob_path(&chosen.digest)) => {
             oci_manifest(index, chosen, nesting - 1)
         }
         _ => Ok(None),
     }
 }
 
-fn add(
+fn add_image(
     store: &DiskStore,
-    index: &Index,
+    index: &ArchiveIndex,
     found: ArchivedImage,
     progress: &mut Progress<'_>,
 ) -> Result<StoredImage, RuntimeError> {
@@ -141,18 +145,18 @@ fn add(
         ));
     }
     let (mut size_bytes, mut layers) = (0u64, Vec::new());
-    for (place, (entry, digest)) in places(&diff_ids).iter().zip(&found.layers) {
-        let known = store.find_layer(place);
+    for (position, (entry, digest)) in layer_positions(&diff_ids).iter().zip(&found.layers) {
+        let known = store.find_layer(position);
         let is_known = known.is_some();
         let total = index.size(entry)?;
         let mut tell = |status: &str, current| {
-            let id = place.diff_id["sha256:".len()..].chars().take(12).collect();
+            let id = position.diff_id["sha256:".len()..].chars().take(12).collect();
             progress(ImageProgress { id, status: status.to_owned(), current, total });
         };
         tell(if is_known { "Layer already exists" } else { "Loading layer" }, 0);
         let layer = match known {
             Some(layer) => layer,
-            None => add_layer(store, index, place, (entry, digest.as_deref()), &layers)?,
+            None => add_layer(store, index, position, (entry, digest.as_deref()), &layers)?,
         };
         tell(if is_known { "Already exists" } else { "Load complete" }, total);
         size_bytes = size_bytes.saturating_add(layer.bytes);
@@ -177,16 +181,16 @@ fn add(
 /// `entry` is the layer's name in the archive and, where that says it, the digest of its bytes.
 fn add_layer(
     store: &DiskStore,
-    index: &Index,
-    place: &LayerPosition,
+    index: &ArchiveIndex,
+    position: &LayerPosition,
     (entry, digest): (&str, Option<&str>),
     below: &[String],
 ) -> Result<StoredLayer, RuntimeError> {
     let mut stored = HashingReader::new(index.reader(entry)?);
-    let loose = store.unpack(place, &mut stored, || Ok(()))?;
-    let kept = match store.keep_alone(place, loose)? {
+    let loose = store.unpack(position, &mut stored, || Ok(()))?;
+    let kept = match store.store_if_independent(position, loose)? {
         Ok(kept) => kept,
-        Err(loose) => store.keep_on(place, loose, below)?,
+        Err(loose) => store.store_on(position, loose, below)?,
     };
     let Some(digest) = digest else { return Ok(kept) };
     io::copy(&mut stored, &mut io::sink()).map_err(|error| failed("read the archive", &error))?;
@@ -199,7 +203,7 @@ fn add_layer(
 }
 
 /// The positions of the entries in an uncompressed archive.
-struct Index {
+struct ArchiveIndex {
     path: PathBuf,
     entries: BTreeMap<String, EntryContent>,
 }
@@ -214,33 +218,35 @@ enum EntryContent {
     Link(String),
 }
 
-impl Index {
+impl ArchiveIndex {
     fn read(path: PathBuf) -> io::Result<Self> {
-        let mut tape = Tape::new(BufReader::new(File::open(&path)?));
+        let mut archive = TarReader::new(BufReader::new(File::open(&path)?));
         let mut entries = BTreeMap::new();
-        while let Some(entry) = tape.next()? {
+        while let Some(entry) = archive.next()? {
             if entries.len() >= ENTRIES_MAX {
                 return Err(io::Error::other(format!("more than {ENTRIES_MAX} entries")));
             }
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let name = text(&entry.path).trim_start_matches("./").to_owned();
             let target = text(&entry.target);
-            let place = match (entry.kind, tape.content_position(&entry)) {
-                (Kind::File, Some(offset)) => EntryContent::Bytes { offset, size: entry.stored },
-                (Kind::Symlink, _) => EntryContent::Link(link_target(&name, &target, true)),
-                (Kind::Link, _) => EntryContent::Link(link_target(&name, &target, false)),
+            let position = match (entry.kind, archive.content_position(&entry)) {
+                (EntryKind::File, Some(offset)) => {
+                    EntryContent::Bytes { offset, size: entry.stored }
+                }
+                (EntryKind::Symlink, _) => EntryContent::Link(link_target(&name, &target, true)),
+                (EntryKind::HardLink, _) => EntryContent::Link(link_target(&name, &target, false)),
                 _ => continue,
             };
-            entries.insert(name, place);
+            entries.insert(name, position);
         }
         Ok(Self { path, entries })
     }
 
-    fn has(&self, name: &str) -> bool {
-        self.place(name).is_some()
+    fn contains(&self, name: &str) -> bool {
+        self.locate(name).is_some()
     }
 
-    fn place(&self, name: &str) -> Option<(u64, u64)> {
+    fn locate(&self, name: &str) -> Option<(u64, u64)> {
         let mut name = name.trim_start_matches("./").to_owned();
         for _ in 0..LINKS_MAX {
             match self.entries.get(&name)? {
@@ -252,15 +258,15 @@ impl Index {
     }
 
     fn size(&self, name: &str) -> Result<u64, RuntimeError> {
-        Ok(self.found(name)?.1)
+        Ok(self.require(name)?.1)
     }
 
-    fn found(&self, name: &str) -> Result<(u64, u64), RuntimeError> {
-        self.place(name).ok_or_else(|| invalid("archive", format!("{name} is missing")))
+    fn require(&self, name: &str) -> Result<(u64, u64), RuntimeError> {
+        self.locate(name).ok_or_else(|| invalid("archive", format!("{name} is missing")))
     }
 
     fn reader(&self, name: &str) -> Result<Take<File>, RuntimeError> {
-        let (offset, size) = self.found(name)?;
+        let (offset, size) = self.require(name)?;
         let open = || -> io::Result<Take<File>> {
             let mut file = File::open(&self.path)?;
             file.seek(SeekFrom::Start(offset))?;
@@ -294,8 +300,8 @@ impl Index {
 }
 
 /// Large layers are passed over without reading them.
-impl Source for BufReader<File> {
-    fn pass(&mut self, count: u64) -> io::Result<()> {
+impl TarSource for BufReader<File> {
+    fn skip_bytes(&mut self, count: u64) -> io::Result<()> {
         let count = i64::try_from(count).map_err(io::Error::other)?;
         self.seek_relative(count)
     }
@@ -316,28 +322,28 @@ fn link_target(name: &str, target: &str, symbolic: bool) -> String {
 }
 
 /// Returns the archive itself if it is uncompressed, or else an uncompressed copy next to it.
-fn plain_file(path: &Path) -> io::Result<PathBuf> {
+fn uncompressed_file(path: &Path) -> io::Result<PathBuf> {
     let mut start = Vec::new();
     let mut file = File::open(path)?;
-    file.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+    file.by_ref().take(MAGIC_BYTES).read_to_end(&mut start)?;
     file.seek(SeekFrom::Start(0))?;
-    if Compression::of(&start).is_none() {
+    if Compression::detect(&start).is_none() {
         return Ok(path.to_owned());
     }
     let plain = path.with_extension("plain");
-    let mut room = Room::new(path.parent().unwrap_or(path));
+    let mut space = SpaceBudget::new(path.parent().unwrap_or(path));
     let (mut from, mut to) = (decompress(file)?, File::create(&plain)?);
     loop {
-        let copied = io::copy(&mut from.by_ref().take(PIECE_BYTES), &mut to)?;
+        let copied = io::copy(&mut from.by_ref().take(CHUNK_BYTES), &mut to)?;
         if copied == 0 {
             return Ok(plain);
         }
-        room.take(copied)?;
+        space.reserve(copied)?;
     }
 }
 
-fn normal(reference: &str) -> Result<String, RuntimeError> {
-    let name = parse_name(reference)?;
+fn normalize_reference(reference: &str) -> Result<String, RuntimeError> {
+    let name = parse_image_name(reference)?;
     name.tagged().ok_or_else(|| invalid("archive", format!("{reference} has no tag")))
 }
 
@@ -358,7 +364,7 @@ pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
 const ENTRIES_MAX: usize = 100_000;
 const LINKS_MAX: u32 = 16;
 /// How much is written between two checks of the free disk space.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 /// How many bytes at the start of a file identify its compression.
-const START_BYTES: u64 = 8;
+const MAGIC_BYTES: u64 = 8;
 const NESTING_MAX: u32 = 3;

@@ -1,7 +1,7 @@
 //! Connects async byte streams with the blocking code that reads and writes archives.
 //!
 //! [`feed`] and [`ChunkReader`] bring a stream to a blocking reader, for which a dropped sender is
-//! the end of the input. [`pieces`] turns a blocking writer into a stream. Both use bounded
+//! the end of the input. [`stream_from_writer`] turns a blocking writer into a stream. Both use bounded
 //! channels, so a slow peer holds back one thread and a few buffers.
 
 use std::io::{self, Read, Write};
@@ -39,32 +39,32 @@ impl Read for ChunkReader {
 }
 
 /// Blocking work that writes a stream's content.
-pub type Writing = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+pub type WriteJob = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// Runs `write` on a blocking thread, and streams its output as it is produced.
-pub fn pieces(write: Writing) -> BoxStream<io::Result<Bytes>> {
-    let (sender, receiver) = mpsc::channel(OUTPUT_PIECES_MAX);
+pub fn stream_from_writer(write: WriteJob) -> BoxStream<io::Result<Bytes>> {
+    let (sender, receiver) = mpsc::channel(OUTPUT_CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
-        let mut pieces = Pieces { sender, piece: Vec::with_capacity(PIECE_BYTES) };
-        if let Err(error) = write(&mut pieces).and_then(|()| pieces.flush()) {
+        let mut writer = ChunkWriter { sender, chunk: Vec::with_capacity(CHUNK_BYTES) };
+        if let Err(error) = write(&mut writer).and_then(|()| writer.flush()) {
             // Half an archive is none: the reader is told.
-            let _ = pieces.sender.blocking_send(Err(error));
+            let _ = writer.sender.blocking_send(Err(error));
         }
     });
     Box::pin(ReceiverStream::new(receiver))
 }
 
 /// Sends the written bytes to a channel in chunks.
-struct Pieces {
+struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = PIECE_BYTES - self.piece.len();
+        let room = CHUNK_BYTES - self.chunk.len();
         let count = room.min(bytes.len());
-        self.piece.extend_from_slice(&bytes[..count]);
+        self.chunk.extend_from_slice(&bytes[..count]);
         if count == room {
             self.flush()?;
         }
@@ -72,17 +72,17 @@ impl Write for Pieces {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(PIECE_BYTES));
-        let sent = self.sender.blocking_send(Ok(piece.into()));
+        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
+        let sent = self.sender.blocking_send(Ok(chunk.into()));
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
-const PIECE_BYTES: usize = 256 * 1024;
-const OUTPUT_PIECES_MAX: usize = 4;
+const CHUNK_BYTES: usize = 256 * 1024;
+const OUTPUT_CHUNKS_MAX: usize = 4;
 
 /// Forwards a stream to a [`ChunkReader`], until the stream ends or the reader is dropped.
 pub fn feed(
@@ -91,7 +91,7 @@ pub fn feed(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
-            let next = match tokio::time::timeout(SILENCE_MAX, archive.next()).await {
+            let next = match tokio::time::timeout(IDLE_TIMEOUT, archive.next()).await {
                 Ok(None) => return,
                 Ok(Some(next)) => next,
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),
@@ -104,7 +104,7 @@ pub fn feed(
     })
 }
 
-pub const PIECES_MAX: usize = 16;
+pub const INPUT_CHUNKS_MAX: usize = 16;
 
 /// How long a sender may pause between two chunks.
-const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+const IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

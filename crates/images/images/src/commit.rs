@@ -6,7 +6,7 @@
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
-use base::time::rfc3339_ns;
+use base::time::format_rfc3339_ns;
 use bytes::Bytes;
 use clock::now_ms;
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use registry::digest_of;
 use registry::manifest::architecture;
-use registry::parse_name;
+use registry::parse_image_name;
 use registry::{DOCUMENT_BYTES_MAX, ImageConfig};
 use safefs::Root;
 use serde_json::{Map, Value, json};
@@ -23,11 +23,11 @@ use tokio::sync::mpsc;
 use crate::ImageStore;
 use crate::StoredImage;
 use crate::chunks::ChunkReader;
-use crate::chunks::{PIECES_MAX, feed};
-use crate::gc::{LayersKept, keep_layers, sweep_later};
+use crate::chunks::{INPUT_CHUNKS_MAX, feed};
+use crate::gc::{GcGuard, pause_gc, request_gc};
+use crate::pack::write_container_layer;
 use crate::store::DiskStore;
-use crate::store::layers::{Loose, places};
-use crate::tree::write_own_layer;
+use crate::store::layers::{StagedLayer, layer_positions};
 
 /// The settings of an image to create.
 #[derive(Clone, Debug, Default)]
@@ -51,14 +51,14 @@ impl ImageStore {
     /// history.
     pub fn commit_layer(
         &self,
-        _kept: &LayersKept,
+        _kept: &GcGuard,
         mut draft: ImageDraft,
         base_id: &str,
         layers: Vec<String>,
         command: &[String],
         upper: Root,
     ) -> Result<ImageRecord, RuntimeError> {
-        let store = &self.inner.store;
+        let store = &self.inner.disk;
         let base = match store.find(base_id)? {
             Some(image) => {
                 serde_json::from_str(&image.config_json).map_err(|e| failed(STEP, &e))?
@@ -69,7 +69,7 @@ impl ImageStore {
                 json!({ "rootfs": { "diff_ids": ids.collect::<Result<Vec<_>, _>>()? } })
             }
         };
-        draft.step.insert("created_by".into(), command.join(" ").into());
+        draft.history_entry.insert("created_by".into(), command.join(" ").into());
         draft.record(store, &base, layers, copy_layer(store, upper)?)
     }
 
@@ -81,32 +81,32 @@ impl ImageStore {
     ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
         Box::pin(async move {
             let draft = ImageDraft::new(new)?;
-            let (kept, store) = (keep_layers(&self.inner).await, Arc::clone(&self.inner.store));
-            let (sender, receiver) = mpsc::channel(PIECES_MAX);
+            let (kept, store) = (pause_gc(&self.inner).await, Arc::clone(&self.inner.disk));
+            let (sender, receiver) = mpsc::channel(INPUT_CHUNKS_MAX);
             let unpacked =
                 blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));
             // Record the image only after this wait. If the caller is dropped, the reader
             // sees the end of the input, and would accept a truncated archive.
             let ((), unpacked) = tokio::join!(feed(archive, sender), unpacked);
-            let store = Arc::clone(&self.inner.store);
-            let made = blocking(STEP, move || {
+            let store = Arc::clone(&self.inner.disk);
+            let created = blocking(STEP, move || {
                 let _kept = kept;
                 draft.record(&store, &Value::Null, Vec::new(), unpacked?)
             })
             .await;
-            sweep_later(&self.inner);
-            made
+            request_gc(&self.inner);
+            created
         })
     }
 }
 
 /// Archives a container's layer on one thread while unpacking it on another.
-fn copy_layer(store: &DiskStore, upper: Root) -> Result<(Loose, String), RuntimeError> {
+fn copy_layer(store: &DiskStore, upper: Root) -> Result<(StagedLayer, String), RuntimeError> {
     let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut out = BufWriter::with_capacity(BUFFER_BYTES, writer);
-            write_own_layer(upper, &mut out).and_then(|()| out.flush())
+            write_container_layer(upper, &mut out).and_then(|()| out.flush())
         });
         let unpacked = store.unpack_any(&mut reader);
         drop(reader);
@@ -125,14 +125,14 @@ pub struct ImageDraft {
     references: Vec<String>,
     /// The configuration fields that replace those of the base image.
     fields: Map<String, Value>,
-    step: Map<String, Value>,
+    history_entry: Map<String, Value>,
 }
 
 impl ImageDraft {
     pub fn new(new: NewImage) -> Result<Self, RuntimeError> {
         let tagged = |name: &String| {
             let digest = || invalid("tag", format!("`{name}` has a digest: write a tag"));
-            parse_name(name)?.tagged().ok_or_else(digest)
+            parse_image_name(name)?.tagged().ok_or_else(digest)
         };
         let references = new.reference.iter().map(tagged).collect::<Result<_, _>>()?;
         let mut config = new.config.as_object().cloned().unwrap_or_default();
@@ -140,11 +140,12 @@ impl ImageDraft {
             .map_err(|problem| invalid("changes", problem))?;
         let empty = [Value::Null, json!(""), json!(false), json!([]), json!({})];
         config.retain(|key, value| CONFIG_FIELDS.contains(&key.as_str()) && !empty.contains(value));
-        let created = rfc3339_ns(now_ms().saturating_mul(1_000_000));
+        let created = format_rfc3339_ns(now_ms().saturating_mul(1_000_000));
         let texts = [("created", created), ("author", new.author), ("comment", new.comment)];
         let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
-        let step: Map<String, Value> = texts.map(|(key, text)| (key.into(), text.into())).collect();
-        let mut fields = step.clone();
+        let history_entry: Map<String, Value> =
+            texts.map(|(key, text)| (key.into(), text.into())).collect();
+        let mut fields = history_entry.clone();
         fields.insert("config".into(), config.into());
         let parts: Vec<&str> = new.platform.split_terminator('/').collect();
         if parts.len() > PLATFORM.len()
@@ -154,7 +155,7 @@ impl ImageDraft {
             return Err(invalid("platform", format!("{:?} is not like linux/amd64", new.platform)));
         }
         fields.extend(PLATFORM.into_iter().zip(parts).map(|(key, part)| (key.into(), part.into())));
-        Ok(Self { references, fields, step })
+        Ok(Self { references, fields, history_entry })
     }
 
     /// Records an image with the new layer on top of `layers`, whose configuration is `base`.
@@ -163,14 +164,14 @@ impl ImageDraft {
         store: &DiskStore,
         base: &Value,
         mut layers: Vec<String>,
-        (loose, diff_id): (Loose, String),
+        (staged, diff_id): (StagedLayer, String),
     ) -> Result<ImageRecord, RuntimeError> {
         let mut diff_ids = base["rootfs"]["diff_ids"].as_array().cloned().unwrap_or_default();
         // A history has an entry for each layer.
         let mut history =
             base["history"].as_array().cloned().unwrap_or_else(|| vec![json!({}); layers.len()]);
         diff_ids.push(diff_id.into());
-        history.push(self.step.into());
+        history.push(self.history_entry.into());
         let mut document = json!({
             "os": "linux", "architecture": architecture(), "history": history,
             "rootfs": { "type": "layers", "diff_ids": diff_ids },
@@ -183,10 +184,11 @@ impl ImageDraft {
             return Err(invalid("changes", format!("more than {DOCUMENT_BYTES_MAX} bytes")));
         }
         let config = ImageConfig::parse(config_json.as_bytes())?;
-        let place = places(&config.rootfs.diff_ids).pop().expect("a layer has just been added");
-        let layer = match store.keep_alone(&place, loose)? {
+        let position =
+            layer_positions(&config.rootfs.diff_ids).pop().expect("a layer has just been added");
+        let layer = match store.store_if_independent(&position, staged)? {
             Ok(kept) => kept,
-            Err(loose) => store.keep_on(&place, loose, &layers)?,
+            Err(staged) => store.store_on(&position, staged, &layers)?,
         };
         layers.push(layer.name);
         let image = store.add_image(StoredImage {
@@ -200,7 +202,7 @@ impl ImageDraft {
             config_json,
             layers,
         })?;
-        Ok(image.record())
+        Ok(image.to_record())
     }
 }
 

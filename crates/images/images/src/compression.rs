@@ -18,7 +18,7 @@ pub(crate) enum Compression {
 
 impl Compression {
     /// Returns `None` for uncompressed data.
-    pub(crate) fn of(start: &[u8]) -> Option<Self> {
+    pub(crate) fn detect(start: &[u8]) -> Option<Self> {
         match start {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
             [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Zstd),
@@ -34,7 +34,7 @@ pub(crate) fn decompress<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn R
     // A connection may bring the first bytes one by one.
     let mut start = Vec::new();
     reader.by_ref().take(6).read_to_end(&mut start)?;
-    let compression = Compression::of(&start);
+    let compression = Compression::detect(&start);
     let buffered = BufReader::with_capacity(128 * 1024, io::Cursor::new(start).chain(reader));
     Ok(match compression {
         None => Box::new(buffered),

@@ -8,16 +8,16 @@ use std::path::Path;
 
 use safefs::{Mounts, Root, Walk};
 
-use crate::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
-use crate::init::Lower;
-use crate::unpack::{PATHS_BYTES_MAX, bad};
+use crate::init_layer::LowerLayers;
+use crate::metadata::{OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout};
+use crate::unpack::{PATHS_BYTES_MAX, invalid_data};
 
 const CHANGED: u8 = 0;
 const ADDED: u8 = 1;
 const DELETED: u8 = 2;
 
 /// Returns the changed paths in sorted order, each with Docker's number for the kind of change.
-pub fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8)>> {
+pub fn changes(layer: &Root, LowerLayers(below): &LowerLayers) -> io::Result<Vec<(String, u8)>> {
     let mut walk = Walk::new(layer, Mounts::Enter)?;
     let mut found = Vec::new();
     let mut path_bytes = 0;
@@ -29,7 +29,7 @@ pub fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8
         if is_new_level {
             hiding.truncate(walk.depth());
             let is_hiding = hiding.last() == Some(&true)
-                || attribute(walk.dir(), OPAQUE)?.as_deref() == Some(b"y");
+                || attribute(walk.dir(), OPAQUE_XATTR)?.as_deref() == Some(b"y");
             hiding.push(is_hiding);
             if is_hiding {
                 walk.also_visit(below.names(walk.path())?);
@@ -49,7 +49,9 @@ pub fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8
         path_bytes += path.as_os_str().len();
         if path_bytes > PATHS_BYTES_MAX {
             let limit = PATHS_BYTES_MAX >> 20;
-            return Err(bad(format!("the list of changes exceeds the limit of {limit} MiB")));
+            return Err(invalid_data(format!(
+                "the list of changes exceeds the limit of {limit} MiB"
+            )));
         }
         found.push((Path::new("/").join(&path).display().to_string(), kind));
         is_new_level = own.is_some_and(|own| is_dir(&own)) && walk.enter(&name)?;

@@ -2,10 +2,10 @@
 
 use std::io::{self, Read, Write};
 
-use registry::digest_text;
+use registry::format_digest;
 use ring::digest::{Context, SHA256};
 
-use crate::tar::Source;
+use crate::tar::TarSource;
 
 /// Hashes every byte that is read through it.
 pub(crate) struct HashingReader<R> {
@@ -20,12 +20,12 @@ impl<R: Read> HashingReader<R> {
 
     /// Returns the digest of the bytes read so far.
     pub(crate) fn current(&self) -> String {
-        digest_text(self.context.clone().finish().as_ref())
+        format_digest(self.context.clone().finish().as_ref())
     }
 
     /// Returns the digest of all bytes read.
     pub(crate) fn finish(self) -> String {
-        digest_text(self.context.finish().as_ref())
+        format_digest(self.context.finish().as_ref())
     }
 }
 
@@ -37,28 +37,28 @@ impl<R: Read> Read for HashingReader<R> {
     }
 }
 
-impl<R: Read> Source for &mut HashingReader<R> {}
+impl<R: Read> TarSource for &mut HashingReader<R> {}
 
 /// Hashes and counts the written bytes, and discards them.
-pub(crate) struct Measure {
+pub(crate) struct HashingSink {
     context: Context,
     bytes: u64,
 }
 
-impl Default for Measure {
+impl Default for HashingSink {
     fn default() -> Self {
         Self { context: Context::new(&SHA256), bytes: 0 }
     }
 }
 
-impl Measure {
+impl HashingSink {
     /// Returns the digest and the length of everything that was written.
     pub(crate) fn finish(self) -> (String, u64) {
-        (digest_text(self.context.finish().as_ref()), self.bytes)
+        (format_digest(self.context.finish().as_ref()), self.bytes)
     }
 }
 
-impl Write for Measure {
+impl Write for HashingSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.context.update(bytes);
         self.bytes += bytes.len() as u64;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use interfaces::runtime::{BoxStream, RuntimeError};
-use registry::parse_name;
+use registry::parse_image_name;
 
 use crate::ImageStore;
-use crate::chunks::pieces;
+use crate::chunks::stream_from_writer;
 use crate::save::{NamedImage, save};
 use crate::store::DiskStore;
 
@@ -20,10 +20,10 @@ impl ImageStore {
         &self,
         names: &[String],
     ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        let store = Arc::clone(&self.inner.store);
+        let store = Arc::clone(&self.inner.disk);
         let mut images: Vec<NamedImage> = Vec::new();
         for name in names {
-            for (image, names) in chosen(&store, name)? {
+            for (image, names) in select_images(&store, name)? {
                 match images.iter_mut().find(|(known, _)| known.id == image.id) {
                     Some((_, known)) => known.extend(names),
                     None => images.push((image, names)),
@@ -34,13 +34,13 @@ impl ImageStore {
             names.sort();
             names.dedup();
         }
-        Ok(pieces(Box::new(move |out| save(&store, &images, out))))
+        Ok(stream_from_writer(Box::new(move |out| save(&store, &images, out))))
     }
 }
 
-fn chosen(store: &DiskStore, text: &str) -> Result<Vec<NamedImage>, RuntimeError> {
+fn select_images(store: &DiskStore, text: &str) -> Result<Vec<NamedImage>, RuntimeError> {
     let last = text.rsplit('/').next().unwrap_or_default();
-    let name = parse_name(text).ok();
+    let name = parse_image_name(text).ok();
     if let Some(name) = name.as_ref().filter(|_| !last.contains([':', '@'])) {
         let all = format!("{}:", name.repository());
         let named = |image: crate::StoredImage| {

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use registry::ImageConfig;
 use registry::manifest::{Manifest, ManifestIndex, choose_platform};
 
+use crate::apply::apply_layer;
 use crate::archive;
 use crate::extract::extract;
-use crate::reference::parse_wanted;
-use crate::settle::settle;
+use crate::reference::parse_reference;
 use crate::store::DiskStore;
 use crate::unpack::unpack_layer;
 
@@ -18,15 +18,15 @@ use crate::unpack::unpack_layer;
 pub fn layer(bytes: &[u8], dest: &Path, below: &[PathBuf]) {
     // That garbage is refused is the rule.
     if let Ok(unpacked) = unpack_layer(bytes, dest) {
-        drop(settle(dest, unpacked.needs, below));
+        drop(apply_layer(dest, unpacked.needs, below));
     }
 }
 
 /// Loads the bytes as an image archive into a store in `dir`.
-pub fn image_archive(bytes: &[u8], folder: &Path) {
-    let path = folder.join("archive.tar");
+pub fn image_archive(bytes: &[u8], dir: &Path) {
+    let path = dir.join("archive.tar");
     std::fs::write(&path, bytes).expect("the folder can be written");
-    let store = DiskStore::open(folder).expect("the store was left whole");
+    let store = DiskStore::open(dir).expect("the store was left whole");
     drop(archive::load(&store, &path, &mut |_| {}));
 }
 
@@ -48,12 +48,12 @@ pub fn image_changes(bytes: &[u8]) {
 }
 
 /// Parses the text as an image's name or ID.
-pub fn image_wanted(text: &str) {
-    drop(parse_wanted(text));
+pub fn image_reference(text: &str) {
+    drop(parse_reference(text));
 }
 
 /// Extracts the bytes as an archive into the tree at `root`.
-pub fn copied_in(bytes: &[u8], root: &Path) {
+pub fn extract_archive(bytes: &[u8], root: &Path) {
     let root = safefs::Root::open(root).expect("the folder is there");
     drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None));
 }

@@ -21,7 +21,7 @@ pub struct StoredImage {
 }
 
 impl StoredImage {
-    pub fn record(&self) -> ImageRecord {
+    pub fn to_record(&self) -> ImageRecord {
         ImageRecord {
             id: self.id.clone(),
             references: self.references.clone(),

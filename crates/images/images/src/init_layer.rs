@@ -18,14 +18,14 @@ use nix::sys::stat::{SFlag, fstat};
 use safefs::{Root, resolve};
 
 use crate::ImageStore;
-use crate::below::Below;
-use crate::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
+use crate::merged_layers::MergedLayers;
+use crate::metadata::{FileMetadata, create_implicit_dir, is_dir, kind, link_target};
 
 /// The files that are mounted into the `/etc` of every container.
 pub const HOST_FILES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];
 
 /// A merged view of the layers below a container's writable layer.
-pub struct Lower(pub(crate) Below);
+pub struct LowerLayers(pub(crate) MergedLayers);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathKind {
@@ -34,17 +34,17 @@ pub enum PathKind {
     Other,
 }
 
-impl Lower {
+impl LowerLayers {
     /// Opens the layers of an image, plus the init layer if it exists.
     pub fn open(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
         let mut dirs: Vec<PathBuf> =
-            layers.iter().map(|name| store.inner.store.files_dir(name)).collect();
+            layers.iter().map(|name| store.inner.disk.files_dir(name)).collect();
         dirs.extend(init.exists().then(|| init.to_owned()));
-        Below::open(&dirs).map(Self)
+        MergedLayers::open(&dirs).map(Self)
     }
 
     /// Creates the init layer for an image with these layers.
-    pub fn make_init(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
+    pub fn create_init(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
         let Self(image) = Self::open(store, layers, init)?;
         fs::create_dir(init)?;
         let top: OwnedFd = File::open(init)?.into();
@@ -52,26 +52,26 @@ impl Lower {
         File::create(init.join(".dockerenv"))?;
         for name in ["dev", "proc", "sys"] {
             if image.find(Path::new(name))?.is_none() {
-                make_plain_dir(&top, OsStr::new(name))?;
+                create_implicit_dir(&top, OsStr::new(name))?;
             }
         }
         let (name, etc) = (OsStr::new("etc"), image.find(Path::new("etc"))?);
         // A directory would hide a link of the image, and all that is behind it.
         if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
-            let dir = make_plain_dir(&top, name)?;
+            let dir = create_implicit_dir(&top, name)?;
             for file in HOST_FILES {
                 File::create(init.join(name).join(file))?;
             }
             symlink("/proc/mounts", init.join("etc/mtab"))?;
             if let Some((fd, stat)) = etc {
-                Attributes::read(&fd, &stat)?.write(&dir)?;
+                FileMetadata::read(&fd, &stat)?.write(&dir)?;
             }
         }
         Self::open(store, layers, init)
     }
 
     /// Creates an init layer with the mount points that the layers lack.
-    pub fn make_mount_points(
+    pub fn create_mount_points(
         store: &ImageStore,
         layers: &[String],
         init: &Path,
@@ -89,17 +89,17 @@ impl Lower {
                 continue;
             }
             match wanted {
-                PathKind::Directory => drop(root.open_or_make_dir(&path)?),
+                PathKind::Directory => drop(root.open_or_create_dir(&path)?),
                 _ => root.ensure_file(&path)?,
             }
             parents.extend(path.ancestors().map(Path::to_owned));
         }
         for path in parents {
-            let made = root.open_plain(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+            let created = root.open_no_symlinks(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
             if let Some((fd, stat)) = image.0.find(&path)? {
-                Attributes::read(&fd, &stat)?.write(&made)?;
-            } else if is_dir(&fstat(&made)?) {
-                safefs::set_mode(&made, 0o755)?;
+                FileMetadata::read(&fd, &stat)?.write(&created)?;
+            } else if is_dir(&fstat(&created)?) {
+                safefs::set_mode(&created, 0o755)?;
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Gives the builder stacks of layers that are not images yet.
 //!
-//! A [`Snapshot`] pins its layers against garbage collection. The files that a build step wrote
+//! A [`LayerStack`] pins its layers against garbage collection. The files that a build step wrote
 //! become a layer with a single rename, under the same name that a pull of that layer would use.
 
 use std::fs::File;
@@ -18,15 +18,15 @@ use safefs::Root;
 use serde::{Deserialize, Serialize};
 
 use crate::ImageStore;
-use crate::chunks::pieces;
-use crate::gc::{keep_layers, sweep_now};
-use crate::store::layers::places;
-use crate::tree::{TreePart, write_seen};
-use crate::{StoredImage, room, save};
+use crate::chunks::stream_from_writer;
+use crate::gc::{collect_now, pause_gc};
+use crate::pack::{Subtree, write_subtree};
+use crate::store::layers::layer_positions;
+use crate::{StoredImage, disk_space, save};
 
 /// A layer in a [`LayerStack`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Layer {
+pub struct BuildLayer {
     /// The layer's name in the store.
     pub name: String,
     pub diff_id: String,
@@ -34,19 +34,19 @@ pub struct Layer {
 
 /// A list of layers, lowest first. They are not deleted while any clone of it exists.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot(Arc<Vec<Layer>>);
+pub struct LayerStack(Arc<Vec<BuildLayer>>);
 
 /// All layer stacks that have been handed out.
 #[derive(Debug, Default)]
-pub(crate) struct Pins(Mutex<Vec<Weak<Vec<Layer>>>>);
+pub(crate) struct Pins(Mutex<Vec<Weak<Vec<BuildLayer>>>>);
 
 /// A temporary directory. It is deleted when this is dropped, or else at the next start.
 #[derive(Debug)]
-pub struct Scratch(PathBuf);
+pub struct ScratchDir(PathBuf);
 
-impl Snapshot {
+impl LayerStack {
     #[must_use]
-    pub fn layers(&self) -> &[Layer] {
+    pub fn layers(&self) -> &[BuildLayer] {
         &self.0
     }
 
@@ -65,11 +65,11 @@ impl Snapshot {
 impl Pins {
     pub(crate) fn held(&self) -> std::collections::BTreeSet<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter().filter_map(Weak::upgrade).flat_map(|layers| Snapshot(layers).names()).collect()
+        all.iter().filter_map(Weak::upgrade).flat_map(|layers| LayerStack(layers).names()).collect()
     }
 
     /// The caller must hold off garbage collection.
-    fn add(&self, layers: Vec<Layer>) -> Result<Snapshot, RuntimeError> {
+    fn add(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, RuntimeError> {
         if layers.len() > LAYERS_MAX {
             return Err(refused(
                 STEP,
@@ -82,11 +82,11 @@ impl Pins {
             all.retain(|pin| pin.strong_count() > 0);
         }
         all.push(Arc::downgrade(&layers));
-        Ok(Snapshot(layers))
+        Ok(LayerStack(layers))
     }
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Takes ownership of `path`, so that it is deleted on drop.
     #[must_use]
     pub fn adopt(path: PathBuf) -> Self {
@@ -99,7 +99,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
@@ -114,89 +114,91 @@ impl ImageStore {
     pub fn stack_upper(
         &self,
         dir: &Path,
-        lower: &Snapshot,
-        base: &Snapshot,
-    ) -> Result<Snapshot, RuntimeError> {
+        lower: &LayerStack,
+        base: &LayerStack,
+    ) -> Result<LayerStack, RuntimeError> {
         let upper = dir.join("upper");
         // Its time is that of the step, and would make equal layers differ.
         let reset = File::open(&upper).and_then(|root| root.set_modified(std::time::UNIX_EPOCH));
         reset.map_err(io_failed(STEP, &upper))?;
-        let (loose, diff_id) = self.inner.store.adopt(&upper)?;
-        let place = places(&[base.diff_ids(), vec![diff_id.clone()]].concat())
+        let (staged, diff_id) = self.inner.disk.adopt(&upper)?;
+        let position = layer_positions(&[base.diff_ids(), vec![diff_id.clone()]].concat())
             .pop()
             .expect("one was added");
         let alone = if lower.0.is_empty() {
-            self.inner.store.keep_alone(&place, loose)?
+            self.inner.disk.store_if_independent(&position, staged)?
         } else {
-            Err(loose)
+            Err(staged)
         };
-        let kept = alone.or_else(|loose| self.inner.store.keep_on(&place, loose, &[]))?;
-        self.inner.pins.add([base.layers(), &[Layer { name: kept.name, diff_id }]].concat())
+        let kept = alone.or_else(|staged| self.inner.disk.store_on(&position, staged, &[]))?;
+        self.inner.pins.add([base.layers(), &[BuildLayer { name: kept.name, diff_id }]].concat())
     }
 
     /// Protects the layers from garbage collection, and fails if one is already gone.
-    pub fn pin(&self, layers: Vec<Layer>) -> BoxFuture<'_, Result<Snapshot, RuntimeError>> {
+    pub fn pin(&self, layers: Vec<BuildLayer>) -> BoxFuture<'_, Result<LayerStack, RuntimeError>> {
         Box::pin(async move {
-            let _kept = keep_layers(&self.inner).await;
-            let snapshot = self.inner.pins.add(layers)?;
-            self.inner.store.layer_links(&snapshot.names()).map(|_| snapshot)
+            let _kept = pause_gc(&self.inner).await;
+            let stack = self.inner.pins.add(layers)?;
+            self.inner.disk.layer_links(&stack.names()).map(|_| stack)
         })
     }
 
     pub fn pin_image<'a>(
         &'a self,
         reference: &'a str,
-    ) -> BoxFuture<'a, Result<Snapshot, RuntimeError>> {
+    ) -> BoxFuture<'a, Result<LayerStack, RuntimeError>> {
         Box::pin(async move {
             let image = self.inner.image(reference)?;
             let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
             let layers = image.layers.into_iter().zip(diff_ids);
-            self.pin(layers.map(|(name, diff_id)| Layer { name, diff_id }).collect()).await
+            self.pin(layers.map(|(name, diff_id)| BuildLayer { name, diff_id }).collect()).await
         })
     }
 
-    pub fn scratch(&self) -> Result<Scratch, RuntimeError> {
-        self.inner.store.ingest_path().map(Scratch)
+    pub fn scratch(&self) -> Result<ScratchDir, RuntimeError> {
+        self.inner.disk.ingest_path().map(ScratchDir)
     }
 
     /// Records a layer stack as an image with these fully qualified names.
     pub fn record_image(
         &self,
         config_json: String,
-        snapshot: Snapshot,
+        stack: LayerStack,
         names: Vec<String>,
     ) -> BoxFuture<'_, Result<(), RuntimeError>> {
         Box::pin(async move {
             let (image, store) =
-                (self.image_of(config_json, &snapshot, names)?, Arc::clone(&self.inner.store));
+                (self.image_of(config_json, &stack, names)?, Arc::clone(&self.inner.disk));
             let has_names = |known: StoredImage| {
                 image.references.iter().all(|name| known.references.contains(name))
             };
             if store.find(&image.id)?.is_some_and(has_names) {
                 return Ok(());
             }
-            blocking(STEP, move || store.add_image(image).map(|_| drop(snapshot))).await
+            blocking(STEP, move || store.add_image(image).map(|_| drop(stack))).await
         })
     }
 
     /// Streams a layer stack as an image archive, without recording an image.
-    pub fn save_snapshot(
+    pub fn save_stack(
         &self,
         config_json: String,
-        snapshot: Snapshot,
+        stack: LayerStack,
         names: Vec<String>,
     ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
         let (images, store) = (
-            [(self.image_of(config_json, &snapshot, Vec::new())?, names)],
-            Arc::clone(&self.inner.store),
+            [(self.image_of(config_json, &stack, Vec::new())?, names)],
+            Arc::clone(&self.inner.disk),
         );
-        Ok(pieces(Box::new(move |out| save::save(&store, &images, out).map(|()| drop(snapshot)))))
+        Ok(stream_from_writer(Box::new(move |out| {
+            save::save(&store, &images, out).map(|()| drop(stack))
+        })))
     }
 
     fn image_of(
         &self,
         config_json: String,
-        snapshot: &Snapshot,
+        stack: &LayerStack,
         references: Vec<String>,
     ) -> Result<StoredImage, RuntimeError> {
         if config_json.len() as u64 > DOCUMENT_BYTES_MAX {
@@ -205,7 +207,7 @@ impl ImageStore {
                 format!("more than {DOCUMENT_BYTES_MAX} bytes"),
             ));
         }
-        let (config, layers) = (ImageConfig::parse(config_json.as_bytes())?, snapshot.names());
+        let (config, layers) = (ImageConfig::parse(config_json.as_bytes())?, stack.names());
         Ok(StoredImage {
             id: digest_of(config_json.as_bytes()),
             references,
@@ -213,7 +215,7 @@ impl ImageStore {
             created_ms: config.created_ms(),
             architecture: config.architecture,
             os: config.os,
-            size_bytes: self.inner.store.size_of(&layers),
+            size_bytes: self.inner.disk.size_of(&layers),
             config_json,
             layers,
         })
@@ -221,36 +223,36 @@ impl ImageStore {
 
     /// Syncs all layers to disk, including those that belong to no image. Blocks.
     pub fn sync_layers(&self) -> Result<(), RuntimeError> {
-        self.inner.store.sync_layers()
+        self.inner.disk.sync_layers()
     }
 
     /// Deletes unused layers. During a pull, this is postponed until the pull ends. Blocks.
-    pub fn sweep_layers(&self) {
-        sweep_now(&self.inner);
+    pub fn collect_garbage(&self) {
+        collect_now(&self.inner);
     }
 
     #[must_use]
-    pub fn layer_bytes(&self, layer: &Layer) -> u64 {
-        self.inner.store.size_of(std::slice::from_ref(&layer.name))
+    pub fn layer_bytes(&self, layer: &BuildLayer) -> u64 {
+        self.inner.disk.size_of(std::slice::from_ref(&layer.name))
     }
 
     /// Returns the names of the layers that belong to an image.
     #[must_use]
     pub fn layers_of_images(&self) -> std::collections::BTreeSet<String> {
-        self.inner.store.list().into_iter().flat_map(|image| image.layers).collect()
+        self.inner.disk.list().into_iter().flat_map(|image| image.layers).collect()
     }
 
     /// Returns how many bytes may still be written to the data directory.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
-        room::free_bytes(&self.inner.data_dir).unwrap_or_default()
+        disk_space::free_bytes(&self.inner.data_dir).unwrap_or_default()
     }
 }
 
 /// Streams a directory as a tar archive.
 pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
-    let part = TreePart::whole(Root::open(dir)?);
-    Ok(pieces(Box::new(move |out| write_seen(part, out))))
+    let part = Subtree::whole(Root::open(dir)?);
+    Ok(stream_from_writer(Box::new(move |out| write_subtree(part, out))))
 }
 
 const STEP: &str = "make a layer";

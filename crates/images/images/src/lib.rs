@@ -8,36 +8,36 @@
 //! when it is complete. An image is recorded only after all of its layers have been synced to disk.
 //! At startup, anything that is not recorded is deleted.
 
+mod apply;
 mod archive;
-mod below;
 pub mod chunks;
 mod commit;
 mod compression;
 pub mod diff;
 mod digest;
+mod disk_space;
 mod export;
 pub mod extract;
-mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gc;
 mod image;
-pub mod init;
+pub mod init_layer;
+mod layer_stack;
 mod load;
 mod manage;
+mod merged_layers;
+mod metadata;
 mod outline;
+pub mod pack;
 mod pull;
+mod pull_order;
 mod push;
 mod reference;
-mod room;
 mod save;
-mod settle;
-mod snapshot;
-mod stack;
 mod store;
 mod tar;
 mod transfer;
-pub mod tree;
 mod unpack;
 
 use std::collections::BTreeSet;
@@ -49,11 +49,11 @@ use interfaces::runtime::RuntimeError;
 use registry::RegistryClient;
 
 pub use crate::commit::{ImageDraft, NewImage};
-pub use crate::gc::LayersKept;
+pub use crate::gc::GcGuard;
 pub use crate::image::StoredImage;
+use crate::layer_stack::Pins;
+pub use crate::layer_stack::{BuildLayer, LayerStack, ScratchDir, pack_directory};
 pub use crate::push::PushItem;
-use crate::snapshot::Pins;
-pub use crate::snapshot::{Layer, Scratch, Snapshot, pack_directory};
 use crate::store::DiskStore;
 pub use crate::transfer::{ImageOffer, OfferedLayer};
 
@@ -75,10 +75,10 @@ pub struct ImageStore {
 #[derive(Debug)]
 struct Inner {
     data_dir: PathBuf,
-    store: Arc<DiskStore>,
+    disk: Arc<DiskStore>,
     registry: RegistryClient,
     users: Arc<dyn ImageUsers>,
-    sweeping: gc::Turns,
+    gc: gc::GcScheduler,
     pins: Pins,
 }
 
@@ -95,10 +95,10 @@ impl ImageStore {
     ) -> Result<Self, RuntimeError> {
         let inner = Inner {
             data_dir: data_dir.to_owned(),
-            store: Arc::new(DiskStore::open_for(data_dir, recover_layers)?),
+            disk: Arc::new(DiskStore::open_with_recovery(data_dir, recover_layers)?),
             registry,
             users,
-            sweeping: gc::Turns::default(),
+            gc: gc::GcScheduler::default(),
             pins: Pins::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -118,28 +118,28 @@ impl ImageStore {
     /// Returns the directory that the paths of [`Self::layer_links`] are relative to.
     #[must_use]
     pub fn layers_dir(&self) -> PathBuf {
-        self.inner.store.layers_dir()
+        self.inner.disk.layers_dir()
     }
 
     /// Returns short relative paths of the layers, because mount options must fit in one page.
     pub fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, RuntimeError> {
-        self.inner.store.layer_links(layers)
+        self.inner.disk.layer_links(layers)
     }
 
     /// Creates a temporary directory on the store's file system. The next start deletes it.
     pub fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
-        self.inner.store.ingest_path()
+        self.inner.disk.ingest_path()
     }
 
     /// Moves a directory to the trash, which garbage collection empties. Blocks.
     pub fn discard(&self, path: &Path) {
-        self.inner.store.discard(path);
+        self.inner.disk.discard(path);
     }
 }
 
 impl Inner {
     fn image(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
-        self.store.find(reference)?.ok_or_else(|| RuntimeError::ImageMissing {
+        self.disk.find(reference)?.ok_or_else(|| RuntimeError::ImageMissing {
             reference: reference.to_owned(),
             detail: String::new(),
         })

@@ -13,8 +13,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::gc::{keep_layers, sweep_later};
-use crate::room::Room;
+use crate::disk_space::SpaceBudget;
+use crate::gc::{pause_gc, request_gc};
 use crate::{ImageStore, Inner, STREAM_ITEMS_MAX, archive};
 
 impl ImageStore {
@@ -29,7 +29,7 @@ impl ImageStore {
             if let Err(error) = load(&inner, stream, &sender).await {
                 let _ = sender.send(Err(error)).await;
             }
-            sweep_later(&inner);
+            request_gc(&inner);
         });
         Box::pin(ReceiverStream::new(receiver))
     }
@@ -40,27 +40,27 @@ async fn load(
     mut stream: BoxStream<std::io::Result<Bytes>>,
     sender: &mpsc::Sender<Result<PullItem, RuntimeError>>,
 ) -> Result<(), RuntimeError> {
-    let _kept = keep_layers(inner).await;
-    let dir = inner.store.ingest_path()?;
+    let _kept = pause_gc(inner).await;
+    let dir = inner.disk.ingest_path()?;
     let path = dir.join("archive");
     let step = io_failed("receive the archive", &path);
     let received = async {
         let mut file = tokio::fs::File::create(&path).await.map_err(&step)?;
-        let mut room = Room::new(&dir);
+        let mut space = SpaceBudget::new(&dir);
         loop {
-            let next = tokio::time::timeout(CHUNK_LIMIT, stream.next())
+            let next = tokio::time::timeout(IDLE_TIMEOUT, stream.next())
                 .await
                 .map_err(|_| refused("receive the archive", "the sender has stopped"))?;
             let Some(chunk) = next else { break };
             let chunk = chunk.map_err(&step)?;
-            room.take(chunk.len() as u64).map_err(&step)?;
+            space.reserve(chunk.len() as u64).map_err(&step)?;
             file.write_all(&chunk).await.map_err(&step)?;
         }
         file.flush().await.map_err(&step)
     };
     let loaded = match received.await {
         Ok(()) => {
-            let (store, progress) = (Arc::clone(&inner.store), sender.clone());
+            let (store, progress) = (Arc::clone(&inner.disk), sender.clone());
             blocking("load the archive", move || {
                 archive::load(&store, &path, &mut |item| {
                     // A slow reader misses steps, not the end.
@@ -71,12 +71,12 @@ async fn load(
         }
         Err(error) => Err(error),
     };
-    inner.store.discard(&dir);
+    inner.disk.discard(&dir);
     for image in loaded? {
-        let _ = sender.send(Ok(PullItem::Done(image.record()))).await;
+        let _ = sender.send(Ok(PullItem::Done(image.to_record()))).await;
     }
     Ok(())
 }
 
 /// How long the sender may pause between two chunks.
-const CHUNK_LIMIT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

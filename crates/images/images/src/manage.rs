@@ -5,20 +5,20 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use interfaces::runtime::{ImageRecord, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid};
-use registry::parse_name;
+use registry::parse_image_name;
 
-use crate::gc::sweep_later;
+use crate::gc::request_gc;
 use crate::{ImageStore, StoredImage};
 
 impl ImageStore {
     /// Finds an image by name, digest or ID.
     pub fn find(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
-        Ok(self.inner.store.find(reference)?.map(|image| image.record()))
+        Ok(self.inner.disk.find(reference)?.map(|image| image.to_record()))
     }
 
     #[must_use]
     pub fn list(&self) -> Vec<ImageRecord> {
-        self.inner.store.list().iter().map(StoredImage::record).collect()
+        self.inner.disk.list().iter().map(StoredImage::to_record).collect()
     }
 
     /// Removes a name, and the image with its last name. Returns the lines that Docker prints.
@@ -31,10 +31,10 @@ impl ImageStore {
             let inner = Arc::clone(&self.inner);
             let reference = reference.to_owned();
             let lines = blocking("remove the image", move || {
-                inner.store.remove(&reference, force, |id| inner.users.container_using(id))
+                inner.disk.remove(&reference, force, |id| inner.users.container_using(id))
             })
             .await?;
-            sweep_later(&self.inner);
+            request_gc(&self.inner);
             Ok(lines)
         })
     }
@@ -47,14 +47,14 @@ impl ImageStore {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let (image, name, store) =
-                (image.to_owned(), name.to_owned(), Arc::clone(&self.inner.store));
+                (image.to_owned(), name.to_owned(), Arc::clone(&self.inner.disk));
             blocking("name the image", move || {
                 let missing = || RuntimeError::ImageMissing {
                     reference: image.clone(),
                     detail: String::new(),
                 };
                 let mut found = store.find(&image)?.ok_or_else(missing)?;
-                let tagged = parse_name(&name)?.tagged();
+                let tagged = parse_image_name(&name)?.tagged();
                 let tagged = tagged
                     .ok_or_else(|| invalid("tag", format!("`{name}` has a digest: write a tag")))?;
                 found.references.push(tagged);
@@ -73,7 +73,7 @@ impl ImageStore {
                 && self.inner.users.container_using(&image.id).is_none()
                 && (all || image.references.is_empty())
         };
-        self.inner.store.list().into_iter().filter(unused).map(|image| image.id).collect()
+        self.inner.disk.list().into_iter().filter(unused).map(|image| image.id).collect()
     }
 
     /// Removes the images that [`Self::unused_images`] lists. Returns the lines that Docker prints,
@@ -86,7 +86,7 @@ impl ImageStore {
         Box::pin(async move {
             let unused = self.unused_images(among, all);
             let (mut lines, mut bytes) = (Vec::new(), 0);
-            for image in self.inner.store.list().into_iter().filter(|one| unused.contains(&one.id))
+            for image in self.inner.disk.list().into_iter().filter(|item| unused.contains(&item.id))
             {
                 // By its id, with all its names; one that came into use meanwhile stays.
                 let references = image.references.clone();
@@ -102,7 +102,7 @@ impl ImageStore {
                     bytes += image.size_bytes;
                 }
             }
-            sweep_later(&self.inner);
+            request_gc(&self.inner);
             Ok((lines, bytes))
         })
     }
@@ -111,12 +111,12 @@ impl ImageStore {
     /// missing.
     pub fn layer_sizes<'a>(&'a self, image_id: &'a str) -> BoxFuture<'a, Vec<u64>> {
         Box::pin(async move {
-            let image = self.inner.store.list().into_iter().find(|image| image.id == image_id);
+            let image = self.inner.disk.list().into_iter().find(|image| image.id == image_id);
             let layers = image.map(|image| image.layers).unwrap_or_default();
-            let store = &self.inner.store;
-            let folders: Vec<_> = layers.iter().map(|layer| store.layer_dir(layer)).collect();
+            let store = &self.inner.disk;
+            let dirs: Vec<_> = layers.iter().map(|layer| store.layer_dir(layer)).collect();
             let measured = tokio::task::spawn_blocking(move || {
-                folders.iter().map(|folder| safefs::size(folder)).collect()
+                dirs.iter().map(|dir| safefs::size(dir)).collect()
             });
             measured.await.unwrap_or_default()
         })
@@ -124,7 +124,7 @@ impl ImageStore {
 
     /// Returns the size of all images. Shared layers count once.
     #[must_use]
-    pub fn images_size(&self) -> u64 {
-        self.inner.store.layers_size()
+    pub fn total_size(&self) -> u64 {
+        self.inner.disk.layers_size()
     }
 }

@@ -14,16 +14,16 @@ use std::rc::Rc;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{FileStat, Mode};
 
-use crate::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
+use crate::metadata::{OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout};
 
 /// A read-only view of several layer directories.
-pub(crate) struct Below {
+pub(crate) struct MergedLayers {
     layers: Rc<Vec<OwnedFd>>,
     /// Directory of the last lookup, kept because most lookups are for its neighbours.
     last: RefCell<Option<(PathBuf, Rc<Vec<OwnedFd>>)>>,
 }
 
-impl Below {
+impl MergedLayers {
     /// `layers` are the layers' directories, lowest first.
     pub(crate) fn open(layers: &[PathBuf]) -> io::Result<Self> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -78,7 +78,7 @@ fn merged(directories: &[OwnedFd], name: &OsStr) -> io::Result<Vec<OwnedFd>> {
         if !is_dir(&stat) {
             break;
         }
-        let opaque = attribute(&fd, OPAQUE)?.is_some_and(|value| value == b"y");
+        let opaque = attribute(&fd, OPAQUE_XATTR)?.is_some_and(|value| value == b"y");
         all.push(fd);
         if opaque {
             break;

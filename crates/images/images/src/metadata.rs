@@ -15,24 +15,24 @@ pub(crate) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remov
 
 /// Everything that an entry has besides its content.
 #[derive(Clone, Debug)]
-pub(crate) struct Attributes {
+pub(crate) struct FileMetadata {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mode: u32,
     pub(crate) modified: TimeSpec,
     /// The extended attributes, except for the private ones of overlayfs.
-    pub(crate) extended: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Attributes {
+impl FileMetadata {
     /// Reads the metadata of `fd`, which may also be a symlink or a directory.
     pub(crate) fn read(fd: &OwnedFd, stat: &FileStat) -> io::Result<Self> {
-        let mut extended = Vec::new();
+        let mut xattrs = Vec::new();
         for name in safefs::attribute_names(fd)? {
-            if is_allowed(&name)
+            if is_allowed_xattr(&name)
                 && let Some(value) = attribute(fd, &name)?
             {
-                extended.push((name, value));
+                xattrs.push((name, value));
             }
         }
         Ok(Self {
@@ -40,7 +40,7 @@ impl Attributes {
             gid: stat.st_gid,
             mode: stat.st_mode & 0o7777,
             modified: modified(stat),
-            extended,
+            xattrs,
         })
     }
 
@@ -48,7 +48,7 @@ impl Attributes {
     /// last.
     pub(crate) fn write(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
-        for (attribute, value) in &self.extended {
+        for (attribute, value) in &self.xattrs {
             match safefs::set_attribute(fd, attribute, value) {
                 // The filesystem has no such attributes: docker goes on too.
                 Err(error)
@@ -62,7 +62,7 @@ impl Attributes {
 }
 
 /// Rejects the private attributes of overlayfs, with which an image could redirect lookups.
-pub(crate) fn is_allowed(attribute: &[u8]) -> bool {
+pub(crate) fn is_allowed_xattr(attribute: &[u8]) -> bool {
     !attribute.starts_with(b"trusted.") && !attribute.starts_with(b"user.overlay.")
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn link_target(fd: &OwnedFd) -> io::Result<PathBuf> {
 
 /// Creates a directory that no archive entry describes. It is owned by root and readable by
 /// everyone, whatever the umask and the parent's attributes are.
-pub(crate) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+pub(crate) fn create_implicit_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     let dir = safefs::create_dir(parent, name)?;
     safefs::set_owner(&dir, 0, 0)?;
     safefs::set_mode(&dir, 0o755)?;
@@ -94,4 +94,4 @@ pub(crate) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<Owned
 }
 
 /// Marks a directory that hides the contents of the same directory in lower layers.
-pub(crate) const OPAQUE: &[u8] = b"trusted.overlay.opaque";
+pub(crate) const OPAQUE_XATTR: &[u8] = b"trusted.overlay.opaque";

@@ -16,17 +16,17 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{SFlag, fstat};
 use safefs::Root;
 
-use crate::files::{fd_path, kind};
+use crate::metadata::{fd_path, kind};
 
 /// Writes the outline of an archive while the archive is read.
-pub(crate) struct Outline<'a> {
+pub(crate) struct OutlineWriter<'a> {
     out: BufWriter<zstd::Encoder<'static, &'a mut dyn Write>>,
     /// The remaining bytes of a file that the outline refers to by name.
     skipped: u64,
     literal: u64,
 }
 
-impl<'a> Outline<'a> {
+impl<'a> OutlineWriter<'a> {
     pub(crate) fn new(out: &'a mut dyn Write) -> io::Result<Self> {
         Ok(Self { out: BufWriter::new(zstd::Encoder::new(out, 1)?), skipped: 0, literal: 0 })
     }
@@ -42,7 +42,7 @@ impl<'a> Outline<'a> {
         self.out.into_inner().map_err(io::IntoInnerError::into_error)?.finish().map(drop)
     }
 
-    fn saw(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn observe(&mut self, bytes: &[u8]) -> io::Result<()> {
         let skipped = self.skipped.min(bytes.len() as u64);
         self.skipped -= skipped;
         let rest = &bytes[skipped as usize..];
@@ -61,12 +61,15 @@ impl<'a> Outline<'a> {
 }
 
 /// Passes everything that is read to an outline.
-pub(crate) struct Outlined<'a, 'b, R>(pub(crate) R, pub(crate) &'a RefCell<Outline<'b>>);
+pub(crate) struct OutliningReader<'a, 'b, R>(
+    pub(crate) R,
+    pub(crate) &'a RefCell<OutlineWriter<'b>>,
+);
 
-impl<R: Read> Read for Outlined<'_, '_, R> {
+impl<R: Read> Read for OutliningReader<'_, '_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.0.read(buffer)?;
-        self.1.borrow_mut().saw(&buffer[..count])?;
+        self.1.borrow_mut().observe(&buffer[..count])?;
         Ok(count)
     }
 }
@@ -98,7 +101,7 @@ pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::R
             LITERAL => out.write_all(&bytes)?,
             FILE => {
                 let path = Path::new(OsStr::from_bytes(&bytes));
-                let fd = root.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+                let fd = root.open_no_symlinks(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
                 // A later entry may have put a device or a pipe in its place.
                 if kind(&fstat(&fd)?) != SFlag::S_IFREG {
                     return Err(io::ErrorKind::InvalidData.into());
@@ -112,7 +115,7 @@ pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::R
 }
 
 /// The name of the outline, next to the directory with the layer's files.
-pub(crate) const OUTLINE: &str = "outline";
+pub(crate) const OUTLINE_FILE: &str = "outline";
 
 const LITERAL: u8 = 0;
 const FILE: u8 = 1;

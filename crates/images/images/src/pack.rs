@@ -16,31 +16,31 @@ use nix::sys::statfs::fstatfs;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
-use crate::files::{
-    Attributes, OPAQUE, attribute, find_at, is_dir, is_whiteout, kind, link_target,
+use crate::metadata::{
+    FileMetadata, OPAQUE_XATTR, attribute, find_at, is_dir, is_whiteout, kind, link_target,
 };
 
 /// Writes the directory of a layer as its archive.
 pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
-    write(&TreePart::whole(Root::open(files)?), Source::Stored, out)
+    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, out)
 }
 
 /// Writes a container's writable layer, which may change meanwhile.
-pub(crate) fn write_own_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
-    write(&TreePart::whole(root), Source::Own, out)
+pub(crate) fn write_container_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
+    write(&Subtree::whole(root), TreeKind::ContainerLayer, out)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Stored,
-    Own,
+enum TreeKind {
+    ImageLayer,
+    ContainerLayer,
     /// The merged tree that a container sees.
-    Seen,
+    Merged,
 }
 
 /// A file or directory in the tree that a container sees.
 #[derive(Debug)]
-pub struct TreePart {
+pub struct Subtree {
     pub root: Root,
     /// Its path below the root, or `.` for the root itself.
     pub from: PathBuf,
@@ -49,7 +49,7 @@ pub struct TreePart {
     pub top: PathBuf,
 }
 
-impl TreePart {
+impl Subtree {
     /// Selects everything below `root`.
     pub fn whole(root: Root) -> Self {
         Self { root, from: PathBuf::from("."), top: PathBuf::new() }
@@ -58,12 +58,12 @@ impl TreePart {
     /// Looks for a path that is too long for an archive.
     ///
     /// Once a response is streaming, an error reaches the client only as a broken connection. This
-    /// finds the problem while it can still be explained. It stops after [`CHECK_LIMIT`] so that a
+    /// finds the problem while it can still be explained. It stops after [`CHECK_TIMEOUT`] so that a
     /// huge volume doesn't delay the response; writing the archive enforces the limit anyway.
     pub fn check_paths(&self) -> io::Result<()> {
-        let deadline = Instant::now() + CHECK_LIMIT;
-        self.visit(Source::Seen, |_, fd, stat| {
-            Ok(is_dir(stat) && Instant::now() < deadline && !is_of_kernel(fd)?)
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        self.visit(TreeKind::Merged, |_, fd, stat| {
+            Ok(is_dir(stat) && Instant::now() < deadline && !is_pseudo_file_system(fd)?)
         })
     }
 
@@ -71,15 +71,15 @@ impl TreePart {
     /// A directory is entered if `each` returns `true`.
     fn visit(
         &self,
-        source: Source,
+        source: TreeKind,
         mut each: impl FnMut(&Path, &OwnedFd, &FileStat) -> io::Result<bool>,
     ) -> io::Result<()> {
         // A container may delete files at any time, but a stored layer must be complete.
         let vanished = || match source {
-            Source::Stored => Err(io::Error::from(io::ErrorKind::NotFound)),
-            Source::Own | Source::Seen => Ok(()),
+            TreeKind::ImageLayer => Err(io::Error::from(io::ErrorKind::NotFound)),
+            TreeKind::ContainerLayer | TreeKind::Merged => Ok(()),
         };
-        let top = match self.root.open_plain(&self.from, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+        let top = match self.root.open_no_symlinks(&self.from, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return vanished(),
             top => top?,
         };
@@ -104,48 +104,49 @@ impl TreePart {
 }
 
 /// Writes part of the tree that a container sees, which may change meanwhile.
-pub fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
-    write(&seen, Source::Seen, out)
+pub fn write_subtree(subtree: Subtree, out: &mut dyn Write) -> io::Result<()> {
+    write(&subtree, TreeKind::Merged, out)
 }
 
-fn write(seen: &TreePart, source: Source, out: &mut dyn Write) -> io::Result<()> {
-    let is_layer = source != Source::Seen;
-    let mut tree = Tree { seen, is_layer, archive: Builder::new(out), linked: BTreeMap::new() };
-    seen.visit(source, |path, fd, stat| tree.add(path, fd, stat))?;
+fn write(subtree: &Subtree, source: TreeKind, out: &mut dyn Write) -> io::Result<()> {
+    let is_layer = source != TreeKind::Merged;
+    let mut tree =
+        TreeWriter { subtree, is_layer, archive: Builder::new(out), hard_links: BTreeMap::new() };
+    subtree.visit(source, |path, fd, stat| tree.add(path, fd, stat))?;
     tree.archive.into_inner().map(drop)
 }
 
-struct Tree<'a, 'b> {
-    seen: &'a TreePart,
+struct TreeWriter<'a, 'b> {
+    subtree: &'a Subtree,
     /// Whiteouts and opaque directories are written to the archive instead of being ignored.
     is_layer: bool,
     archive: Builder<&'b mut dyn Write>,
     /// The first name of each file that has several.
-    linked: BTreeMap<(u64, u64), PathBuf>,
+    hard_links: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl Tree<'_, '_> {
+impl TreeWriter<'_, '_> {
     /// Adds one entry. Returns `true` for a directory whose contents belong in the archive.
     fn add(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<bool> {
         if self.is_layer && is_whiteout(stat) {
-            self.mark(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
+            self.add_whiteout(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
             return Ok(false);
         }
-        let attributes = Attributes::read(fd, stat)?;
+        let attributes = FileMetadata::read(fd, stat)?;
         let mut header = header(&attributes);
         let file = (stat.st_dev, stat.st_ino);
         if kind(stat) != SFlag::S_IFDIR && stat.st_nlink > 1 {
-            if let Some(first) = self.linked.get(&file) {
+            if let Some(first) = self.hard_links.get(&file) {
                 let first = first.clone();
                 header.set_entry_type(EntryType::Link);
-                self.name(Vec::new(), &mut header, path, Some(&self.named(&first)))?;
+                self.write_names(Vec::new(), &mut header, path, Some(&self.archive_path(&first)))?;
                 self.put_link(&mut header, path, &first)?;
                 return Ok(false);
             }
-            self.linked.insert(file, path.to_owned());
+            self.hard_links.insert(file, path.to_owned());
         }
         match kind(stat) {
-            SFlag::S_IFDIR => return self.directory(path, fd, &attributes, header),
+            SFlag::S_IFDIR => return self.add_directory(path, fd, &attributes, header),
             SFlag::S_IFREG => {
                 self.describe(&attributes, &mut header, path, None)?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
@@ -161,36 +162,36 @@ impl Tree<'_, '_> {
                 header.set_entry_type(EntryType::Symlink);
                 self.put_link(&mut header, path, &target)?;
             }
-            other => self.special(path, &attributes, header, (other, stat))?,
+            other => self.add_special(path, &attributes, header, (other, stat))?,
         }
         Ok(false)
     }
 
-    fn directory(
+    fn add_directory(
         &mut self,
         path: &Path,
         fd: &OwnedFd,
-        attributes: &Attributes,
+        attributes: &FileMetadata,
         mut header: Header,
     ) -> io::Result<bool> {
-        if self.is_layer || !self.named(path).as_os_str().is_empty() {
+        if self.is_layer || !self.archive_path(path).as_os_str().is_empty() {
             // The name ends with a slash.
             self.describe(attributes, &mut header, &path.join(""), None)?;
             header.set_entry_type(EntryType::Directory);
             self.put(&mut header, &path.join(""), io::empty())?;
         }
-        if self.is_layer && attribute(fd, OPAQUE)?.as_deref() == Some(b"y") {
-            self.mark(Some(path), b".wh..opq")?;
+        if self.is_layer && attribute(fd, OPAQUE_XATTR)?.as_deref() == Some(b"y") {
+            self.add_whiteout(Some(path), b".wh..opq")?;
         }
-        Ok(self.is_layer || !is_of_kernel(fd)?)
+        Ok(self.is_layer || !is_pseudo_file_system(fd)?)
     }
 
     /// Adds a device or a FIFO. Sockets are skipped, because they are useless without their
     /// process.
-    fn special(
+    fn add_special(
         &mut self,
         path: &Path,
-        attributes: &Attributes,
+        attributes: &FileMetadata,
         mut header: Header,
         (kind, stat): (SFlag, &FileStat),
     ) -> io::Result<()> {
@@ -208,8 +209,8 @@ impl Tree<'_, '_> {
     }
 
     /// Returns the name that a path has in the archive.
-    fn named(&self, path: &Path) -> PathBuf {
-        let TreePart { from, top, .. } = self.seen;
+    fn archive_path(&self, path: &Path) -> PathBuf {
+        let Subtree { from, top, .. } = self.subtree;
         match path.strip_prefix(from) {
             Ok(rest) if rest.as_os_str().is_empty() => top.clone(),
             Ok(rest) => top.join(rest),
@@ -237,7 +238,7 @@ impl Tree<'_, '_> {
 
     /// Puts the entry's names into its header, and writes pax records before it. The `tar` crate
     /// would drop a leading dot.
-    fn name(
+    fn write_names(
         &mut self,
         mut records: Vec<(String, Vec<u8>)>,
         header: &mut Header,
@@ -245,7 +246,7 @@ impl Tree<'_, '_> {
         link: Option<&Path>,
     ) -> io::Result<()> {
         if !self.is_layer {
-            let mut name = self.named(path).into_os_string().into_vec();
+            let mut name = self.archive_path(path).into_os_string().into_vec();
             if path.as_os_str().as_bytes().ends_with(b"/") && !name.ends_with(b"/") {
                 name.push(b'/');
             }
@@ -266,9 +267,9 @@ impl Tree<'_, '_> {
     }
 
     /// Adds a whiteout, which hides a name in lower layers.
-    fn mark(&mut self, folder: Option<&Path>, name: &[u8]) -> io::Result<()> {
+    fn add_whiteout(&mut self, dir: Option<&Path>, name: &[u8]) -> io::Result<()> {
         let name = [b".wh.", name].concat();
-        let path = folder.unwrap_or(Path::new("")).join(std::ffi::OsStr::from_bytes(&name));
+        let path = dir.unwrap_or(Path::new("")).join(std::ffi::OsStr::from_bytes(&name));
         let mut header = Header::new_gnu();
         header.set_mode(0o600);
         header.set_size(0);
@@ -278,7 +279,7 @@ impl Tree<'_, '_> {
     /// Names the entry, and writes pax records for whatever does not fit into the header.
     fn describe(
         &mut self,
-        attributes: &Attributes,
+        attributes: &FileMetadata,
         header: &mut Header,
         path: &Path,
         link: Option<&Path>,
@@ -286,19 +287,19 @@ impl Tree<'_, '_> {
         let mut records: Vec<(String, Vec<u8>)> = Vec::new();
         let (seconds, nanos) = (attributes.modified.tv_sec(), attributes.modified.tv_nsec());
         if seconds < 0 || nanos != 0 {
-            records.push(("mtime".into(), moment(seconds, nanos).into_bytes()));
+            records.push(("mtime".into(), format_pax_time(seconds, nanos).into_bytes()));
         }
-        for (name, value) in &attributes.extended {
+        for (name, value) in &attributes.xattrs {
             // An archive has no place for names that are no text.
             if let Ok(name) = std::str::from_utf8(name) {
                 records.push((format!("SCHILY.xattr.{name}"), value.clone()));
             }
         }
-        self.name(records, header, path, link)
+        self.write_names(records, header, path, link)
     }
 }
 
-fn header(attributes: &Attributes) -> Header {
+fn header(attributes: &FileMetadata) -> Header {
     let mut header = Header::new_gnu();
     header.set_size(0);
     header.set_mode(attributes.mode);
@@ -309,33 +310,34 @@ fn header(attributes: &Attributes) -> Header {
 }
 
 /// Formats a time for pax. For example, `-1.25` is 1.25 seconds before the epoch.
-fn moment(seconds: i64, nanos: i64) -> String {
+fn format_pax_time(seconds: i64, nanos: i64) -> String {
     let total = i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     let (sign, total) = (if total < 0 { "-" } else { "" }, total.unsigned_abs());
     format!("{sign}{}.{:09}", total / 1_000_000_000, total % 1_000_000_000)
 }
 
-fn is_of_kernel(dir: &OwnedFd) -> io::Result<bool> {
-    Ok(OF_KERNEL.contains(&fstatfs(dir)?.filesystem_type().0))
+fn is_pseudo_file_system(dir: &OwnedFd) -> io::Result<bool> {
+    Ok(PSEUDO_FILE_SYSTEMS.contains(&fstatfs(dir)?.filesystem_type().0))
 }
 
-const CHECK_LIMIT: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The file systems that hold no real data: proc, sysfs, cgroup v1 and v2, devpts and mqueue.
-const OF_KERNEL: [i64; 6] = [0x9fa0, 0x6265_6572, 0x27_e0eb, 0x6367_7270, 0x1cd1, 0x1980_0202];
+const PSEUDO_FILE_SYSTEMS: [i64; 6] =
+    [0x9fa0, 0x6265_6572, 0x27_e0eb, 0x6367_7270, 0x1cd1, 0x1980_0202];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_decimal_numbers() {
+    fn pax_times_are_decimal_numbers() {
         for (seconds, nanos, text) in [
             (7, 5, "7.000000005"),
             (-2, 750_000_000, "-1.250000000"),
             (-1, 500_000_000, "-0.500000000"),
         ] {
-            assert_eq!(moment(seconds, nanos), text);
+            assert_eq!(format_pax_time(seconds, nanos), text);
         }
     }
 }

@@ -13,8 +13,8 @@ use registry::ImageConfig;
 use registry::RegistryClient;
 use registry::digest_of;
 use registry::manifest::Descriptor;
-use registry::parse_name;
-use registry::{CHUNKS_MAX, Download, Session, check_descriptor};
+use registry::parse_image_name;
+use registry::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
@@ -22,11 +22,11 @@ use types::ImageName;
 use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::digest::HashingReader;
-use crate::gc::{keep_layers, sweep_later};
-use crate::stack::{FetchedLayer, Stack};
+use crate::gc::{pause_gc, request_gc};
+use crate::pull_order::{FetchedLayer, PendingLayers};
 use crate::store::DiskStore;
 use crate::store::archives::RemoteBlob;
-use crate::store::layers::{LayerPosition, SweepGuard, places};
+use crate::store::layers::{LayerPosition, SharedGcGuard, layer_positions};
 use crate::{ImageStore, STREAM_ITEMS_MAX};
 
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
@@ -44,8 +44,8 @@ impl ImageStore {
         let reference = reference.to_owned();
         tokio::spawn(async move {
             let result = {
-                let held: SweepGuard = Arc::new(keep_layers(&inner).await);
-                let pull = pull(&inner.store, &reference, auth, &inner.registry, &sender, &held);
+                let held: SharedGcGuard = Arc::new(pause_gc(&inner).await);
+                let pull = pull(&inner.disk, &reference, auth, &inner.registry, &sender, &held);
                 // A panic must not look like the end of a pull that went well.
                 let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
                 tokio::select! {
@@ -57,8 +57,8 @@ impl ImageStore {
                     }),
                 }
             };
-            let _ = sender.send(result.map(|image| PullItem::Done(image.record()))).await;
-            sweep_later(&inner);
+            let _ = sender.send(result.map(|image| PullItem::Done(image.to_record()))).await;
+            request_gc(&inner);
         });
         Box::pin(ReceiverStream::new(receiver))
     }
@@ -72,9 +72,9 @@ async fn pull(
     auth: Option<RegistryAuth>,
     registry: &RegistryClient,
     progress: &Sender,
-    held: &SweepGuard,
+    held: &SharedGcGuard,
 ) -> Result<StoredImage, RuntimeError> {
-    let name = parse_name(reference)?;
+    let name = parse_image_name(reference)?;
     for session in registry.mirror_sessions(&name, reference) {
         match pull_from(store, &name, Arc::new(session), progress, held).await {
             Ok(image) => return Ok(image),
@@ -88,28 +88,28 @@ async fn pull(
 async fn pull_from(
     store: &Arc<DiskStore>,
     name: &ImageName,
-    session: Arc<Session>,
+    session: Arc<RegistrySession>,
     progress: &Sender,
-    held: &SweepGuard,
+    held: &SharedGcGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let (manifest, digest, chain) = session.manifest().await?;
     // The first item: the registry has the image.
-    tell(progress, "manifest", "Pulling", 0, 0);
-    let config_bytes = session.document(&manifest.config).await?;
+    report_progress(progress, "manifest", "Pulling", 0, 0);
+    let config_bytes = session.fetch_document(&manifest.config).await?;
     let config = ImageConfig::parse(&config_bytes)?;
     if config.rootfs.diff_ids.len() != manifest.layers.len() {
         return Err(refused("pull the image", "manifest and configuration differ in layers"));
     }
-    let layers = manifest.layers.iter().cloned().zip(places(&config.rootfs.diff_ids));
-    let missing = layers.clone().filter(|(_, place)| store.find_layer(place).is_none());
-    store.check_room(missing.map(|(layer, _)| layer.size).fold(0, u64::saturating_add))?;
-    let downloads = layers.enumerate().map(|(at, (layer, place))| {
+    let layers = manifest.layers.iter().cloned().zip(layer_positions(&config.rootfs.diff_ids));
+    let missing = layers.clone().filter(|(_, position)| store.find_layer(position).is_none());
+    store.check_disk_space(missing.map(|(layer, _)| layer.size).fold(0, u64::saturating_add))?;
+    let downloads = layers.enumerate().map(|(at, (layer, position))| {
         let (session, store) = (Arc::clone(&session), Arc::clone(store));
         let (progress, held) = (progress.clone(), Arc::clone(held));
-        async move { (at, fetch_layer(session, store, layer, place, progress, held).await) }
+        async move { (at, fetch_layer(session, store, layer, position, progress, held).await) }
     });
-    let mut fetched = futures::stream::iter(downloads).buffer_unordered(LAYERS_AT_ONCE);
-    let (mut stack, mut read) = (Stack::new(Arc::clone(store)), Vec::new());
+    let mut fetched = futures::stream::iter(downloads).buffer_unordered(CONCURRENT_DOWNLOADS);
+    let (mut stack, mut read) = (PendingLayers::new(Arc::clone(store)), Vec::new());
     while let Some((at, layer)) = fetched.next().await {
         let (layer, was_read) = layer?;
         read.extend(was_read.then_some(at));
@@ -122,7 +122,7 @@ async fn pull_from(
         // A manifest may claim anything of a blob that was not read.
         if read.contains(&at) || store.blobs_of(&layers[at]).iter().any(|b| b.digest == digest) {
             let (repository, diff_id) = (name.repository(), config.rootfs.diff_ids[at].clone());
-            store.note_blob(
+            store.remember_blob(
                 &layers[at],
                 RemoteBlob { repository, media_type, digest, size, diff_id },
             );
@@ -148,21 +148,21 @@ async fn pull_from(
 
 /// Downloads and unpacks a layer unless the store has it, and returns whether it was downloaded.
 async fn fetch_layer(
-    session: Arc<Session>,
+    session: Arc<RegistrySession>,
     store: Arc<DiskStore>,
     layer: Descriptor,
-    place: LayerPosition,
+    position: LayerPosition,
     progress: Sender,
-    held: SweepGuard,
+    held: SharedGcGuard,
 ) -> Result<(FetchedLayer, bool), RuntimeError> {
     check_descriptor(&layer)?;
     let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
     // Look for the layer only after taking its lock, so that a concurrent pull of the same layer is
     // waited for instead of repeated.
-    let turn = store.layer_turn(&place).await;
-    if let Some(kept) = store.find_layer(&place) {
-        tell(&progress, &short, "Already exists", layer.size, layer.size);
-        return Ok((FetchedLayer::Kept(kept), false));
+    let turn = store.lock_layer(&position).await;
+    if let Some(kept) = store.find_layer(&position) {
+        report_progress(&progress, &short, "Already exists", layer.size, layer.size);
+        return Ok((FetchedLayer::Stored(kept), false));
     }
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let wanted = layer.digest.clone();
@@ -171,21 +171,21 @@ async fn fetch_layer(
         // The digest is known only when all was read, and the store asks before it commits.
         let digest = std::cell::RefCell::new(None);
         let mut shared = SharedReader { reader: &mut reader, digest: &digest };
-        let loose = store.unpack(&place, &mut shared, || match digest.borrow().as_deref() {
+        let staged = store.unpack(&position, &mut shared, || match digest.borrow().as_deref() {
             Some(actual) if actual == wanted => Ok(()),
             Some(actual) => {
                 Err(refused("pull the image", format!("{wanted} has content {actual}")))
             }
             None => Err(refused("pull the image", format!("{wanted} was not read to its end"))),
         })?;
-        let loose = loose.hold(held);
-        Ok(match store.keep_alone(&place, loose)? {
-            Ok(kept) => FetchedLayer::Kept(kept),
-            Err(loose) => FetchedLayer::Loose { place, loose: Box::new(loose), turn },
+        let staged = staged.hold(held);
+        Ok(match store.store_if_independent(&position, staged)? {
+            Ok(kept) => FetchedLayer::Stored(kept),
+            Err(staged) => FetchedLayer::Staged { place: position, loose: Box::new(staged), turn },
         })
     });
     let total = layer.size;
-    let report = |current| tell(&progress, &short, "Downloading", current, total);
+    let report = |current| report_progress(&progress, &short, "Downloading", current, total);
     let download = session.download(&layer, sender, &report);
     let (downloaded, unpacked) = futures::join!(download, unpacked);
     let unpacked = unpacked.map_err(|_| refused("unpack a layer", "the unpacking task ended"))?;
@@ -193,11 +193,11 @@ async fn fetch_layer(
     match (downloaded, unpacked) {
         (Ok(()), result) => {
             if result.is_ok() {
-                tell(&progress, &short, "Pull complete", total, total);
+                report_progress(&progress, &short, "Pull complete", total, total);
             }
             result.map(|layer| (layer, true))
         }
-        (Err(Download::ReceiverGone), Err(error)) => Err(error),
+        (Err(DownloadError::ReceiverGone), Err(error)) => Err(error),
         (Err(error), _) => Err(error.into()),
     }
 }
@@ -219,10 +219,10 @@ impl<R: Read> Read for SharedReader<'_, R> {
 }
 
 /// If the channel is full, the update is dropped, and the next one makes up for it.
-fn tell(progress: &Sender, id: &str, status: &str, current: u64, total: u64) {
+fn report_progress(progress: &Sender, id: &str, status: &str, current: u64, total: u64) {
     let item = ImageProgress { id: id.to_owned(), status: status.to_owned(), current, total };
     let _ = progress.try_send(Ok(PullItem::Progress(item)));
 }
 
 /// Docker's default.
-const LAYERS_AT_ONCE: usize = 3;
+const CONCURRENT_DOWNLOADS: usize = 3;

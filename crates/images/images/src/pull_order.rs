@@ -8,28 +8,28 @@ use interfaces::runtime_errors::blocking;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::store::DiskStore;
-use crate::store::layers::{LayerPosition, Loose, StoredLayer};
+use crate::store::layers::{LayerPosition, StagedLayer, StoredLayer};
 
 /// A layer that has been downloaded, or that the store already had.
 #[derive(Debug)]
 pub(crate) enum FetchedLayer {
-    Kept(StoredLayer),
+    Stored(StoredLayer),
     /// The layer is waiting for those below it. Other pulls of it wait for its lock.
-    Loose {
+    Staged {
         place: LayerPosition,
-        loose: Box<Loose>,
+        loose: Box<StagedLayer>,
         turn: OwnedMutexGuard<()>,
     },
 }
 
-pub(crate) struct Stack {
+pub(crate) struct PendingLayers {
     store: Arc<DiskStore>,
     waiting: BTreeMap<usize, FetchedLayer>,
     names: Vec<String>,
     bytes: u64,
 }
 
-impl Stack {
+impl PendingLayers {
     pub(crate) fn new(store: Arc<DiskStore>) -> Self {
         Self { store, waiting: BTreeMap::new(), names: Vec::new(), bytes: 0 }
     }
@@ -40,12 +40,12 @@ impl Stack {
         self.waiting.insert(at, layer);
         while let Some(layer) = self.waiting.remove(&self.names.len()) {
             let kept = match layer {
-                FetchedLayer::Kept(kept) => kept,
-                FetchedLayer::Loose { place, loose, turn } => {
+                FetchedLayer::Stored(kept) => kept,
+                FetchedLayer::Staged { place, loose, turn } => {
                     let (store, below) = (Arc::clone(&self.store), self.names.clone());
                     blocking("settle a layer", move || {
                         let _turn = turn;
-                        store.keep_on(&place, *loose, &below)
+                        store.store_on(&place, *loose, &below)
                     })
                     .await?
                 }

@@ -14,10 +14,10 @@ use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
 use registry::ImageConfig;
 use registry::ManifestChain;
-use registry::Session;
+use registry::RegistrySession;
 use registry::digest_of;
-use registry::parse_name;
-use registry::{Content, PUSH};
+use registry::parse_image_name;
+use registry::{BlobContent, PUSH_STEP};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,12 +25,12 @@ use types::ImageName;
 
 use crate::ImageStore;
 use crate::StoredImage;
-use crate::digest::Measure;
-use crate::gc::keep_layers;
-use crate::room::Room;
-use crate::save::{CONFIG, LAYER, MANIFEST, with_layers};
+use crate::digest::HashingSink;
+use crate::disk_space::SpaceBudget;
+use crate::gc::pause_gc;
+use crate::save::{CONFIG_MEDIA_TYPE, LAYER_MEDIA_TYPE, MANIFEST_MEDIA_TYPE, config_with_layers};
 use crate::store::archives::RemoteBlob;
-use crate::store::{DiskStore, familiar};
+use crate::store::{DiskStore, familiar_name};
 
 /// An update on the progress of a push.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl ImageStore {
         reference: &str,
         auth: Option<RegistryAuth>,
     ) -> Result<BoxStream<Result<PushItem, RuntimeError>>, RuntimeError> {
-        let names = self.tags_meant(reference)?;
+        let names = self.matching_tags(reference)?;
         let (this, (sender, receiver)) = (self.clone(), mpsc::channel(ITEMS_MAX));
         tokio::spawn(async move {
             for name in names {
@@ -72,14 +72,14 @@ impl ImageStore {
         Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
-    fn tags_meant(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
-        let name = parse_name(reference)?;
+    fn matching_tags(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
+        let name = parse_image_name(reference)?;
         let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag"));
         let tagged = name.tagged().ok_or_else(digest)?;
         let has_tag = reference.rsplit('/').next().is_some_and(|last| last.contains(':'));
         let any = format!("{}:", name.repository());
         let is_meant = |own: &String| if has_tag { *own == tagged } else { own.starts_with(&any) };
-        let all = self.inner.store.list().into_iter().flat_map(|image| image.references);
+        let all = self.inner.disk.list().into_iter().flat_map(|image| image.references);
         let names: BTreeSet<String> = all.filter(is_meant).collect();
         if names.is_empty() {
             let reference = reference.to_owned();
@@ -94,13 +94,15 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: &Sender,
     ) -> Result<PushItem, RuntimeError> {
-        let _kept = keep_layers(&self.inner).await;
-        let (name, image, store) = (parse_name(text)?, self.inner.image(text)?, &self.inner.store);
+        let _kept = pause_gc(&self.inner).await;
+        let (name, image, store) =
+            (parse_image_name(text)?, self.inner.image(text)?, &self.inner.disk);
         let known: Vec<_> = image.layers.iter().flat_map(|layer| store.blobs_of(layer)).collect();
-        let sources: BTreeSet<&str> = known.iter().filter_map(|one| source(&name, one)).collect();
-        let session = self.inner.registry.session(&name, familiar(text), auth);
+        let sources: BTreeSet<&str> =
+            known.iter().filter_map(|item| mount_source(&name, item)).collect();
+        let session = self.inner.registry.session(&name, familiar_name(text), auth);
         let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
-        let manifest = Push { store, name: &name, session, progress }.image(&image).await?;
+        let manifest = Push { store, name: &name, session, progress }.push_image(&image).await?;
         let digest = digest_of(manifest.as_bytes());
         match self.add_image_digest(&image.id, &format!("{}@{digest}", name.repository())).await {
             // Removed here meanwhile.
@@ -114,7 +116,7 @@ impl ImageStore {
 }
 
 /// Returns the path of the blob's repository if it is another repository of the same registry.
-fn source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
+fn mount_source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
     let (registry, path) = blob.repository.split_once('/')?;
     (registry == name.registry && path != name.path).then_some(path)
 }
@@ -122,62 +124,66 @@ fn source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
 struct Push<'a> {
     store: &'a Arc<DiskStore>,
     name: &'a ImageName,
-    session: Session,
+    session: RegistrySession,
     progress: &'a Sender,
 }
 
 impl Push<'_> {
     /// Pushes the image and returns its manifest.
-    async fn image(&self, image: &StoredImage) -> Result<String, RuntimeError> {
+    async fn push_image(&self, image: &StoredImage) -> Result<String, RuntimeError> {
         let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
         let mut layers = Vec::new();
         for (layer, diff_id) in image.layers.iter().zip(&diff_ids) {
-            let _ = self.progress.send(Ok(step(diff_id, "Preparing", 0, 0))).await;
-            layers.push(self.layer(layer, diff_id));
+            let _ = self.progress.send(Ok(progress_item(diff_id, "Preparing", 0, 0))).await;
+            layers.push(self.push_layer(layer, diff_id));
         }
         let blobs: Vec<RemoteBlob> =
-            futures::stream::iter(layers).buffered(LAYERS_AT_ONCE).try_collect().await?;
+            futures::stream::iter(layers).buffered(CONCURRENT_UPLOADS).try_collect().await?;
         let diff_ids = blobs.iter().map(|blob| blob.diff_id.as_str()).collect();
-        let config = with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH, &e))?;
+        let config =
+            config_with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH_STEP, &e))?;
         let (digest, size) = (digest_of(config.as_bytes()), config.len());
         if !self.session.has_blob(&digest).await? {
-            self.session.put_blob(&digest, &Content::Memory(config.into()), &|_| ()).await?;
+            self.session.put_blob(&digest, &BlobContent::Memory(config.into()), &|_| ()).await?;
         }
         let described = |blob: &RemoteBlob| {
-            let kind = oci_type(&blob.media_type);
+            let kind = oci_media_type(&blob.media_type);
             json!({ "mediaType": kind, "digest": blob.digest, "size": blob.size })
         };
         let manifest = json!({
-            "schemaVersion": 2, "mediaType": MANIFEST,
-            "config": { "mediaType": CONFIG, "digest": digest, "size": size },
+            "schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE,
+            "config": { "mediaType": CONFIG_MEDIA_TYPE, "digest": digest, "size": size },
             "layers": blobs.iter().map(described).collect::<Vec<_>>(),
         })
         .to_string();
-        self.session.put_manifest(MANIFEST, &manifest).await?;
+        self.session.put_manifest(MANIFEST_MEDIA_TYPE, &manifest).await?;
         Ok(manifest)
     }
 
-    async fn layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, RuntimeError> {
-        let (blob, status) = match self.find(layer).await? {
+    async fn push_layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, RuntimeError> {
+        let (blob, status) = match self.find_existing(layer).await? {
             Some(found) => found,
             None => self.upload(layer, diff_id).await?,
         };
         let blob = RemoteBlob { repository: self.name.repository(), ..blob };
-        self.store.note_blob(layer, blob.clone());
-        let _ = self.progress.send(Ok(step(diff_id, &status, 0, 0))).await;
+        self.store.remember_blob(layer, blob.clone());
+        let _ = self.progress.send(Ok(progress_item(diff_id, &status, 0, 0))).await;
         Ok(blob)
     }
 
     /// Looks in the registry for each blob as which the layer was pulled or pushed before.
-    async fn find(&self, layer: &str) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
-        let (known, mut asked) = (self.store.blobs_of(layer), BTreeSet::new());
+    async fn find_existing(
+        &self,
+        layer: &str,
+    ) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
+        let (known, mut requested) = (self.store.blobs_of(layer), BTreeSet::new());
         for blob in &known {
-            if asked.insert(&blob.digest) && self.session.has_blob(&blob.digest).await? {
+            if requested.insert(&blob.digest) && self.session.has_blob(&blob.digest).await? {
                 return Ok(Some((blob.clone(), EXISTS.into())));
             }
         }
         for blob in &known {
-            if let Some(from) = source(self.name, blob)
+            if let Some(from) = mount_source(self.name, blob)
                 && self.session.mount_blob(&blob.digest, from).await
             {
                 return Ok(Some((blob.clone(), format!("Mounted from {from}"))));
@@ -188,14 +194,15 @@ impl Push<'_> {
 
     async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), RuntimeError> {
         let (store, layer) = (Arc::clone(self.store), layer.to_owned());
-        let (blob, file) = blocking(PUSH, move || compress(&store, &layer)).await?;
+        let (blob, file) = blocking(PUSH_STEP, move || compress(&store, &layer)).await?;
         // Another node makes the same bytes of the same layer.
         if self.session.has_blob(&blob.digest).await? {
             return Ok((blob, EXISTS.into()));
         }
         // A full channel loses a step, which the next one makes up for.
-        let tell = |sent| drop(self.progress.try_send(Ok(step(id, "Pushing", sent, blob.size))));
-        let content = Content::File(Arc::new(file), blob.size);
+        let tell =
+            |sent| drop(self.progress.try_send(Ok(progress_item(id, "Pushing", sent, blob.size))));
+        let content = BlobContent::File(Arc::new(file), blob.size);
         self.session.put_blob(&blob.digest, &content, &tell).await?;
         Ok((blob, "Pushed".into()))
     }
@@ -207,13 +214,13 @@ fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), Runtim
     let write = || {
         let file = File::create_new(dir.join("blob"));
         safefs::remove(&dir)?;
-        let room = Room::new(&store.layers_dir());
-        let spool = Spool { file: file?, measure: Measure::default(), room };
+        let space = SpaceBudget::new(&store.layers_dir());
+        let spool = Spool { file: file?, digest: HashingSink::default(), space };
         let mut packed = BufWriter::new(flate2::write::GzEncoder::new(spool, Default::default()));
         store.write_archive(layer, &mut packed)?;
         let spool = packed.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
-        let ((digest, size), diff_id) = (spool.measure.finish(), store.archive_of(layer)?.digest);
-        let (repository, media_type) = (String::new(), oci_type("gzip"));
+        let ((digest, size), diff_id) = (spool.digest.finish(), store.archive_of(layer)?.digest);
+        let (repository, media_type) = (String::new(), oci_media_type("gzip"));
         Ok((RemoteBlob { repository, media_type, digest, size, diff_id }, spool.file))
     };
     write().map_err(io_failed("compress a layer", &dir))
@@ -221,15 +228,15 @@ fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), Runtim
 
 struct Spool {
     file: File,
-    measure: Measure,
-    room: Room,
+    digest: HashingSink,
+    space: SpaceBudget,
 }
 
 impl Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.room.take(bytes.len() as u64)?;
+        self.space.reserve(bytes.len() as u64)?;
         self.file.write_all(bytes)?;
-        self.measure.write(bytes)
+        self.digest.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -239,12 +246,13 @@ impl Write for Spool {
 
 /// Returns the OCI name of a layer's media type, because some clients reject Docker's names in an
 /// OCI manifest.
-fn oci_type(media_type: &str) -> String {
+fn oci_media_type(media_type: &str) -> String {
     let compression = ["gzip", "zstd"].into_iter().find(|end| media_type.ends_with(end));
-    compression.map_or_else(|| LAYER.to_owned(), |end| format!("{LAYER}+{end}"))
+    compression
+        .map_or_else(|| LAYER_MEDIA_TYPE.to_owned(), |end| format!("{LAYER_MEDIA_TYPE}+{end}"))
 }
 
-fn step(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {
+fn progress_item(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {
     let id = diff_id.trim_start_matches("sha256:").chars().take(12).collect();
     PushItem::Progress(ImageProgress { id, status: status.to_owned(), current, total })
 }
@@ -252,7 +260,7 @@ fn step(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {
 const EXISTS: &str = "Layer already exists";
 
 /// Docker's default.
-const LAYERS_AT_ONCE: usize = 5;
+const CONCURRENT_UPLOADS: usize = 5;
 
 /// How many other repositories a token may name. It has to fit into a header.
 const SOURCES_MAX: usize = 8;

@@ -3,12 +3,12 @@
 //! A full ID is never treated as a name.
 
 use interfaces::runtime::RuntimeError;
-use registry::parse_name;
+use registry::parse_image_name;
 use types::ImageName;
 
 /// An image reference: a name, or an ID prefix that could also be a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ReferenceMeaning {
+pub(crate) enum ParsedReference {
     /// `sha256:…` of a configuration, or at least [`SHORT_ID_MIN`] of its first digits; these may
     /// also be a name.
     IdOrName {
@@ -19,14 +19,14 @@ pub(crate) enum ReferenceMeaning {
 }
 
 /// Parses a name or an ID.
-pub(crate) fn parse_wanted(text: &str) -> Result<ReferenceMeaning, RuntimeError> {
+pub(crate) fn parse_reference(text: &str) -> Result<ParsedReference, RuntimeError> {
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     let is_hex = !hex.is_empty() && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if is_hex && (SHORT_ID_MIN..=64).contains(&hex.len()) {
-        let name = if hex.len() == text.len() { parse_name(text).ok() } else { None };
-        return Ok(ReferenceMeaning::IdOrName { id_prefix: format!("sha256:{hex}"), name });
+        let name = if hex.len() == text.len() { parse_image_name(text).ok() } else { None };
+        return Ok(ParsedReference::IdOrName { id_prefix: format!("sha256:{hex}"), name });
     }
-    parse_name(text).map(ReferenceMeaning::Name)
+    parse_image_name(text).map(ParsedReference::Name)
 }
 
 /// Shorter hexadecimal strings are treated as names.
@@ -38,14 +38,14 @@ mod tests {
 
     #[test]
     fn ids_may_be_short() {
-        let wanted = parse_wanted("deadbeef").unwrap();
-        assert!(matches!(wanted, ReferenceMeaning::IdOrName { id_prefix, name: Some(_) }
+        let wanted = parse_reference("deadbeef").unwrap();
+        assert!(matches!(wanted, ParsedReference::IdOrName { id_prefix, name: Some(_) }
             if id_prefix == "sha256:deadbeef"));
-        assert!(matches!(parse_wanted("abc").unwrap(), ReferenceMeaning::Name(_)));
+        assert!(matches!(parse_reference("abc").unwrap(), ParsedReference::Name(_)));
         let full = format!("sha256:{}", "0".repeat(64));
         assert!(matches!(
-            parse_wanted(&full).unwrap(),
-            ReferenceMeaning::IdOrName { name: None, .. }
+            parse_reference(&full).unwrap(),
+            ParsedReference::IdOrName { name: None, .. }
         ));
     }
 }

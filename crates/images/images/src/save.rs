@@ -15,7 +15,7 @@ use tar::Header;
 use crate::StoredImage;
 use crate::archive::{DOCKER_MANIFEST, OCI_INDEX, REF_NAME, blob_path};
 use crate::store::archives::LayerArchive;
-use crate::store::{DiskStore, familiar};
+use crate::store::{DiskStore, familiar_name};
 
 /// An image, and the names that it has in the archive.
 pub(crate) type NamedImage = (StoredImage, Vec<String>);
@@ -26,7 +26,7 @@ pub(crate) fn save(
     images: &[NamedImage],
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let mut archive = Archive { out, written: BTreeSet::new() };
+    let mut archive = ArchiveWriter { out, written: BTreeSet::new() };
     let mut layers: BTreeMap<&String, Blob> = BTreeMap::new();
     let (mut docker, mut index) = (Vec::new(), Vec::new());
     for (image, names) in images {
@@ -34,40 +34,43 @@ pub(crate) fn save(
         for name in &image.layers {
             let blob = match layers.get(name) {
                 Some(known) => known.clone(),
-                None => archive.layer(store, name)?,
+                None => archive.add_layer(store, name)?,
             };
             layers.insert(name, blob.clone());
             own.push(blob);
         }
         let digests = own.iter().map(|blob| blob.digest.as_str()).collect();
-        let config =
-            archive.document(CONFIG, with_layers(&image.config_json, digests)?.as_bytes())?;
+        let config = archive.add_document(
+            CONFIG_MEDIA_TYPE,
+            config_with_layers(&image.config_json, digests)?.as_bytes(),
+        )?;
         docker.push(json!({
             "Config": blob_path(&config.digest),
-            "RepoTags": names.iter().map(|name| familiar(name)).collect::<Vec<_>>(),
+            "RepoTags": names.iter().map(|name| familiar_name(name)).collect::<Vec<_>>(),
             "Layers": own.iter().map(|blob| blob_path(&blob.digest)).collect::<Vec<_>>(),
         }));
         let manifest = json!({
-            "schemaVersion": 2, "mediaType": MANIFEST, "config": config.described(),
-            "layers": own.iter().map(Blob::described).collect::<Vec<_>>(),
+            "schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE, "config": config.descriptor(),
+            "layers": own.iter().map(Blob::descriptor).collect::<Vec<_>>(),
         });
-        let manifest = archive.document(MANIFEST, manifest.to_string().as_bytes())?;
-        index.extend(names.iter().map(|name| manifest.named(name)));
+        let manifest =
+            archive.add_document(MANIFEST_MEDIA_TYPE, manifest.to_string().as_bytes())?;
+        index.extend(names.iter().map(|name| manifest.named_descriptor(name)));
         if names.is_empty() {
-            index.push(manifest.described());
+            index.push(manifest.descriptor());
         }
     }
-    let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": index });
-    archive.plain(OCI_INDEX, index.to_string().as_bytes())?;
-    archive.plain("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
-    archive.plain(DOCKER_MANIFEST, Value::from(docker).to_string().as_bytes())?;
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX_MEDIA_TYPE, "manifests": index });
+    archive.add_file(OCI_INDEX, index.to_string().as_bytes())?;
+    archive.add_file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    archive.add_file(DOCKER_MANIFEST, Value::from(docker).to_string().as_bytes())?;
     // Two empty blocks are the end.
     archive.out.write_all(&[0; 2 * BLOCK])?;
     archive.out.flush()
 }
 
 /// Returns the image's configuration with the digests of the layers as they are written here.
-pub(crate) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
+pub(crate) fn config_with_layers(config: &str, digests: Value) -> io::Result<String> {
     let mut document: Value = serde_json::from_str(config)?;
     if document["rootfs"]["diff_ids"] == digests {
         return Ok(config.to_owned());
@@ -87,52 +90,52 @@ struct Blob {
 }
 
 impl Blob {
-    fn described(&self) -> Value {
+    fn descriptor(&self) -> Value {
         json!({ "mediaType": self.kind, "digest": self.digest, "size": self.size })
     }
 
-    fn named(&self, name: &str) -> Value {
+    fn named_descriptor(&self, name: &str) -> Value {
         let tag = name.rsplit_once(':').map_or("latest", |(_, tag)| tag);
-        let mut described = self.described();
+        let mut described = self.descriptor();
         described["annotations"] = json!({ "io.containerd.image.name": name, REF_NAME: tag });
         described
     }
 }
 
 /// Writes the outer archive.
-struct Archive<'a> {
+struct ArchiveWriter<'a> {
     out: &'a mut dyn Write,
     written: BTreeSet<String>,
 }
 
-impl Archive<'_> {
-    fn layer(&mut self, store: &DiskStore, name: &str) -> io::Result<Blob> {
+impl ArchiveWriter<'_> {
+    fn add_layer(&mut self, store: &DiskStore, name: &str) -> io::Result<Blob> {
         let LayerArchive { digest, bytes: size, .. } = store.archive_of(name)?;
-        let blob = Blob { kind: LAYER, digest, size };
+        let blob = Blob { kind: LAYER_MEDIA_TYPE, digest, size };
         if self.written.insert(blob.digest.clone()) {
-            self.begin(&blob_path(&blob.digest), size)?;
+            self.begin_entry(&blob_path(&blob.digest), size)?;
             store.write_archive(name, self.out)?;
-            self.end(size)?;
+            self.end_entry(size)?;
         }
         Ok(blob)
     }
 
-    fn document(&mut self, kind: &'static str, bytes: &[u8]) -> io::Result<Blob> {
+    fn add_document(&mut self, kind: &'static str, bytes: &[u8]) -> io::Result<Blob> {
         let blob = Blob { kind, digest: digest_of(bytes), size: bytes.len() as u64 };
         if self.written.insert(blob.digest.clone()) {
-            self.plain(&blob_path(&blob.digest), bytes)?;
+            self.add_file(&blob_path(&blob.digest), bytes)?;
         }
         Ok(blob)
     }
 
-    fn plain(&mut self, path: &str, bytes: &[u8]) -> io::Result<()> {
+    fn add_file(&mut self, path: &str, bytes: &[u8]) -> io::Result<()> {
         let size = bytes.len() as u64;
-        self.begin(path, size)?;
+        self.begin_entry(path, size)?;
         self.out.write_all(bytes)?;
-        self.end(size)
+        self.end_entry(size)
     }
 
-    fn begin(&mut self, path: &str, size: u64) -> io::Result<()> {
+    fn begin_entry(&mut self, path: &str, size: u64) -> io::Result<()> {
         let mut header = Header::new_ustar();
         header.set_path(path)?;
         header.set_size(size);
@@ -141,17 +144,17 @@ impl Archive<'_> {
         self.out.write_all(header.as_bytes())
     }
 
-    fn end(&mut self, size: u64) -> io::Result<()> {
+    fn end_entry(&mut self, size: u64) -> io::Result<()> {
         let over = (size % BLOCK as u64) as usize;
         let rest = if over == 0 { 0 } else { BLOCK - over };
         self.out.write_all(&[0; BLOCK][..rest])
     }
 }
 
-pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-pub(crate) const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-pub(crate) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+pub(crate) const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+pub(crate) const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
+pub(crate) const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 const BLOCK: usize = 512;
 
 #[cfg(test)]
@@ -161,11 +164,11 @@ mod tests {
     #[test]
     fn a_configuration_keeps_all_but_its_layers() {
         let config = r#"{ "os":"linux", "rootfs": {"type":"layers","diff_ids":["a"]} }"#;
-        assert_eq!(with_layers(config, json!(["a"])).unwrap(), config);
+        assert_eq!(config_with_layers(config, json!(["a"])).unwrap(), config);
         let changed: Value =
-            serde_json::from_str(&with_layers(config, json!(["b"])).unwrap()).unwrap();
+            serde_json::from_str(&config_with_layers(config, json!(["b"])).unwrap()).unwrap();
         assert_eq!(changed["os"], "linux");
         assert_eq!(changed["rootfs"]["diff_ids"], json!(["b"]));
-        assert!(with_layers("[]", json!(["b"])).is_err());
+        assert!(config_with_layers("[]", json!(["b"])).is_err());
     }
 }

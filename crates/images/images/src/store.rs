@@ -22,7 +22,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::ImageName;
 
 use crate::StoredImage;
-use crate::reference::{ReferenceMeaning, parse_wanted};
+use crate::reference::{ParsedReference, parse_reference};
 
 /// The image records and layer directories of one data directory.
 #[derive(Debug)]
@@ -34,8 +34,8 @@ pub(crate) struct DiskStore {
     /// Serializes changes to the records, from reading them to writing them.
     changes: Mutex<()>,
     /// Lets only one task fetch a given layer. The others then find it in the store.
-    layer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    next: AtomicU64,
+    layer_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    next_id: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -55,21 +55,21 @@ const FORMAT: u64 = 1;
 impl DiskStore {
     /// Opens or creates the store, and discards everything that no record names.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
-        Self::open_for(data_dir, Vec::new)
+        Self::open_with_recovery(data_dir, Vec::new)
     }
 
     /// Like [`Self::open`]. If the records are lost, the layers that `in_use` returns are kept, so
     /// that existing containers keep their files while the images are fetched again.
-    pub(crate) fn open_for(
+    pub(crate) fn open_with_recovery(
         data_dir: &Path,
         in_use: impl FnOnce() -> Vec<String>,
     ) -> Result<Self, RuntimeError> {
         for name in [LAYERS_DIR, INGEST_DIR, TRASH_DIR] {
             let path = data_dir.join(name);
-            make_dir(&path).map_err(io_failed("make the image store", &path))?;
+            create_dir(&path).map_err(io_failed("make the image store", &path))?;
         }
         let links = data_dir.join(LAYERS_DIR).join(LINKS_DIR);
-        make_dir(&links).map_err(io_failed("make the image store", &links))?;
+        create_dir(&links).map_err(io_failed("make the image store", &links))?;
         let path = data_dir.join(DATABASE);
         let database = localdb::open(&path).map_err(|error| {
             refused("open the image records", format!("{}: {error}", path.display()))
@@ -85,10 +85,10 @@ impl DiskStore {
             database: Mutex::new(Some(database)),
             known: Mutex::new(known),
             changes: Mutex::new(()),
-            layer_turns: Mutex::new(BTreeMap::new()),
-            next: AtomicU64::new(0),
+            layer_locks: Mutex::new(BTreeMap::new()),
+            next_id: AtomicU64::new(0),
         };
-        store.sweep_unrecorded()?;
+        store.discard_unrecorded()?;
         Ok(store)
     }
 
@@ -99,9 +99,9 @@ impl DiskStore {
     /// Finds an image by name, `name@digest`, ID or ID prefix.
     pub(crate) fn find(&self, text: &str) -> Result<Option<StoredImage>, RuntimeError> {
         let known = self.known();
-        Ok(match parse_wanted(text)? {
-            ReferenceMeaning::Name(name) => known.by_name(&name),
-            ReferenceMeaning::IdOrName { id_prefix, name } => {
+        Ok(match parse_reference(text)? {
+            ParsedReference::Name(name) => known.by_name(&name),
+            ParsedReference::IdOrName { id_prefix, name } => {
                 // A whole ID is what it says, whatever else is called so.
                 let whole = known.images.get(&id_prefix).cloned();
                 match whole.or_else(|| name.and_then(|name| known.by_name(&name))) {
@@ -133,7 +133,7 @@ impl DiskStore {
     /// images.
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
         self.sync_files()?;
-        let _change = self.change();
+        let _change = self.lock_changes();
         let mut known = self.known();
         let mut changed = vec![known.merge(image)];
         let id = changed[0].id.clone();
@@ -166,13 +166,13 @@ impl DiskStore {
         force: bool,
         in_use: impl Fn(&str) -> Option<String>,
     ) -> Result<Vec<String>, RuntimeError> {
-        let _change = self.change();
+        let _change = self.lock_changes();
         let missing =
             || RuntimeError::ImageMissing { reference: text.to_owned(), detail: String::new() };
         let mut image = self.find(text)?.ok_or_else(missing)?;
-        let by_name = match parse_wanted(text)? {
-            ReferenceMeaning::Name(name) => Some(name),
-            ReferenceMeaning::IdOrName { name, .. } => {
+        let by_name = match parse_reference(text)? {
+            ParsedReference::Name(name) => Some(name),
+            ParsedReference::IdOrName { name, .. } => {
                 name.filter(|name| name.tagged().is_some_and(|t| image.references.contains(&t)))
             }
         };
@@ -211,7 +211,7 @@ impl DiskStore {
 
     /// Removes a fully qualified tag from the image with this ID, and keeps the image.
     pub(crate) fn untag(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
-        let _change = self.change();
+        let _change = self.lock_changes();
         let mut known = self.known();
         let Some(mut image) = known.images.get(id).cloned() else { return Ok(()) };
         image.references.retain(|name| name != tag);
@@ -222,10 +222,10 @@ impl DiskStore {
 
     /// Moves the layers that neither an image nor `held` names to the trash, and returns whether
     /// there were any. Nobody may add unrecorded layers meanwhile.
-    pub(crate) fn sweep(&self, held: &BTreeSet<String>) -> Result<bool, RuntimeError> {
-        let _change = self.change();
+    pub(crate) fn trash_unused(&self, held: &BTreeSet<String>) -> Result<bool, RuntimeError> {
+        let _change = self.lock_changes();
         let mut known = self.known();
-        self.sweep_manifests(known.images.values());
+        self.remove_unused_manifests(known.images.values());
         let live: BTreeSet<&String> =
             known.images.values().flat_map(|image| &image.layers).chain(held).collect();
         let dead: Vec<String> =
@@ -248,24 +248,24 @@ impl DiskStore {
     pub(crate) fn empty_trash(&self) {
         let Ok(entries) = fs::read_dir(self.data_dir.join(TRASH_DIR)) else { return };
         for entry in entries.flatten() {
-            remove_any(&entry.path());
+            remove_or_warn(&entry.path());
         }
     }
 
     /// Moves a directory into the trash, or deletes it when that fails.
     pub(crate) fn discard(&self, path: &Path) {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}-{}-{number}", std::process::id(), clock::now_ms());
         if fs::rename(path, self.data_dir.join(TRASH_DIR).join(name)).is_err() {
-            remove_any(path);
+            remove_or_warn(path);
         }
     }
 
     /// Creates a new temporary directory. The next start deletes it.
     pub(crate) fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", clock::now_ms()));
-        make_dir(&path).map_err(io_failed("make room for a layer", &path))?;
+        create_dir(&path).map_err(io_failed("make room for a layer", &path))?;
         Ok(path)
     }
 
@@ -286,7 +286,7 @@ impl DiskStore {
         Ok(())
     }
 
-    fn sweep_unrecorded(&self) -> Result<(), RuntimeError> {
+    fn discard_unrecorded(&self) -> Result<(), RuntimeError> {
         let mut known = self.known();
         known.layers.retain(|id, _| self.layer_dir(id).exists());
         for name in [INGEST_DIR, TRASH_DIR] {
@@ -304,12 +304,12 @@ impl DiskStore {
             }
         }
         for id in known.layers.keys() {
-            self.make_link(id).map_err(io_failed("link a layer", &dir))?;
+            self.create_link(id).map_err(io_failed("link a layer", &dir))?;
         }
         Ok(())
     }
 
-    fn make_link(&self, name: &str) -> io::Result<()> {
+    fn create_link(&self, name: &str) -> io::Result<()> {
         let target = format!("../{}/{FILES_DIR}", dir_name(name));
         match symlink(target, self.link_path(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
@@ -330,7 +330,7 @@ impl DiskStore {
         self.layers_dir().join(LINKS_DIR).join(short_name(name))
     }
 
-    fn change(&self) -> MutexGuard<'_, ()> {
+    fn lock_changes(&self) -> MutexGuard<'_, ()> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -381,7 +381,7 @@ impl StoredImage {
             let gone = tagged.as_ref() == Some(reference)
                 || pinned.is_some() && reference.starts_with(&format!("{}:", name.repository()));
             if gone {
-                lines.push(format!("Untagged: {}", familiar(reference)));
+                lines.push(format!("Untagged: {}", familiar_name(reference)));
             }
             !gone
         });
@@ -391,7 +391,7 @@ impl StoredImage {
             self.digests.retain(|digest| {
                 let gone = digest.starts_with(&pin);
                 if gone {
-                    lines.push(format!("Untagged: {}", familiar(digest)));
+                    lines.push(format!("Untagged: {}", familiar_name(digest)));
                 }
                 !gone
             });
@@ -400,13 +400,13 @@ impl StoredImage {
 
     fn untag_all(&mut self, lines: &mut Vec<String>) {
         for name in self.references.drain(..).chain(self.digests.drain(..)) {
-            lines.push(format!("Untagged: {}", familiar(&name)));
+            lines.push(format!("Untagged: {}", familiar_name(&name)));
         }
     }
 }
 
 /// Shortens a name as Docker prints it, without `docker.io/` and `library/`.
-pub(crate) fn familiar(name: &str) -> &str {
+pub(crate) fn familiar_name(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_prefix("library/").unwrap_or(name)
 }
@@ -487,15 +487,15 @@ fn short_name(layer: &str) -> &str {
     &dir_name(layer)[..20]
 }
 
-fn make_dir(path: &Path) -> io::Result<()> {
-    make_dir_mode(path, 0o700)
+fn create_dir(path: &Path) -> io::Result<()> {
+    create_dir_with_mode(path, 0o700)
 }
 
-fn make_dir_mode(path: &Path, mode: u32) -> io::Result<()> {
+fn create_dir_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
-fn remove_any(path: &Path) {
+fn remove_or_warn(path: &Path) {
     if let Err(error) = safefs::remove(path) {
         tracing::warn!(path = %path.display(), %error, "could not delete");
     }

@@ -14,7 +14,7 @@ use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use registry::ImageConfig;
 use registry::ManifestChain;
 use registry::digest_of;
-use registry::parse_name;
+use registry::parse_image_name;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -22,9 +22,9 @@ use crate::ImageStore;
 use crate::StoredImage;
 use crate::chunks::ChunkReader;
 use crate::chunks::feed;
-use crate::chunks::pieces;
-use crate::gc::{keep_layers, sweep_later};
-use crate::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
+use crate::chunks::stream_from_writer;
+use crate::gc::{pause_gc, request_gc};
+use crate::store::layers::{LayerPosition, SharedGcGuard, StoredLayer, layer_positions};
 
 /// Describes an image to another node, without its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,26 +64,32 @@ impl ImageOffer {
         })
     }
 
-    fn config(&self) -> Result<ImageConfig, RuntimeError> {
+    fn validate(&self) -> Result<ImageConfig, RuntimeError> {
         let actual = digest_of(self.config_json.as_bytes());
         if actual != self.id {
-            return Err(refused(TAKE, format!("{} has content {actual}", self.id)));
+            return Err(refused(RECEIVE_STEP, format!("{} has content {actual}", self.id)));
         }
         let config = ImageConfig::parse(self.config_json.as_bytes())?;
         // A manifest would pass as the configuration of an image without layers, and its hash, the
         // registry's digest, as that image's ID.
         let document = serde_json::from_str::<serde_json::Value>(&self.config_json);
         if !document.is_ok_and(|document| document["rootfs"].is_object()) {
-            return Err(refused(TAKE, format!("{} is not an image configuration", self.id)));
+            return Err(refused(
+                RECEIVE_STEP,
+                format!("{} is not an image configuration", self.id),
+            ));
         }
         if let Some(pinned) = self.digests.iter().find(|pinned| !self.proves(pinned)) {
-            return Err(refused(TAKE, format!("no manifest shows that {pinned} is this image")));
+            return Err(refused(
+                RECEIVE_STEP,
+                format!("no manifest shows that {pinned} is this image"),
+            ));
         }
         if config.rootfs.diff_ids.len() != self.layers.len() {
-            return Err(refused(TAKE, "offer and configuration differ in layers"));
+            return Err(refused(RECEIVE_STEP, "offer and configuration differ in layers"));
         }
         let mut names = self.references.iter().chain(&self.digests);
-        names.try_for_each(|name| parse_name(name).map(drop))?;
+        names.try_for_each(|name| parse_image_name(name).map(drop))?;
         Ok(config)
     }
 }
@@ -96,8 +102,8 @@ impl ImageStore {
         reference: &'a str,
     ) -> BoxFuture<'a, Result<ImageOffer, RuntimeError>> {
         Box::pin(async move {
-            let kept = keep_layers(&self.inner).await;
-            let (image, store) = (self.inner.image(reference)?, Arc::clone(&self.inner.store));
+            let kept = pause_gc(&self.inner).await;
+            let (image, store) = (self.inner.image(reference)?, Arc::clone(&self.inner.disk));
             let step = "describe the image";
             blocking(step, move || {
                 let _kept = kept;
@@ -121,9 +127,9 @@ impl ImageStore {
         reference: &'a str,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let kept = keep_layers(&self.inner).await;
+            let kept = pause_gc(&self.inner).await;
             let image = self.inner.image(reference)?;
-            let store = Arc::clone(&self.inner.store);
+            let store = Arc::clone(&self.inner.disk);
             let step = "verify the image";
             blocking(step, move || {
                 let _kept = kept;
@@ -148,14 +154,14 @@ impl ImageStore {
         index: usize,
     ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
         Box::pin(async move {
-            let kept = keep_layers(&self.inner).await;
+            let kept = pause_gc(&self.inner).await;
             let missing = || invalid("layer", format!("{image} has no layer {index}"));
             let stored = self.inner.image(image)?;
             let diff_ids = ImageConfig::parse(stored.config_json.as_bytes())?.rootfs.diff_ids;
             let layer = stored.layers.into_iter().zip(diff_ids).nth(index);
             let (name, diff_id) = layer.ok_or_else(missing)?;
-            let store = Arc::clone(&self.inner.store);
-            Ok(pieces(Box::new(move |out| {
+            let store = Arc::clone(&self.inner.disk);
+            Ok(stream_from_writer(Box::new(move |out| {
                 let _kept = kept;
                 // A receiver of an earlier release would accept a layer that differs.
                 if store.archive_of(&name)?.digest != diff_id {
@@ -168,16 +174,16 @@ impl ImageStore {
         })
     }
 
-    /// Returns the indexes of the layers that [`Self::take_image`] would fetch now.
+    /// Returns the indexes of the layers that [`Self::receive_image`] would fetch now.
     pub fn missing_layers(&self, offer: &ImageOffer) -> Result<Vec<usize>, RuntimeError> {
-        let places = places(&offer.config()?.rootfs.diff_ids);
-        let is_missing = |at: &usize| self.inner.store.find_layer(&places[*at]).is_none();
-        Ok((0..places.len()).filter(is_missing).collect())
+        let positions = layer_positions(&offer.validate()?.rootfs.diff_ids);
+        let is_missing = |at: &usize| self.inner.disk.find_layer(&positions[*at]).is_none();
+        Ok((0..positions.len()).filter(is_missing).collect())
     }
 
     /// Records the image under the offer's names. `fetch` returns what [`Self::send_layer`]
     /// produced on the other node. It is called only for missing layers, lowest first.
-    pub fn take_image<'a, F>(
+    pub fn receive_image<'a, F>(
         &'a self,
         offer: ImageOffer,
         mut fetch: impl FnMut(usize) -> F + Send + 'a,
@@ -185,20 +191,20 @@ impl ImageStore {
     where
         F: Future<Output = io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a,
     {
-        self.take_image_boxed(offer, Box::new(move |index| Box::pin(fetch(index))))
+        self.receive_image_boxed(offer, Box::new(move |index| Box::pin(fetch(index))))
     }
 
     /// This is not generic, so that it is compiled here and not in every caller's crate.
-    fn take_image_boxed<'a>(
+    fn receive_image_boxed<'a>(
         &'a self,
         offer: ImageOffer,
         mut fetch: FetchLayer<'a>,
     ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>> {
         Box::pin(async move {
-            let (config, store) = (offer.config()?, Arc::clone(&self.inner.store));
-            let held: SweepGuard = Arc::new(keep_layers(&self.inner).await);
+            let (config, store) = (offer.validate()?, Arc::clone(&self.inner.disk));
+            let held: SharedGcGuard = Arc::new(pause_gc(&self.inner).await);
             // Due when the guard goes, however this ends.
-            sweep_later(&self.inner);
+            request_gc(&self.inner);
             // Only missing layers are checked, since those that the store has are never fetched.
             let missing = self.missing_layers(&offer)?;
             let diff_ids = &config.rootfs.diff_ids;
@@ -209,18 +215,19 @@ impl ImageStore {
                      save and load it, which gives it a new ID",
                     diff_ids[*at]
                 );
-                return Err(refused(TAKE, problem));
+                return Err(refused(RECEIVE_STEP, problem));
             }
             let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
-            store.check_room(sizes.fold(0, u64::saturating_add))?;
+            store.check_disk_space(sizes.fold(0, u64::saturating_add))?;
             let mut layers = Vec::new();
-            for (at, place) in places(&config.rootfs.diff_ids).into_iter().enumerate() {
-                let _turn = store.layer_turn(&place).await;
-                let layer = match store.find_layer(&place) {
+            for (at, position) in layer_positions(&config.rootfs.diff_ids).into_iter().enumerate() {
+                let _turn = store.lock_layer(&position).await;
+                let layer = match store.find_layer(&position) {
                     Some(layer) => layer,
                     None => {
-                        let archive = fetch(at).await.map_err(|error| failed(TAKE, &error))?;
-                        self.take_layer(archive, place, &layers, &held).await?
+                        let archive =
+                            fetch(at).await.map_err(|error| failed(RECEIVE_STEP, &error))?;
+                        self.receive_layer(archive, position, &layers, &held).await?
                     }
                 };
                 layers.push(layer.name);
@@ -243,30 +250,30 @@ impl ImageStore {
                 config_json: offer.config_json,
                 layers,
             };
-            blocking(TAKE, move || {
+            blocking(RECEIVE_STEP, move || {
                 let _held = held;
                 let added = store.add_image(image)?;
                 manifests.iter().for_each(|chain| store.save_manifests(chain));
-                Ok(added.record())
+                Ok(added.to_record())
             })
             .await
         })
     }
 
-    async fn take_layer(
+    async fn receive_layer(
         &self,
         archive: BoxStream<io::Result<Bytes>>,
-        place: LayerPosition,
+        position: LayerPosition,
         below: &[String],
-        held: &SweepGuard,
+        held: &SharedGcGuard,
     ) -> Result<StoredLayer, RuntimeError> {
-        let (store, held) = (Arc::clone(&self.inner.store), Arc::clone(held));
+        let (store, held) = (Arc::clone(&self.inner.disk), Arc::clone(held));
         let below = below.to_vec();
-        let (sender, receiver) = mpsc::channel(PIECES_MAX);
-        let kept = blocking(TAKE, move || {
-            let loose = store.unpack(&place, &mut ChunkReader::new(receiver), || Ok(()))?;
-            let alone = store.keep_alone(&place, loose.hold(held))?;
-            alone.or_else(|loose| store.keep_on(&place, loose, &below))
+        let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+        let kept = blocking(RECEIVE_STEP, move || {
+            let staged = store.unpack(&position, &mut ChunkReader::new(receiver), || Ok(()))?;
+            let alone = store.store_if_independent(&position, staged.hold(held))?;
+            alone.or_else(|staged| store.store_on(&position, staged, &below))
         });
         tokio::join!(feed(archive, sender), kept).1
     }
@@ -279,7 +286,7 @@ impl ImageStore {
     ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
         Box::pin(async move {
             let image = self.inner.image(image)?;
-            let store = Arc::clone(&self.inner.store);
+            let store = Arc::clone(&self.inner.disk);
             blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
         })
     }
@@ -294,12 +301,12 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
         Box::pin(async move {
-            let store = &self.inner.store;
+            let store = &self.inner.disk;
             let digest = pinned.split_once('@').map_or("", |(_, digest)| digest);
             if store.manifests_of(pinned).is_some_and(|chain| chain.proves(digest, id)) {
                 return Ok(true);
             }
-            let chain = self.inner.registry.manifests(pinned, auth).await?;
+            let chain = self.inner.registry.fetch_manifests(pinned, auth).await?;
             store.save_manifests(&chain);
             Ok(chain.proves(digest, id))
         })
@@ -315,7 +322,7 @@ impl ImageStore {
         Box::pin(async move {
             let id = id.to_owned();
             let tag = tag.to_owned();
-            let store = Arc::clone(&self.inner.store);
+            let store = Arc::clone(&self.inner.disk);
             blocking("untag the image", move || store.untag(&id, &tag)).await
         })
     }
@@ -328,8 +335,8 @@ impl ImageStore {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let plain = || invalid("image", format!("`{pinned}` has no digest"));
-            let pinned = parse_name(pinned)?.pinned().ok_or_else(plain)?;
-            let (found, store) = (self.inner.image(image)?, Arc::clone(&self.inner.store));
+            let pinned = parse_image_name(pinned)?.pinned().ok_or_else(plain)?;
+            let (found, store) = (self.inner.image(image)?, Arc::clone(&self.inner.disk));
             if found.digests.contains(&pinned) {
                 return Ok(());
             }
@@ -340,7 +347,7 @@ impl ImageStore {
     }
 }
 
-const TAKE: &str = "take the image from another node";
+const RECEIVE_STEP: &str = "take the image from another node";
 
 /// How many received chunks may wait to be unpacked.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;

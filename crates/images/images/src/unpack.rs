@@ -23,13 +23,13 @@ use safefs::{Root, resolve};
 
 use crate::compression::decompress;
 use crate::digest::HashingReader;
-use crate::files::{
-    Attributes, find_at, is_allowed, is_dir, kind, link_target, make_plain_dir, remove,
-    set_modified,
+use crate::disk_space::SpaceBudget;
+use crate::metadata::{
+    FileMetadata, create_implicit_dir, find_at, is_allowed_xattr, is_dir, kind, link_target,
+    remove, set_modified,
 };
-use crate::outline::{OUTLINE, Outline, Outlined};
-use crate::room::Room;
-use crate::tar::{Entry, Kind, Source, Tape};
+use crate::outline::{OUTLINE_FILE, OutlineWriter, OutliningReader};
+use crate::tar::{EntryKind, TarEntry, TarReader, TarSource};
 
 /// Result of unpacking a layer.
 #[derive(Debug)]
@@ -38,30 +38,30 @@ pub(crate) struct UnpackedLayer {
     pub(crate) diff_id: String,
     /// The total size of its files.
     pub(crate) bytes: u64,
-    pub(crate) needs: Needs,
+    pub(crate) needs: LowerDependencies,
 }
 
 /// What a layer needs from the layers below it. A layer that needs nothing is valid on top of any
 /// other.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Needs {
+pub(crate) struct LowerDependencies {
     /// Directories that hold something of the layer, but that it does not describe.
-    pub(crate) parents: BTreeSet<PathBuf>,
+    pub(crate) implicit_dirs: BTreeSet<PathBuf>,
     /// The paths that this layer removes from lower layers.
-    pub(crate) removed: BTreeSet<PathBuf>,
+    pub(crate) whiteouts: BTreeSet<PathBuf>,
     /// The directories whose contents in lower layers it hides.
-    pub(crate) emptied: BTreeSet<PathBuf>,
+    pub(crate) opaque_dirs: BTreeSet<PathBuf>,
     /// Names for files that it does not hold, with their turn and the file's name.
     pub(crate) links: BTreeMap<PathBuf, (u64, PathBuf)>,
 }
 
-impl Needs {
+impl LowerDependencies {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     fn count(&self) -> usize {
-        self.parents.len() + self.removed.len() + self.emptied.len() + self.links.len()
+        self.implicit_dirs.len() + self.whiteouts.len() + self.opaque_dirs.len() + self.links.len()
     }
 }
 
@@ -71,33 +71,33 @@ pub(crate) fn unpack_layer(archive: impl Read, dest: &Path) -> io::Result<Unpack
 }
 
 /// Like [`unpack_layer`], but also writes the archive's outline next to `dest`.
-pub(crate) fn unpack_outlined(archive: impl Read, dest: &Path) -> io::Result<UnpackedLayer> {
-    unpack(archive, dest, &mut File::create(dest.with_file_name(OUTLINE))?)
+pub(crate) fn unpack_with_outline(archive: impl Read, dest: &Path) -> io::Result<UnpackedLayer> {
+    unpack(archive, dest, &mut File::create(dest.with_file_name(OUTLINE_FILE))?)
 }
 
 fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Result<UnpackedLayer> {
-    let outline = RefCell::new(Outline::new(outline)?);
-    let mut plain = HashingReader::new(Outlined(decompress(archive)?, &outline));
+    let outline = RefCell::new(OutlineWriter::new(outline)?);
+    let mut plain = HashingReader::new(OutliningReader(decompress(archive)?, &outline));
     let mut unpacker = Unpacker {
-        layer: Layer(Root::open(dest)?),
+        layer: LayerDir(Root::open(dest)?),
         parent: None,
         dir_times: BTreeMap::new(),
-        needs: Needs::default(),
+        needs: LowerDependencies::default(),
         bytes: 0,
         entries: 0,
         path_bytes: 0,
-        room: Room::new(dest),
+        space: SpaceBudget::new(dest),
     };
-    let mut tape = Tape::new(&mut plain);
-    while let Some(entry) = tape.next()? {
+    let mut reader = TarReader::new(&mut plain);
+    while let Some(entry) = reader.next()? {
         let path = PathBuf::from(OsString::from_vec(entry.path.clone()));
         if entry.stored > 0
-            && tape.content_position(&entry).is_some()
+            && reader.content_position(&entry).is_some()
             && let Ok(path) = clean_path(&path)
         {
             outline.borrow_mut().file(&path, entry.stored)?;
         }
-        unpacker.add(&entry, &path, &mut tape).map_err(|error| {
+        unpacker.add(&entry, &path, &mut reader).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 EntryError { path: safefs::abbreviate(&path, SHOWN_BYTES_MAX), error },
@@ -122,18 +122,18 @@ struct EntryError {
 }
 
 /// A layer's directory. Its methods take paths without symlinks.
-pub(crate) struct Layer(pub(crate) Root);
+pub(crate) struct LayerDir(pub(crate) Root);
 
-impl Layer {
+impl LayerDir {
     /// Opens a directory without following a symlink.
     pub(crate) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
-        self.0.open_plain(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+        self.0.open_no_symlinks(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
     /// Finds the entry at `path`. Returns `None` if it is missing, or if one of its parents is not
     /// a directory.
     pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, libc::stat)>> {
-        match self.0.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+        match self.0.open_no_symlinks(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => {
                 let stat = nix::sys::stat::fstat(&fd)?;
                 Ok(Some((fd, stat)))
@@ -154,51 +154,61 @@ impl Layer {
 
     /// Creates a hard link to `target`.
     pub(crate) fn link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-        let target_name = target.file_name().ok_or_else(|| bad("a link to the root"))?;
+        let target_name = target.file_name().ok_or_else(|| invalid_data("a link to the root"))?;
         let from = self.open_dir(target.parent().unwrap_or(Path::new("")))?;
         Ok(linkat(&from, target_name, parent, name, AtFlags::empty())?)
     }
 }
 
 struct Unpacker {
-    layer: Layer,
+    layer: LayerDir,
     /// The directory of the last entry, as written and without links: most entries follow one of
     /// the same directory.
     parent: Option<(PathBuf, PathBuf, OwnedFd)>,
     /// These are set last, because creating files in a directory changes its time.
     dir_times: BTreeMap<PathBuf, TimeSpec>,
-    needs: Needs,
+    needs: LowerDependencies,
     bytes: u64,
     entries: u64,
     /// Total length of the paths in `dir_times` and `needs`.
     path_bytes: usize,
-    room: Room,
+    space: SpaceBudget,
 }
 
 impl Unpacker {
-    fn add<R: Source>(&mut self, entry: &Entry, path: &Path, tape: &mut Tape<R>) -> io::Result<()> {
+    fn add<R: TarSource>(
+        &mut self,
+        entry: &TarEntry,
+        path: &Path,
+        reader: &mut TarReader<R>,
+    ) -> io::Result<()> {
         self.entries += 1;
         self.bytes = self.bytes.saturating_add(entry.stored);
-        if self.entries > ENTRIES_MAX || self.bytes > BYTES_MAX || self.needs.count() > NEEDS_MAX {
-            return Err(bad(format!("more than {ENTRIES_MAX} entries or {BYTES_MAX} bytes")));
+        if self.entries > ENTRIES_MAX
+            || self.bytes > BYTES_MAX
+            || self.needs.count() > DEPENDENCIES_MAX
+        {
+            return Err(invalid_data(format!(
+                "more than {ENTRIES_MAX} entries or {BYTES_MAX} bytes"
+            )));
         }
-        self.room.take(entry.stored)?;
+        self.space.reserve(entry.stored)?;
         let path = clean_path(path)?;
         // The root's own attributes are the container's, not the image's.
         let Some(name) = path.file_name() else { return Ok(()) };
         let directory = path.parent().unwrap_or(Path::new(""));
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
             self.count_path(&path)?;
-            return self.remove_below(directory, hidden);
+            return self.add_whiteout(directory, hidden);
         }
-        if entry.kind == Kind::Char && entry.device == (0, 0) {
+        if entry.kind == EntryKind::Char && entry.device == (0, 0) {
             // How overlayfs marks it, in an archive of its own directory.
             self.count_path(&path)?;
-            self.needs.removed.insert(path);
+            self.needs.whiteouts.insert(path);
             return Ok(());
         }
         let (written, directory, parent) = self.open_parent(directory)?;
-        let result = self.make(entry, &directory.join(name), &parent, name, tape);
+        let result = self.create_entry(entry, &directory.join(name), &parent, name, reader);
         self.parent = Some((written, directory, parent));
         result
     }
@@ -209,7 +219,7 @@ impl Unpacker {
         self.path_bytes += path.as_os_str().len();
         if self.path_bytes > PATHS_BYTES_MAX {
             let limit = PATHS_BYTES_MAX >> 20;
-            return Err(bad(format!(
+            return Err(invalid_data(format!(
                 "the layer's directory paths exceed the limit of {limit} MiB"
             )));
         }
@@ -217,13 +227,13 @@ impl Unpacker {
     }
 
     /// `hidden` is what follows `.wh.` in the entry's name.
-    fn remove_below(&mut self, directory: &Path, hidden: &[u8]) -> io::Result<()> {
+    fn add_whiteout(&mut self, directory: &Path, hidden: &[u8]) -> io::Result<()> {
         match hidden {
-            b".wh..opq" => drop(self.needs.emptied.insert(directory.to_owned())),
-            b"" | b"." | b".." => return Err(bad("a mark that removes no name")),
+            b".wh..opq" => drop(self.needs.opaque_dirs.insert(directory.to_owned())),
+            b"" | b"." | b".." => return Err(invalid_data("a mark that removes no name")),
             // Notes of an old union filesystem to itself.
             _ if hidden.starts_with(b".wh.") => {}
-            _ => drop(self.needs.removed.insert(directory.join(OsStr::from_bytes(hidden)))),
+            _ => drop(self.needs.whiteouts.insert(directory.join(OsStr::from_bytes(hidden)))),
         }
         Ok(())
     }
@@ -247,9 +257,9 @@ impl Unpacker {
                     if found.is_some() {
                         remove(&parent, name)?;
                     }
-                    make_plain_dir(&parent, name)?;
+                    create_implicit_dir(&parent, name)?;
                     self.count_path(&walked)?;
-                    self.needs.parents.insert(walked.clone());
+                    self.needs.implicit_dirs.insert(walked.clone());
                     self.layer.open_dir(&walked)?
                 }
             };
@@ -257,35 +267,35 @@ impl Unpacker {
         Ok((written.to_owned(), directory, parent))
     }
 
-    fn make<R: Source>(
+    fn create_entry<R: TarSource>(
         &mut self,
-        entry: &Entry,
+        entry: &TarEntry,
         path: &Path,
         parent: &OwnedFd,
         name: &OsStr,
-        tape: &mut Tape<R>,
+        reader: &mut TarReader<R>,
     ) -> io::Result<()> {
         self.needs.links.remove(path);
-        let stays = entry.kind == Kind::Directory
+        let stays = entry.kind == EntryKind::Directory
             && find_at(parent, name)?.is_some_and(|(_, stat)| is_dir(&stat));
         if !stays {
             remove(parent, name)?;
         }
-        if entry.kind == Kind::Link {
+        if entry.kind == EntryKind::HardLink {
             return self.link(entry, path, parent, name);
         }
-        if entry.kind == Kind::Directory {
+        if entry.kind == EntryKind::Directory {
             self.count_path(path)?;
-            self.needs.parents.remove(path);
+            self.needs.implicit_dirs.remove(path);
             self.dir_times.insert(path.to_owned(), modified(entry));
         }
-        attributes(entry).write(&create(entry, parent, name, tape)?)
+        attributes(entry).write(&create(entry, parent, name, reader)?)
     }
 
     /// Creates a hard link to the target itself, even if that is a symlink.
     fn link(
         &mut self,
-        entry: &Entry,
+        entry: &TarEntry,
         path: &Path,
         parent: &OwnedFd,
         name: &OsStr,
@@ -293,7 +303,8 @@ impl Unpacker {
         let target = clean_path(Path::new(OsStr::from_bytes(&entry.target)))?;
         let directory = target.parent().unwrap_or(Path::new(""));
         let directory = resolve(directory, |path| self.layer.link_at(path))?;
-        let target = directory.join(target.file_name().ok_or_else(|| bad("a link to the root"))?);
+        let target =
+            directory.join(target.file_name().ok_or_else(|| invalid_data("a link to the root"))?);
         // A directory that is here only for what is in it may be a link further down.
         if self.layer.find(&target)?.is_some_and(|(_, stat)| !is_dir(&stat)) {
             return self.layer.link(&target, parent, name);
@@ -315,10 +326,10 @@ impl Unpacker {
                 set_modified(&parent, path.file_name().unwrap_or_default(), time)?;
             }
         }
-        let parents = std::mem::take(&mut self.needs.parents);
+        let parents = std::mem::take(&mut self.needs.implicit_dirs);
         for path in parents {
             if is_dir_now(&path)? {
-                self.needs.parents.insert(path);
+                self.needs.implicit_dirs.insert(path);
             }
         }
         Ok(())
@@ -334,7 +345,7 @@ pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
             Component::RootDir | Component::CurDir => {}
             Component::ParentDir | Component::Prefix(_) => {
                 let path = safefs::abbreviate(path, SHOWN_BYTES_MAX);
-                return Err(bad(format!("path {path} leads out of the layer")));
+                return Err(invalid_data(format!("path {path} leads out of the layer")));
             }
         }
     }
@@ -343,44 +354,46 @@ pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates an entry with its content, and returns its descriptor. The caller creates hard links.
-pub(crate) fn create<R: Source>(
-    entry: &Entry,
+pub(crate) fn create<R: TarSource>(
+    entry: &TarEntry,
     parent: &OwnedFd,
     name: &OsStr,
-    tape: &mut Tape<R>,
+    reader: &mut TarReader<R>,
 ) -> io::Result<OwnedFd> {
     let device = makedev(entry.device.0.into(), entry.device.1.into());
     match entry.kind {
-        Kind::File => {
+        EntryKind::File => {
             let mut file = safefs::create_file(parent, name)?;
-            tape.write_content(entry, &mut file)?;
+            reader.write_content(entry, &mut file)?;
             Ok(file.into())
         }
-        Kind::Directory => safefs::create_dir(parent, name),
-        Kind::Symlink => safefs::create_symlink(parent, name, OsStr::from_bytes(&entry.target)),
-        Kind::Char => safefs::create_node(parent, name, SFlag::S_IFCHR, device),
-        Kind::Block => safefs::create_node(parent, name, SFlag::S_IFBLK, device),
-        Kind::Fifo => safefs::create_node(parent, name, SFlag::S_IFIFO, 0),
-        Kind::Link => Err(bad("a hard link has no content")),
+        EntryKind::Directory => safefs::create_dir(parent, name),
+        EntryKind::Symlink => {
+            safefs::create_symlink(parent, name, OsStr::from_bytes(&entry.target))
+        }
+        EntryKind::Char => safefs::create_node(parent, name, SFlag::S_IFCHR, device),
+        EntryKind::Block => safefs::create_node(parent, name, SFlag::S_IFBLK, device),
+        EntryKind::Fifo => safefs::create_node(parent, name, SFlag::S_IFIFO, 0),
+        EntryKind::HardLink => Err(invalid_data("a hard link has no content")),
     }
 }
 
-pub(crate) fn attributes(entry: &Entry) -> Attributes {
-    let allowed = entry.attributes.iter().filter(|(name, _)| is_allowed(name));
-    Attributes {
+pub(crate) fn attributes(entry: &TarEntry) -> FileMetadata {
+    let allowed = entry.attributes.iter().filter(|(name, _)| is_allowed_xattr(name));
+    FileMetadata {
         uid: entry.uid,
         gid: entry.gid,
         mode: entry.mode,
         modified: modified(entry),
-        extended: allowed.cloned().collect(),
+        xattrs: allowed.cloned().collect(),
     }
 }
 
-pub(crate) fn modified(entry: &Entry) -> TimeSpec {
+pub(crate) fn modified(entry: &TarEntry) -> TimeSpec {
     TimeSpec::new(entry.modified.seconds, entry.modified.nanoseconds.into())
 }
 
-pub(crate) fn bad(problem: impl Into<String>) -> io::Error {
+pub(crate) fn invalid_data(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
 
@@ -389,7 +402,7 @@ const ENTRIES_MAX: u64 = 4_000_000;
 const BYTES_MAX: u64 = 256 * 1024 * 1024 * 1024;
 
 /// Each dependency stays in memory until the layer is applied.
-const NEEDS_MAX: usize = 1_000_000;
+const DEPENDENCIES_MAX: usize = 1_000_000;
 
 /// For paths that are kept in memory: enough for two million directories with typical names.
 pub(crate) const PATHS_BYTES_MAX: usize = 256 << 20;

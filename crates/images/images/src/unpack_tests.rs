@@ -7,7 +7,7 @@ use registry::digest_of;
 use tar::{EntryType, Header};
 
 use super::*;
-use crate::settle::settle;
+use crate::apply::apply_layer;
 
 struct Archive(tar::Builder<Vec<u8>>);
 
@@ -66,7 +66,7 @@ fn unpack(archive: &[u8]) -> (tempfile::TempDir, io::Result<UnpackedLayer>) {
 }
 
 #[test]
-fn contents_owners_modes_times_and_links_arrive() {
+fn contents_owners_modes_times_and_links_are_restored() {
     let archive = Archive::new()
         .entry(EntryType::Directory, "d", 0o751, b"")
         .entry(EntryType::Regular, "d/f", 0o4755, b"hello")
@@ -90,7 +90,7 @@ fn contents_owners_modes_times_and_links_arrive() {
 }
 
 #[test]
-fn marks_are_written_only_where_they_hide_something() {
+fn whiteouts_are_written_only_where_they_hide_something() {
     let (below, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for name in ["d", "o"] {
         std::fs::create_dir(below.path().join(name)).unwrap();
@@ -104,7 +104,7 @@ fn marks_are_written_only_where_they_hide_something() {
         .bytes();
     let needs = unpack_layer(archive.as_slice(), dir.path()).unwrap().needs;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-    settle(dir.path(), needs, &[below.path().to_owned()]).unwrap();
+    apply_layer(dir.path(), needs, &[below.path().to_owned()]).unwrap();
     let gone = dir.path().join("d/gone").symlink_metadata().unwrap();
     assert!(gone.file_type().is_char_device());
     assert_eq!(gone.rdev(), 0);
@@ -115,7 +115,7 @@ fn marks_are_written_only_where_they_hide_something() {
 }
 
 #[test]
-fn attributes_arrive_but_for_overlays_own() {
+fn xattrs_are_restored_except_those_of_overlayfs() {
     let archive = Archive::new()
         .xattrs(&[
             ("SCHILY.xattr.security.capability", b"\x01\0\0\x02\0\x20\0\0\0\0\0\0\0\0\0\0\0\0\0\0"),
@@ -131,7 +131,7 @@ fn attributes_arrive_but_for_overlays_own() {
 }
 
 /// Compresses `plain` with the program `name`.
-fn by_program(name: &str, plain: &[u8]) -> Vec<u8> {
+fn compress_with(name: &str, plain: &[u8]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("plain");
     std::fs::write(&path, plain).unwrap();
@@ -154,8 +154,8 @@ fn compression_is_recognised() {
         gzip(&plain),
         [gzip(first), gzip(second)].concat(),
         zstd::encode_all(plain.as_slice(), 1).unwrap(),
-        by_program("xz", &plain),
-        by_program("bzip2", &plain),
+        compress_with("xz", &plain),
+        compress_with("bzip2", &plain),
     ] {
         let (dir, result) = unpack(&archive);
         assert_eq!(result.unwrap().diff_id, digest_of(&plain));
@@ -164,7 +164,7 @@ fn compression_is_recognised() {
 }
 
 #[test]
-fn nothing_leaves_the_layer() {
+fn nothing_is_written_outside_the_layer() {
     let outside = tempfile::tempdir().unwrap();
     let secret = outside.path().join("secret");
     std::fs::write(&secret, "untouched").unwrap();
@@ -222,7 +222,7 @@ fn nothing_leaves_the_layer() {
     for (name, layer) in cases {
         let (dir, result) = unpack(&layer.bytes());
         if let Ok(unpacked) = result {
-            let _ = settle(dir.path(), unpacked.needs, &[]);
+            let _ = apply_layer(dir.path(), unpacked.needs, &[]);
         }
         assert_eq!(std::fs::read_to_string(&secret).unwrap(), "untouched", "{name}");
         assert_eq!(std::fs::metadata(&secret).unwrap().nlink(), 1, "{name}");
@@ -247,7 +247,7 @@ fn later_entries_replace_earlier_ones() {
 }
 
 #[test]
-fn a_cut_archive_is_refused() {
+fn a_truncated_archive_is_rejected() {
     let archive = Archive::new().entry(EntryType::Regular, "f", 0o644, &[7; 4096]).bytes();
     assert!(unpack(&archive[..2000]).1.is_err());
 }
@@ -281,7 +281,8 @@ fn deep_directories_are_merged_through_a_symlink_with_a_small_stack() {
     std::os::unix::fs::symlink("real", below.path().join("link")).unwrap();
     let deep = "d/".repeat(300);
     let (dir, result) = unpack(&files_at(&[format!("link/{deep}a"), format!("real/{deep}b")]));
-    let work = || settle(dir.path(), result.unwrap().needs, &[below.path().to_owned()]).unwrap();
+    let work =
+        || apply_layer(dir.path(), result.unwrap().needs, &[below.path().to_owned()]).unwrap();
     std::thread::scope(|scope| {
         std::thread::Builder::new().stack_size(128 << 10).spawn_scoped(scope, work).unwrap();
     });

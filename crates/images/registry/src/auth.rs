@@ -15,14 +15,14 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
-use crate::redirect::{self, Follow, SendError};
-use crate::retry::{AskError, retry_after};
-use crate::transport::{Line, Way, is_wrong_way, read};
+use crate::redirect::{self, RedirectPolicy, SendError};
+use crate::retry::{RequestError, retry_after};
+use crate::transport::{Connection, Transport, is_wrong_transport, read_body};
 
 /// The registry to log in to, and the scopes to request.
 #[derive(Clone, Copy)]
-pub(crate) struct Registry<'a> {
-    pub(crate) line: &'a Line,
+pub(crate) struct LoginTarget<'a> {
+    pub(crate) connection: &'a Connection,
     /// The requested scopes, separated by spaces. Empty if the login is only being checked.
     pub(crate) scopes: &'a str,
 }
@@ -42,7 +42,7 @@ impl std::fmt::Debug for ClientAuth {
 }
 
 impl ClientAuth {
-    pub(crate) fn sign(&self, request: RequestBuilder) -> RequestBuilder {
+    pub(crate) fn apply(&self, request: RequestBuilder) -> RequestBuilder {
         match self {
             Self::Anonymous => request,
             Self::Basic(name, password) => request.basic_auth(name, Some(password)),
@@ -56,13 +56,13 @@ impl ClientAuth {
 pub(crate) struct Login {
     pub(crate) auth: ClientAuth,
     /// `None` if the credentials do not expire.
-    pub(crate) lasts: Option<Duration>,
+    pub(crate) lifetime: Option<Duration>,
 }
 
 #[derive(Debug)]
 pub(crate) enum LoginError {
     /// Worth retrying, after the delay that the server asked for, if any.
-    Later {
+    Temporary {
         error: RuntimeError,
         after: Option<Duration>,
     },
@@ -73,25 +73,25 @@ pub(crate) enum LoginError {
 
 /// The authentication that a server requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AuthDemand {
-    Nothing,
+pub(crate) enum AuthScheme {
+    Anonymous,
     Password,
-    Token(Challenge),
+    Token(BearerChallenge),
 }
 
-impl AuthDemand {
+impl AuthScheme {
     /// Picks one of the schemes that a server offers, in one header or several. Like Docker, it
     /// prefers a token (`distribution/registry/client/auth`).
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let all = headers.get_all(WWW_AUTHENTICATE);
-        let mut asked = Self::Nothing;
+        let mut scheme = Self::Anonymous;
         for header in all.iter().filter_map(|header| header.to_str().ok()) {
-            match Challenge::parse(header) {
+            match BearerChallenge::parse(header) {
                 Some(challenge) => return Self::Token(challenge),
-                None => asked = Self::Password,
+                None => scheme = Self::Password,
             }
         }
-        asked
+        scheme
     }
 
     /// The scopes that a rejected token lacks. Other challenges are no guide: GHCR puts a
@@ -106,28 +106,34 @@ impl AuthDemand {
 
 /// Connects with the first transport that works, and returns the authentication that the registry
 /// requires.
-pub(crate) async fn open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), LoginError> {
-    let late = |_| LoginError::Later {
+pub(crate) async fn connect(
+    host: &str,
+    transports: &[Transport],
+) -> Result<(Connection, AuthScheme), LoginError> {
+    let late = |_| LoginError::Temporary {
         error: refused("log in to the registry", format!("{host} does not answer in time")),
         after: None,
     };
-    tokio::time::timeout(LOGIN_LIMIT, first_open(host, ways)).await.map_err(late)?
+    tokio::time::timeout(LOGIN_TIMEOUT, try_transports(host, transports)).await.map_err(late)?
 }
 
-async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), LoginError> {
+async fn try_transports(
+    host: &str,
+    transports: &[Transport],
+) -> Result<(Connection, AuthScheme), LoginError> {
     let mut first = None;
-    for way in ways {
-        let line = Line::new(host, *way).map_err(LoginError::Final)?;
-        let registry = Registry { line: &line, scopes: "" };
-        let error = match line.get(line.url("/v2/"), &ClientAuth::Anonymous).await {
-            Ok(answer) if ways.len() > 1 && is_wrong_way(*way, &answer) => {
+    for transport in transports {
+        let connection = Connection::new(host, *transport).map_err(LoginError::Final)?;
+        let registry = LoginTarget { connection: &connection, scopes: "" };
+        let error = match connection.get(connection.url("/v2/"), &ClientAuth::Anonymous).await {
+            Ok(response) if transports.len() > 1 && is_wrong_transport(*transport, &response) => {
                 LoginError::Final(failed(&registry, "does not speak HTTP without TLS"))
             }
-            Ok(answer) => {
-                let asked = asked(&registry, &answer)?;
-                return Ok((line, asked));
+            Ok(response) => {
+                let scheme = required_scheme(&registry, &response)?;
+                return Ok((connection, scheme));
             }
-            Err(error) => broken(&registry, &error),
+            Err(error) => request_failed(&registry, &error),
         };
         // What the way says that should have been the right one.
         first.get_or_insert(error);
@@ -135,76 +141,79 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
     Err(first.expect("there is a way to every registry"))
 }
 
-fn asked(registry: &Registry<'_>, answer: &Response) -> Result<AuthDemand, LoginError> {
+fn required_scheme(
+    registry: &LoginTarget<'_>,
+    response: &Response,
+) -> Result<AuthScheme, LoginError> {
     // Another server must not choose where the user's password goes.
-    if !registry.line.is_own(answer.url()) {
-        return Ok(AuthDemand::Nothing);
+    if !registry.connection.is_same_origin(response.url()) {
+        return Ok(AuthScheme::Anonymous);
     }
-    let asked = AuthDemand::of(answer.headers());
-    if asked == AuthDemand::Nothing {
-        check_status(registry, answer, "it")?;
+    let scheme = AuthScheme::from_headers(response.headers());
+    if scheme == AuthScheme::Anonymous {
+        check_status(registry, response, "it")?;
     }
-    Ok(asked)
+    Ok(scheme)
 }
 
 /// Gets the credentials that the registry requires, from its token server if it has one.
 pub(crate) async fn log_in(
-    registry: &Registry<'_>,
-    asked: AuthDemand,
+    registry: &LoginTarget<'_>,
+    scheme: AuthScheme,
     credentials: Option<&RegistryAuth>,
 ) -> Result<Login, LoginError> {
-    match tokio::time::timeout(LOGIN_LIMIT, exchange(registry, asked, credentials)).await {
+    match tokio::time::timeout(LOGIN_TIMEOUT, exchange(registry, scheme, credentials)).await {
         Ok(result) => result,
         Err(_) => {
             let error = failed(registry, "does not answer in time");
-            Err(LoginError::Later { error, after: None })
+            Err(LoginError::Temporary { error, after: None })
         }
     }
 }
 
 /// Checks that the registry accepts the credentials. Logging in alone does not always show that.
-pub(crate) async fn check(
+pub(crate) async fn check_credentials(
     host: &str,
-    ways: &[Way],
+    transports: &[Transport],
     credentials: &RegistryAuth,
 ) -> Result<(), LoginError> {
-    let (line, asked) = open(host, ways).await?;
-    let registry = Registry { line: &line, scopes: "" };
-    let login = log_in(&registry, asked, Some(credentials)).await?;
-    let answer = line.get(line.url("/v2/"), &login.auth).await;
-    let answer = answer.map_err(|error| broken(&registry, &error))?;
-    match answer.status() {
-        status if !status.is_success() && !line.is_own(answer.url()) => {
-            let other = redirect::origin_of(answer.url());
+    let (connection, scheme) = connect(host, transports).await?;
+    let registry = LoginTarget { connection: &connection, scopes: "" };
+    let login = log_in(&registry, scheme, Some(credentials)).await?;
+    let response = connection.get(connection.url("/v2/"), &login.auth).await;
+    let response = response.map_err(|error| request_failed(&registry, &error))?;
+    match response.status() {
+        status if !status.is_success() && !connection.is_same_origin(response.url()) => {
+            let other = redirect::origin_of(response.url());
             let words = format!("redirects to {other}, which says {status}; log in there instead");
             Err(LoginError::Final(failed(&registry, &words)))
         }
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
             Err(LoginError::Denied(format!("it says {status}")))
         }
-        _ => check_status(&registry, &answer, "the login"),
+        _ => check_status(&registry, &response, "the login"),
     }
 }
 
-fn failed(registry: &Registry<'_>, problem: &str) -> RuntimeError {
-    refused("log in to the registry", format!("{} {problem}", registry.line.host))
+fn failed(registry: &LoginTarget<'_>, problem: &str) -> RuntimeError {
+    refused("log in to the registry", format!("{} {problem}", registry.connection.host))
 }
 
 async fn exchange(
-    registry: &Registry<'_>,
-    asked: AuthDemand,
+    registry: &LoginTarget<'_>,
+    scheme: AuthScheme,
     credentials: Option<&RegistryAuth>,
 ) -> Result<Login, LoginError> {
-    let lasting = |auth| Ok(Login { auth, lasts: None });
-    let challenge = match (asked, credentials) {
+    let lasting = |auth| Ok(Login { auth, lifetime: None });
+    let challenge = match (scheme, credentials) {
         (_, Some(RegistryAuth::RegistryToken(token))) => {
             return lasting(ClientAuth::Bearer(token.clone()));
         }
-        (AuthDemand::Token(challenge), _) => challenge,
-        (AuthDemand::Password, Some(RegistryAuth::Password { username, password })) => {
+        (AuthScheme::Token(challenge), _) => challenge,
+        (AuthScheme::Password, Some(RegistryAuth::Password { username, password })) => {
             return lasting(ClientAuth::Basic(username.clone(), password.clone()));
         }
-        (AuthDemand::Password, Some(RegistryAuth::IdentityToken(_))) => {
+        (AuthScheme::Password, Some(RegistryAuth::IdentityToken(_))) => {
             return Err(LoginError::Final(failed(
                 registry,
                 "takes no identity tokens; log in with a name and a password",
@@ -212,42 +221,45 @@ async fn exchange(
         }
         _ => return lasting(ClientAuth::Anonymous),
     };
-    let answer = request_token(registry, &challenge, credentials).await?;
-    let status = answer.status();
+    let response = request_token(registry, &challenge, credentials).await?;
+    let status = response.status();
     let is_identity = matches!(credentials, Some(RegistryAuth::IdentityToken(_)));
     if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) && !is_identity {
         // GitLab explains here that an account with 2FA needs an access token.
-        let words = match AskError::check(answer).await {
-            Err(AskError::Refused { words, .. }) => words,
+        let words = match RequestError::check(response).await {
+            Err(RequestError::Refused { words, .. }) => words,
             _ => String::new(),
         };
         return Err(LoginError::Denied(format!("its token server says {status}{words}")));
     }
     let what = if is_identity { "the identity token" } else { "the request for a token" };
-    check_status(registry, &answer, what)?;
+    check_status(registry, &response, what)?;
     // What is cut off does not parse.
-    let body = read(answer, ANSWER_BYTES_MAX).await;
-    let body = body.map_err(|error| broken(registry, &error.into()))?;
-    let tokens: Tokens = serde_json::from_slice(&body).map_err(|_| {
+    let body = read_body(response, RESPONSE_BYTES_MAX).await;
+    let body = body.map_err(|error| request_failed(registry, &error.into()))?;
+    let tokens: TokenResponse = serde_json::from_slice(&body).map_err(|_| {
         LoginError::Final(failed(registry, "answers with something else than a token"))
     })?;
     tokens.login().ok_or_else(|| LoginError::Final(failed(registry, "answers without a token")))
 }
 
 async fn request_token(
-    registry: &Registry<'_>,
-    challenge: &Challenge,
+    registry: &LoginTarget<'_>,
+    challenge: &BearerChallenge,
     credentials: Option<&RegistryAuth>,
 ) -> Result<Response, LoginError> {
-    let line = registry.line;
+    let connection = registry.connection;
     let refuse = |words| LoginError::Final(failed(registry, words));
-    let realm = line.url("/").join(&challenge.realm);
+    let realm = connection.url("/").join(&challenge.realm);
     let mut realm = realm.map_err(|_| refuse("names a token server whose URL is invalid"))?;
-    if credentials.is_some() && line.way == Way::Checked && realm.scheme() != "https" {
+    if credentials.is_some()
+        && connection.transport == Transport::VerifiedTls
+        && realm.scheme() != "https"
+    {
         return Err(refuse("names a token server without TLS; nothing was sent to it"));
     }
     let sent = if let Some(RegistryAuth::IdentityToken(identity)) = credentials {
-        let form = form(&[
+        let form = encode_form(&[
             ("grant_type", "refresh_token"),
             ("service", &challenge.service),
             ("client_id", "shoal"),
@@ -255,10 +267,10 @@ async fn request_token(
             ("refresh_token", identity),
         ]);
         let post = |hop: Url| {
-            let request = line.client.post(hop).body(form.clone());
+            let request = connection.client.post(hop).body(form.clone());
             request.header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         };
-        redirect::send(realm, Follow::SameOrigin, post).await
+        redirect::send(realm, RedirectPolicy::SameOrigin, post).await
     } else {
         let mut fields = vec![("service", challenge.service.as_str())];
         fields.retain(|(_, service)| !service.is_empty());
@@ -267,18 +279,18 @@ async fn request_token(
         let origin = realm.origin();
         let get = |hop: Url| match credentials {
             Some(RegistryAuth::Password { username, password }) if hop.origin() == origin => {
-                line.client.get(hop).basic_auth(username, Some(password))
+                connection.client.get(hop).basic_auth(username, Some(password))
             }
-            _ => line.client.get(hop),
+            _ => connection.client.get(hop),
         };
-        redirect::send(realm, line.follow(), get).await
+        redirect::send(realm, connection.redirect_policy(), get).await
     };
-    sent.map_err(|error| broken(registry, &error))
+    sent.map_err(|error| request_failed(registry, &error))
 }
 
-fn broken(registry: &Registry<'_>, error: &SendError) -> LoginError {
+fn request_failed(registry: &LoginTarget<'_>, error: &SendError) -> LoginError {
     let words = base::chain(error).to_string();
-    if registry.line.way == Way::Checked {
+    if registry.connection.transport == Transport::VerifiedTls {
         // What TLS says to an answer that is none of its own.
         if words.contains("InvalidContentType") {
             return LoginError::Final(failed(
@@ -287,7 +299,7 @@ fn broken(registry: &Registry<'_>, error: &SendError) -> LoginError {
             ));
         }
         if words.contains("invalid peer certificate") {
-            let host = &registry.line.host;
+            let host = &registry.connection.host;
             let hint = format!(
                 "shows a certificate that is not taken ({words}); the authority's belongs into \
                  /etc/docker/certs.d/{host}/ca.crt on this node, or among the system's"
@@ -297,12 +309,16 @@ fn broken(registry: &Registry<'_>, error: &SendError) -> LoginError {
     }
     let is_final = error.is_final();
     let error = failed(registry, &format!("cannot be asked: {words}"));
-    if is_final { LoginError::Final(error) } else { LoginError::Later { error, after: None } }
+    if is_final { LoginError::Final(error) } else { LoginError::Temporary { error, after: None } }
 }
 
 /// Treats an overloaded server as a temporary failure, with the delay that it asks for.
-fn check_status(registry: &Registry<'_>, answer: &Response, what: &str) -> Result<(), LoginError> {
-    let status = answer.status();
+fn check_status(
+    registry: &LoginTarget<'_>,
+    response: &Response,
+    what: &str,
+) -> Result<(), LoginError> {
+    let status = response.status();
     if status.is_success() {
         return Ok(());
     }
@@ -310,14 +326,14 @@ fn check_status(registry: &Registry<'_>, answer: &Response, what: &str) -> Resul
         || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
     if is_temporary {
         let error = failed(registry, &format!("is not ready ({status})"));
-        return Err(LoginError::Later { error, after: retry_after(answer) });
+        return Err(LoginError::Temporary { error, after: retry_after(response) });
     }
     let words = format!("does not take {what} ({status}); log in again");
     Err(LoginError::Final(failed(registry, &words)))
 }
 
 #[derive(Deserialize)]
-struct Tokens {
+struct TokenResponse {
     access_token: Option<String>,
     /// The older name.
     token: Option<String>,
@@ -326,27 +342,27 @@ struct Tokens {
     expires_in: serde_json::Value,
 }
 
-impl Tokens {
+impl TokenResponse {
     fn login(self) -> Option<Login> {
         // Harbor sends both fields and leaves one of them empty.
         let mut tokens = [self.access_token, self.token].into_iter().flatten();
         let token = tokens.find(|token| !token.is_empty())?;
         let seconds = self.expires_in.as_f64().unwrap_or_default();
         let lasts = Duration::from_secs_f64(seconds.clamp(TOKEN_SECONDS_MIN, TOKEN_SECONDS_MAX));
-        Some(Login { auth: ClientAuth::Bearer(token), lasts: Some(lasts) })
+        Some(Login { auth: ClientAuth::Bearer(token), lifetime: Some(lasts) })
     }
 }
 
 /// `Bearer realm="…",service="…"`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Challenge {
+pub(crate) struct BearerChallenge {
     realm: String,
     service: String,
     pub(crate) scope: String,
     error: String,
 }
 
-impl Challenge {
+impl BearerChallenge {
     /// Finds the bearer challenge in a header. Commas separate both the schemes and their
     /// parameters.
     fn parse(header: &str) -> Option<Self> {
@@ -379,7 +395,7 @@ impl Challenge {
     }
 }
 
-fn form(fields: &[(&str, &str)]) -> String {
+fn encode_form(fields: &[(&str, &str)]) -> String {
     let pair = |(name, value): &(&str, &str)| format!("{name}={}", encode(value));
     fields.iter().map(pair).collect::<Vec<_>>().join("&")
 }
@@ -398,14 +414,14 @@ fn encode(text: &str) -> String {
 }
 
 /// Covers both requests of a login.
-const LOGIN_LIMIT: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The token specification's default and minimum. With less, every request would log in again.
 const TOKEN_SECONDS_MIN: f64 = 60.0;
 const TOKEN_SECONDS_MAX: f64 = 86_400.0;
 
 /// A token is a few kilobytes long.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -415,14 +431,19 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn challenges_are_understood() {
+    fn challenges_are_parsed() {
         let good = |realm: &str, service: &str| {
-            Some(Challenge { realm: realm.into(), service: service.into(), ..Challenge::default() })
+            Some(BearerChallenge {
+                realm: realm.into(),
+                service: service.into(),
+                ..BearerChallenge::default()
+            })
         };
         for (header, expected) in [
             (
                 "Bearer realm=\"https://a/t?x=1\",service=\"r, s\",scope=\"x\"",
-                good("https://a/t?x=1", "r, s").map(|rest| Challenge { scope: "x".into(), ..rest }),
+                good("https://a/t?x=1", "r, s")
+                    .map(|rest| BearerChallenge { scope: "x".into(), ..rest }),
             ),
             ("bearer service=r, realm=\"https://a\"", good("https://a", "r")),
             ("Bearer realm=\"unclosed", None),
@@ -433,9 +454,9 @@ pub(crate) mod tests {
             ("Negotiate, Bearer realm=\"https://a\"", good("https://a", "")),
             ("", None),
         ] {
-            assert_eq!(Challenge::parse(header), expected, "{header}");
+            assert_eq!(BearerChallenge::parse(header), expected, "{header}");
         }
-        assert_eq!(form(&[("a", "b c"), ("d", "é/~")]), "a=b%20c&d=%C3%A9%2F~");
+        assert_eq!(encode_form(&[("a", "b c"), ("d", "é/~")]), "a=b%20c&d=%C3%A9%2F~");
     }
 
     /// Serves the given responses in order, with `ADDRESS` replaced by the server's address.
@@ -445,25 +466,25 @@ pub(crate) mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let own = address.clone();
         let server = std::thread::spawn(move || {
-            let answer = |answer: String| {
+            let response = |response: String| {
                 let mut stream = listener.accept().unwrap().0;
-                let mut asked = Vec::new();
+                let mut scheme = Vec::new();
                 let mut buffer = [0; 4096];
                 loop {
                     let count = stream.read(&mut buffer).unwrap();
-                    asked.extend_from_slice(&buffer[..count]);
-                    let text = String::from_utf8_lossy(&asked).into_owned();
+                    scheme.extend_from_slice(&buffer[..count]);
+                    let text = String::from_utf8_lossy(&scheme).into_owned();
                     let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
                     let length = head.to_ascii_lowercase();
                     let length = length.split("content-length: ").nth(1);
                     let length = length.and_then(|l| l.lines().next()?.parse().ok());
                     if body.len() >= length.unwrap_or(0usize) {
-                        stream.write_all(answer.replace("ADDRESS", &own).as_bytes()).unwrap();
+                        stream.write_all(response.replace("ADDRESS", &own).as_bytes()).unwrap();
                         return text;
                     }
                 }
             };
-            answers.into_iter().map(answer).collect()
+            answers.into_iter().map(response).collect()
         });
         (address, server)
     }
@@ -487,13 +508,13 @@ pub(crate) mod tests {
         address: &str,
         credentials: Option<RegistryAuth>,
     ) -> Result<Login, LoginError> {
-        let (line, asked) = open(address, &[Way::Plain]).await?;
-        let registry = Registry { line: &line, scopes: "repository:team/app:pull" };
-        log_in(&registry, asked, credentials.as_ref()).await
+        let (connection, scheme) = connect(address, &[Transport::Plain]).await?;
+        let registry = LoginTarget { connection: &connection, scopes: "repository:team/app:pull" };
+        log_in(&registry, scheme, credentials.as_ref()).await
     }
 
     #[tokio::test]
-    async fn credentials_are_exchanged_for_a_token_that_ends() {
+    async fn credentials_are_exchanged_for_an_expiring_token() {
         let form = "grant_type=refresh_token&service=reg&client_id=shoal\
                     &scope=repository%3Ateam%2Fapp%3Apull&refresh_token=hush%20hush";
         let query = "GET /token?service=reg&scope=repository%3Ateam%2Fapp%3Apull HTTP/1.1";
@@ -508,12 +529,12 @@ pub(crate) mod tests {
                 http("200 OK", "", "{\"access_token\": \"short\", \"expires_in\": 300}"),
             ]);
             let login = try_login(&address, credentials).await.unwrap();
-            let lasts = Some(Duration::from_secs(300));
-            assert_eq!(login, Login { auth: ClientAuth::Bearer("short".into()), lasts });
-            let asked = server.join().unwrap();
-            assert!(asked[0].starts_with("GET /v2/ "), "{}", asked[0]);
-            assert!(!asked[0].contains("hush") && !asked[0].contains("Basic"), "{}", asked[0]);
-            assert!(asked[1].starts_with(begin) && asked[1].contains(part), "{}", asked[1]);
+            let lifetime = Some(Duration::from_secs(300));
+            assert_eq!(login, Login { auth: ClientAuth::Bearer("short".into()), lifetime });
+            let scheme = server.join().unwrap();
+            assert!(scheme[0].starts_with("GET /v2/ "), "{}", scheme[0]);
+            assert!(!scheme[0].contains("hush") && !scheme[0].contains("Basic"), "{}", scheme[0]);
+            assert!(scheme[1].starts_with(begin) && scheme[1].contains(part), "{}", scheme[1]);
         }
     }
 
@@ -530,13 +551,13 @@ pub(crate) mod tests {
         ] {
             let text =
                 format!(r#"{{"token": "", "access_token": "t", "expires_in": {expires_in}}}"#);
-            let login = serde_json::from_str::<Tokens>(&text).unwrap().login().unwrap();
-            assert_eq!(login.lasts, Some(Duration::from_secs(seconds)), "{expires_in}");
+            let login = serde_json::from_str::<TokenResponse>(&text).unwrap().login().unwrap();
+            assert_eq!(login.lifetime, Some(Duration::from_secs(seconds)), "{expires_in}");
         }
     }
 
     #[tokio::test]
-    async fn refusals_are_told_without_the_token() {
+    async fn errors_do_not_contain_the_token() {
         let denied = || http("401 Unauthorized", CHALLENGE, "");
         let elsewhere = "Location: http://127.0.0.1:1/\r\n";
         let basic = http("401 Unauthorized", "WWW-Authenticate: Basic realm=\"r\"\r\n", "");
@@ -558,7 +579,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn an_overloaded_server_is_no_refusal() {
+    async fn an_overloaded_server_is_a_temporary_failure() {
         let wait = "Retry-After: 7\r\n";
         for (status, headers, expected) in [
             ("429 Too Many Requests", wait, Some(7)),
@@ -570,7 +591,7 @@ pub(crate) mod tests {
             {
                 let (address, server) = serve(answers);
                 let result = try_login(&address, None).await;
-                let Err(LoginError::Later { after, .. }) = result else { panic!("{result:?}") };
+                let Err(LoginError::Temporary { after, .. }) = result else { panic!("{result:?}") };
                 assert_eq!(after, expected.map(Duration::from_secs), "{status}");
                 server.join().unwrap();
             }
@@ -591,14 +612,14 @@ pub(crate) mod tests {
             let _ = stream.read(&mut [0; 4096]).unwrap();
             stream.write_all(http("400 Bad Request", "", "").as_bytes()).unwrap();
         });
-        let result = open(&address, &[Way::Checked]).await;
+        let result = connect(&address, &[Transport::VerifiedTls]).await;
         server.join().unwrap();
         let Err(LoginError::Final(error)) = result else { panic!("{result:?}") };
         assert!(error.to_string().contains("insecure_registries"), "{error}");
     }
 
     #[tokio::test]
-    async fn of_several_ways_to_log_in_a_token_is_taken() {
+    async fn a_token_is_preferred_among_several_schemes() {
         let both = format!("WWW-Authenticate: Basic realm=\"r\"\r\n{CHALLENGE}");
         let token = http("200 OK", "", "{\"token\": \"one\"}");
         let (address, server) = serve(vec![http("401 Unauthorized", &both, ""), token]);
@@ -608,10 +629,10 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn what_wants_no_credentials_gets_none() {
+    async fn an_open_registry_gets_no_credentials() {
         let (address, server) = serve(vec![http("200 OK", "", "{}")]);
         let login = try_login(&address, identity()).await.unwrap();
-        assert_eq!(login, Login { auth: ClientAuth::Anonymous, lasts: None });
+        assert_eq!(login, Login { auth: ClientAuth::Anonymous, lifetime: None });
         server.join().unwrap();
     }
 }

@@ -1,6 +1,6 @@
 //! Fetches manifests and blobs from one repository of a registry.
 //!
-//! A [`Session`] keeps its login valid, retries temporary failures and resumes interrupted
+//! A [`RegistrySession`] keeps its login valid, retries temporary failures and resumes interrupted
 //! downloads. Logins and retries are bounded, so every request eventually succeeds or fails.
 
 mod auth;
@@ -23,19 +23,19 @@ use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::mpsc;
 use types::ImageName;
 
-use self::auth::{ForeignToken, Pass, Purpose};
+use self::auth::{ActiveLogin, RedirectToken, RequestPurpose};
 use crate::auth::LoginError;
 use crate::digest::digest_of;
 use crate::manifest::{
     Descriptor, Manifest, ManifestIndex, architecture, choose_platform, is_index,
 };
 use crate::proof::ManifestChain;
-use crate::retry::{AskError, pause};
-use crate::transport::{STALL_LIMIT, Way, read, ways};
+use crate::retry::{RequestError, retry_delay};
+use crate::transport::{STALL_TIMEOUT, Transport, read_body, transports_for};
 use crate::{DOCUMENT_BYTES_MAX, is_digest};
 
 /// A client for one repository.
-pub struct Session {
+pub struct RegistrySession {
     /// For example `index.docker.io` or `host:port`.
     host: String,
     repository: String,
@@ -48,19 +48,19 @@ pub struct Session {
     /// A tag or a digest.
     pub(crate) reference: String,
     credentials: Option<RegistryAuth>,
-    reach: Reach,
+    policy: TransportPolicy,
     pub(crate) retries: u32,
     /// The image's name as the user wrote it, for error messages.
-    pub(crate) text: String,
+    pub(crate) display_name: String,
     /// One logs in, the others wait for it.
-    pass: tokio::sync::Mutex<Option<Arc<Pass>>>,
-    foreign_token: std::sync::Mutex<Option<ForeignToken>>,
+    pass: tokio::sync::Mutex<Option<Arc<ActiveLogin>>>,
+    redirect_token: std::sync::Mutex<Option<RedirectToken>>,
     /// The number of requests whose login was accepted.
     served: AtomicU64,
 }
 
 /// Decides which transports may be used for the registry.
-enum Reach {
+enum TransportPolicy {
     /// A registry given by name. The list holds the insecure registries.
     Named(Vec<String>),
     /// A mirror with `https://`. The list holds the insecure registries.
@@ -69,7 +69,7 @@ enum Reach {
     Plain,
 }
 
-impl Session {
+impl RegistrySession {
     pub(crate) fn new(
         name: &ImageName,
         text: &str,
@@ -89,11 +89,11 @@ impl Session {
             step: "pull the image",
             reference,
             credentials,
-            reach: Reach::Named(insecure.to_vec()),
+            policy: TransportPolicy::Named(insecure.to_vec()),
             retries: RETRIES_MAX,
-            text: text.to_owned(),
+            display_name: text.to_owned(),
             pass: tokio::sync::Mutex::default(),
-            foreign_token: std::sync::Mutex::default(),
+            redirect_token: std::sync::Mutex::default(),
             served: AtomicU64::new(0),
         }
     }
@@ -106,12 +106,14 @@ impl Session {
         mirror: &str,
         insecure: &[String],
     ) -> Self {
-        let (host, reach) = match mirror.strip_prefix("http://") {
-            Some(host) => (host, Reach::Plain),
-            None => (mirror.trim_start_matches("https://"), Reach::Tls(insecure.to_vec())),
+        let (host, policy) = match mirror.strip_prefix("http://") {
+            Some(host) => (host, TransportPolicy::Plain),
+            None => {
+                (mirror.trim_start_matches("https://"), TransportPolicy::Tls(insecure.to_vec()))
+            }
         };
         let host = host.trim_end_matches('/').to_owned();
-        Self { host, reach, retries: 0, ..Self::new(name, text, None, &[]) }
+        Self { host, policy, retries: 0, ..Self::new(name, text, None, &[]) }
     }
 
     /// Returns the reference if it is a digest.
@@ -119,19 +121,19 @@ impl Session {
         Some(self.reference.as_str()).filter(|reference| is_digest(reference))
     }
 
-    async fn ways(&self) -> Vec<Way> {
-        match &self.reach {
-            Reach::Named(insecure) => ways(&self.host, insecure).await,
-            Reach::Plain => vec![Way::Plain],
-            Reach::Tls(insecure) => {
-                let mut ways = ways(&self.host, insecure).await;
-                ways.retain(|way| *way != Way::Plain);
+    async fn transports(&self) -> Vec<Transport> {
+        match &self.policy {
+            TransportPolicy::Named(insecure) => transports_for(&self.host, insecure).await,
+            TransportPolicy::Plain => vec![Transport::Plain],
+            TransportPolicy::Tls(insecure) => {
+                let mut ways = transports_for(&self.host, insecure).await;
+                ways.retain(|way| *way != Transport::Plain);
                 ways
             }
         }
     }
 
-    async fn insist<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
+    async fn retry_login<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
     where
         F: Future<Output = Result<T, LoginError>>,
     {
@@ -139,14 +141,14 @@ impl Session {
         loop {
             match attempt().await {
                 Ok(done) => return Ok(done),
-                Err(LoginError::Denied(words)) => return Err(self.denied(&words)),
-                Err(LoginError::Final(error)) => return Err(self.named(&error)),
-                Err(LoginError::Later { error, after }) => {
+                Err(LoginError::Denied(message)) => return Err(self.denied(&message)),
+                Err(LoginError::Final(error)) => return Err(self.with_image_name(&error)),
+                Err(LoginError::Temporary { error, after }) => {
                     failures += 1;
                     if failures > self.retries {
-                        return Err(self.named(&error));
+                        return Err(self.with_image_name(&error));
                     }
-                    tokio::time::sleep(pause(failures, after)).await;
+                    tokio::time::sleep(retry_delay(failures, after)).await;
                 }
             }
         }
@@ -156,16 +158,19 @@ impl Session {
     async fn get(
         &self,
         path: &str,
-        purpose: Purpose,
+        purpose: RequestPurpose,
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> Result<Response, AskError> {
-        self.send(&self.url(path).await?, purpose, |line, url| fill(line.client.get(url))).await
+    ) -> Result<Response, RequestError> {
+        self.send(&self.url(path).await?, purpose, |connection, url| {
+            fill(connection.client.get(url))
+        })
+        .await
     }
 
     /// The URL of a path below the repository. Its scheme is known only after the first contact.
-    async fn url(&self, path: &str) -> Result<Url, AskError> {
-        let pass = self.pass().await.map_err(AskError::Login)?;
-        Ok(pass.line.url(&format!("/v2/{}/{path}", self.repository)))
+    async fn url(&self, path: &str) -> Result<Url, RequestError> {
+        let pass = self.current_login().await.map_err(RequestError::Login)?;
+        Ok(pass.connection.url(&format!("/v2/{}/{path}", self.repository)))
     }
 
     /// Returns the manifest for this machine, the digest of the requested document, and the
@@ -189,7 +194,7 @@ impl Session {
                 let index: ManifestIndex = self.parse(&bytes)?;
                 let chosen = choose_platform(&index.manifests).ok_or_else(|| {
                     RuntimeError::ImageMissing {
-                        reference: self.text.clone(),
+                        reference: self.display_name.clone(),
                         detail: format!(": it has no variant for linux/{}", architecture()),
                     }
                 })?;
@@ -213,20 +218,21 @@ impl Session {
         let mut failures = 0;
         let bytes = loop {
             let ask = async {
-                let answer = self
-                    .get(&path, Purpose::Other, |request| request.header(ACCEPT, MANIFEST_TYPES));
-                let bytes = read(answer.await?, DOCUMENT_BYTES_MAX as usize).await;
-                bytes.map_err(AskError::broken)
+                let response = self.get(&path, RequestPurpose::Other, |request| {
+                    request.header(ACCEPT, MANIFEST_TYPES)
+                });
+                let bytes = read_body(response.await?, DOCUMENT_BYTES_MAX as usize).await;
+                bytes.map_err(RequestError::transport)
             };
-            let result = tokio::time::timeout(REQUEST_LIMIT, ask).await;
+            let result = tokio::time::timeout(REQUEST_TIMEOUT, ask).await;
             match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into())) {
                 Ok(bytes) => break bytes,
                 Err(error) => {
                     failures += 1;
                     if failures > self.retries || error.is_final() {
-                        return Err(self.explain(error));
+                        return Err(self.to_runtime_error(error));
                     }
-                    tokio::time::sleep(error.pause(failures)).await;
+                    tokio::time::sleep(error.retry_delay(failures)).await;
                 }
             }
         };
@@ -246,7 +252,7 @@ impl Session {
     }
 
     /// Downloads a small blob into memory and verifies its digest.
-    pub fn document<'a>(
+    pub fn fetch_document<'a>(
         &'a self,
         descriptor: &'a Descriptor,
     ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
@@ -282,7 +288,7 @@ impl Session {
         descriptor: &'a Descriptor,
         sender: mpsc::Sender<io::Result<Bytes>>,
         progress: &'a (dyn Fn(u64) + Sync),
-    ) -> BoxFuture<'a, Result<(), Download>> {
+    ) -> BoxFuture<'a, Result<(), DownloadError>> {
         Box::pin(async move {
             let mut offset = 0u64;
             let mut failures = 0u32;
@@ -290,12 +296,12 @@ impl Session {
                 let before = offset;
                 match self.download_once(descriptor, &sender, &mut offset, progress).await {
                     Ok(()) => return Ok(()),
-                    Err(Download::Broken(error)) => {
+                    Err(DownloadError::Broken(error)) => {
                         failures = if offset > before { 1 } else { failures + 1 };
                         if failures > self.retries || error.is_final() {
-                            return Err(Download::Failed(self.explain(error)));
+                            return Err(DownloadError::Failed(self.to_runtime_error(error)));
                         }
-                        tokio::time::sleep(error.pause(failures)).await;
+                        tokio::time::sleep(error.retry_delay(failures)).await;
                     }
                     Err(other) => return Err(other),
                 }
@@ -309,22 +315,23 @@ impl Session {
         sender: &mpsc::Sender<io::Result<Bytes>>,
         offset: &mut u64,
         progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), Download> {
+    ) -> Result<(), DownloadError> {
         let from = *offset;
         let path = format!("blobs/{}", descriptor.digest);
-        let ask = self.get(&path, Purpose::Blob, |request| match from {
+        let ask = self.get(&path, RequestPurpose::Blob, |request| match from {
             0 => request,
             from => request.header(RANGE, format!("bytes={from}-")),
         });
-        let answer = ask.await.map_err(Download::Broken)?;
+        let response = ask.await.map_err(DownloadError::Broken)?;
         // A registry without ranges sends everything again.
-        let mut skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
-        let mut stream = answer.bytes_stream();
+        let mut skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
+        let mut stream = response.bytes_stream();
         loop {
-            let next = tokio::time::timeout(STALL_LIMIT, stream.next()).await;
-            let late = |_| Download::Broken(io::Error::from(io::ErrorKind::TimedOut).into());
+            let next = tokio::time::timeout(STALL_TIMEOUT, stream.next()).await;
+            let late = |_| DownloadError::Broken(io::Error::from(io::ErrorKind::TimedOut).into());
             let Some(chunk) = next.map_err(late)? else { break };
-            let mut chunk = chunk.map_err(|error| Download::Broken(AskError::broken(error)))?;
+            let mut chunk =
+                chunk.map_err(|error| DownloadError::Broken(RequestError::transport(error)))?;
             let drop_now = skip.min(chunk.len() as u64);
             chunk.advance(drop_now as usize);
             skip -= drop_now;
@@ -333,21 +340,23 @@ impl Session {
             }
             let length = chunk.len() as u64;
             if sender.send(Ok(chunk)).await.is_err() {
-                return Err(Download::ReceiverGone);
+                return Err(DownloadError::ReceiverGone);
             }
             *offset += length;
             progress(*offset);
         }
         if descriptor.size > 0 && *offset < descriptor.size {
-            return Err(Download::Broken(io::Error::from(io::ErrorKind::UnexpectedEof).into()));
+            return Err(DownloadError::Broken(
+                io::Error::from(io::ErrorKind::UnexpectedEof).into(),
+            ));
         }
         Ok(())
     }
 
-    fn explain(&self, error: AskError) -> RuntimeError {
-        if error.is_missing() && self.step != upload::PUSH {
+    fn to_runtime_error(&self, error: RequestError) -> RuntimeError {
+        if error.is_missing() && self.step != upload::PUSH_STEP {
             return RuntimeError::ImageMissing {
-                reference: self.text.clone(),
+                reference: self.display_name.clone(),
                 detail: format!(": the registry {} does not have it", self.host),
             };
         }
@@ -355,44 +364,46 @@ impl Session {
             return self.denied(&base::chain(&error).to_string());
         }
         match error {
-            AskError::Login(error) => error,
-            error => refused(self.step, format!("{}: {}", self.text, base::chain(&error))),
+            RequestError::Login(error) => error,
+            error => refused(self.step, format!("{}: {}", self.display_name, base::chain(&error))),
         }
     }
 
     /// Adds the image's name to an error.
-    fn named(&self, error: &RuntimeError) -> RuntimeError {
-        refused(self.step, format!("{}: {}", self.text, base::chain(error)))
+    fn with_image_name(&self, error: &RuntimeError) -> RuntimeError {
+        refused(self.step, format!("{}: {}", self.display_name, base::chain(error)))
     }
 
-    fn denied(&self, words: &str) -> RuntimeError {
-        if self.step == upload::PUSH {
+    fn denied(&self, message: &str) -> RuntimeError {
+        if self.step == upload::PUSH_STEP {
             let hint = "push access denied, log in as a user who may write there";
-            return refused(self.step, format!("{}: {hint} ({words})", self.text));
+            return refused(self.step, format!("{}: {hint} ({message})", self.display_name));
         }
         RuntimeError::ImageMissing {
-            reference: self.text.clone(),
-            detail: format!(": access denied or it does not exist, log in first ({words})"),
+            reference: self.display_name.clone(),
+            detail: format!(": access denied or it does not exist, log in first ({message})"),
         }
     }
 }
 
 /// Why a download stopped early.
-pub enum Download {
+pub enum DownloadError {
     /// The connection or the registry failed, and a retry may help.
-    Broken(AskError),
+    Broken(RequestError),
     /// The retries are used up.
     Failed(RuntimeError),
     /// The receiver of the chunks was dropped.
     ReceiverGone,
 }
 
-impl From<Download> for RuntimeError {
-    fn from(download: Download) -> Self {
+impl From<DownloadError> for RuntimeError {
+    fn from(download: DownloadError) -> Self {
         match download {
-            Download::Failed(error) => error,
-            Download::Broken(error) => refused("pull the image", base::chain(&error).to_string()),
-            Download::ReceiverGone => refused("pull the image", "unpacking stopped"),
+            DownloadError::Failed(error) => error,
+            DownloadError::Broken(error) => {
+                refused("pull the image", base::chain(&error).to_string())
+            }
+            DownloadError::ReceiverGone => refused("pull the image", "unpacking stopped"),
         }
     }
 }
@@ -418,4 +429,4 @@ const NESTING_MAX: u32 = 3;
 /// How many attempts in a row may fail without making progress.
 const RETRIES_MAX: u32 = 5;
 
-const REQUEST_LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@ use ring::digest::SHA256;
 
 /// Returns the digest of `bytes` as `sha256:…`.
 pub fn digest_of(bytes: &[u8]) -> String {
-    digest_text(ring::digest::digest(&SHA256, bytes).as_ref())
+    format_digest(ring::digest::digest(&SHA256, bytes).as_ref())
 }
 
 /// Returns `true` for `sha256:` followed by 64 hexadecimal digits.
@@ -15,6 +15,6 @@ pub fn is_digest(text: &str) -> bool {
 }
 
 /// Formats a raw SHA-256 hash as `sha256:…`.
-pub fn digest_text(digest: &[u8]) -> String {
+pub fn format_digest(digest: &[u8]) -> String {
     format!("sha256:{}", hex::encode(digest))
 }

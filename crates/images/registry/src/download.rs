@@ -13,16 +13,17 @@ use interfaces::runtime_errors::{failed, invalid, refused};
 use reqwest::{Url, header};
 
 use crate::RegistryClient;
-use crate::redirect::{self, Follow};
-use crate::transport::{Line, Way};
+use crate::redirect::{self, RedirectPolicy};
+use crate::transport::{Connection, Transport};
 
 type Body = BoxStream<io::Result<Bytes>>;
 
 /// Returns an HTTP client for `server` that uses this node's CA certificates and proxies. It does
 /// not follow redirects, and the caller must set a timeout on each request.
 pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
-    let way = if server.scheme() == "http" { Way::Plain } else { Way::Checked };
-    Ok(Line::new(server.authority(), way)?.patient)
+    let transport =
+        if server.scheme() == "http" { Transport::Plain } else { Transport::VerifiedTls };
+    Ok(Connection::new(server.authority(), transport)?.upload_client)
 }
 
 impl RegistryClient {
@@ -40,8 +41,10 @@ impl RegistryClient {
     ) -> BoxFuture<'a, Result<(Body, Option<SystemTime>), RuntimeError>> {
         Box::pin(async move {
             let step = "download the file";
-            let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-            let url = Url::parse(&whole).map_err(|error| invalid("fromSrc", error.to_string()))?;
+            let with_scheme =
+                if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+            let url =
+                Url::parse(&with_scheme).map_err(|error| invalid("fromSrc", error.to_string()))?;
             if !matches!(url.scheme(), "http" | "https") {
                 return Err(invalid(
                     "fromSrc",
@@ -49,12 +52,12 @@ impl RegistryClient {
                 ));
             }
             let host = url.authority().rsplit('@').next().unwrap_or_default();
-            let (client, follow) = match Line::new(host, Way::Checked) {
+            let (client, follow) = match Connection::new(host, Transport::VerifiedTls) {
                 // Without CA certificates, a redirect to HTTPS could not be verified.
                 Err(_) if url.scheme() == "http" => {
-                    (Line::new(host, Way::Plain)?.client, Follow::SameOrigin)
+                    (Connection::new(host, Transport::Plain)?.client, RedirectPolicy::SameOrigin)
                 }
-                line => (line?.client, Follow::Anywhere),
+                line => (line?.client, RedirectPolicy::Anywhere),
             };
             let origin = url.origin();
             // reqwest turns credentials in the URL into a header. It is sent again after a
@@ -62,7 +65,7 @@ impl RegistryClient {
             let first = client.get(url.clone()).build();
             let first = first.map_err(|error| failed(step, &error.without_url()))?;
             let in_url =
-                first.headers().get(header::AUTHORIZATION).and_then(|one| one.to_str().ok());
+                first.headers().get(header::AUTHORIZATION).and_then(|item| item.to_str().ok());
             let authorization = authorization.or(in_url.map(str::to_owned));
             let url = first.url().clone();
             let get = |hop: Url| match &authorization {
@@ -71,15 +74,15 @@ impl RegistryClient {
                 }
                 _ => client.get(hop),
             };
-            let answer = redirect::send(url, follow, get).await;
-            let answer = answer.map_err(|error| failed(step, &error))?;
-            if !answer.status().is_success() {
-                return Err(refused(step, format!("the server answers {}", answer.status())));
+            let response = redirect::send(url, follow, get).await;
+            let response = response.map_err(|error| failed(step, &error))?;
+            if !response.status().is_success() {
+                return Err(refused(step, format!("the server answers {}", response.status())));
             }
-            let modified = answer.headers().get(header::LAST_MODIFIED);
+            let modified = response.headers().get(header::LAST_MODIFIED);
             let modified =
                 modified.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-            let body: Body = Box::pin(answer.bytes_stream().map_err(io::Error::other));
+            let body: Body = Box::pin(response.bytes_stream().map_err(io::Error::other));
             Ok((body, modified))
         })
     }

@@ -1,7 +1,7 @@
 //! An HTTP client for image registries, as the OCI distribution specification describes them.
 //!
 //! [`RegistryClient`] holds a node's registry settings and answers queries that need no local
-//! images. A [`Session`] talks to one repository: it logs in, retries, and transfers manifests and
+//! images. A [`RegistrySession`] talks to one repository: it logs in, retries, and transfers manifests and
 //! blobs. The crate also defines the documents that registries serve. It stores nothing; pulling
 //! and pushing whole images is the job of the `images` crate.
 
@@ -23,10 +23,10 @@ use interfaces::runtime::{RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::invalid;
 use types::ImageName;
 
-pub use crate::client::upload::{Content, PUSH};
-pub use crate::client::{CHUNKS_MAX, Download, Session, check_descriptor};
+pub use crate::client::upload::{BlobContent, PUSH_STEP};
+pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs};
-pub use crate::digest::{digest_of, digest_text, is_digest};
+pub use crate::digest::{digest_of, format_digest, is_digest};
 pub use crate::download::http_client;
 pub use crate::lookup::RemoteImage;
 pub use crate::proof::ManifestChain;
@@ -44,20 +44,27 @@ pub struct RegistryClient {
 impl RegistryClient {
     /// Opens a session with the repository of `name`. Errors call the image `text`.
     #[must_use]
-    pub fn session(&self, name: &ImageName, text: &str, auth: Option<RegistryAuth>) -> Session {
-        Session::new(name, text, auth, &self.insecure)
+    pub fn session(
+        &self,
+        name: &ImageName,
+        text: &str,
+        auth: Option<RegistryAuth>,
+    ) -> RegistrySession {
+        RegistrySession::new(name, text, auth, &self.insecure)
     }
 
     /// Opens a session with each mirror that may have the image, in the order to try them.
     #[must_use]
-    pub fn mirror_sessions(&self, name: &ImageName, text: &str) -> Vec<Session> {
+    pub fn mirror_sessions(&self, name: &ImageName, text: &str) -> Vec<RegistrySession> {
         let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
-        mirrors.map(|mirror| Session::mirrored(name, text, mirror, &self.insecure)).collect()
+        mirrors
+            .map(|mirror| RegistrySession::mirrored(name, text, mirror, &self.insecure))
+            .collect()
     }
 }
 
 /// Parses an image name and fills in its defaults.
-pub fn parse_name(text: &str) -> Result<ImageName, RuntimeError> {
+pub fn parse_image_name(text: &str) -> Result<ImageName, RuntimeError> {
     ImageName::parse(text)
         .map_err(|fault| invalid("image", format!("{}; {}", fault.message, fault.hint)))
 }

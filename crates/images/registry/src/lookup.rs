@@ -8,12 +8,12 @@ use interfaces::runtime_errors::refused;
 
 use crate::ImageConfig;
 use crate::RegistryClient;
-use crate::auth::{LoginError, check};
-use crate::client::Session;
+use crate::auth::{LoginError, check_credentials};
+use crate::client::RegistrySession;
 use crate::manifest::{Manifest, ManifestIndex, is_index};
-use crate::parse_name;
+use crate::parse_image_name;
 use crate::proof::ManifestChain;
-use crate::transport::ways;
+use crate::transport::transports_for;
 
 /// The descriptor and the platforms of an image in a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,29 +33,29 @@ impl RegistryClient {
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'a, Result<RemoteImage, RuntimeError>> {
         Box::pin(async move {
-            let name = parse_name(reference)?;
+            let name = parse_image_name(reference)?;
             for session in self.mirror_sessions(&name, reference) {
-                if let Ok(found) = ask(&session).await {
+                if let Ok(found) = describe(&session).await {
                     return Ok(found);
                 }
             }
             // Somebody waits, who can go on without.
             let mut session = self.session(&name, reference, auth);
             session.retries = 0;
-            ask(&session).await
+            describe(&session).await
         })
     }
 
     /// Returns the configuration of an image's variant for this machine.
-    pub fn config<'a>(
+    pub fn fetch_config<'a>(
         &'a self,
         reference: &'a str,
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
         Box::pin(async move {
-            let name = parse_name(reference)?;
-            let fetch = |session: Session| async move {
-                session.document(&session.manifest().await?.0.config).await
+            let name = parse_image_name(reference)?;
+            let fetch = |session: RegistrySession| async move {
+                session.fetch_document(&session.manifest().await?.0.config).await
             };
             for session in self.mirror_sessions(&name, reference) {
                 if let Ok(found) = fetch(session).await {
@@ -67,13 +67,13 @@ impl RegistryClient {
     }
 
     /// Returns the manifests that lead from a reference to its image for this machine.
-    pub fn manifests<'a>(
+    pub fn fetch_manifests<'a>(
         &'a self,
         reference: &'a str,
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'a, Result<ManifestChain, RuntimeError>> {
         Box::pin(async move {
-            let name = parse_name(reference)?;
+            let name = parse_image_name(reference)?;
             for session in self.mirror_sessions(&name, reference) {
                 if let Ok((_, _, chain)) = session.manifest().await {
                     return Ok(chain);
@@ -94,13 +94,14 @@ impl RegistryClient {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let host = api_host(registry);
-            let checked = check(host, &ways(host, &self.insecure).await, auth).await;
+            let checked =
+                check_credentials(host, &transports_for(host, &self.insecure).await, auth).await;
             checked.map_err(|error| login_failed(host, error))
         })
     }
 }
 
-async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
+async fn describe(session: &RegistrySession) -> Result<RemoteImage, RuntimeError> {
     let (bytes, digest) = session.manifest_bytes(&session.reference).await?;
     let size = bytes.len() as u64;
     let media_type = |value: serde_json::Value| {
@@ -113,7 +114,7 @@ async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
         all.map(|platform| (platform.architecture, platform.os)).collect()
     } else {
         let manifest: Manifest = session.parse(&bytes)?;
-        let config = ImageConfig::parse(&session.document(&manifest.config).await?)?;
+        let config = ImageConfig::parse(&session.fetch_document(&manifest.config).await?)?;
         vec![(config.architecture, config.os)]
     };
     Ok(RemoteImage { media_type, digest, size, platforms })
@@ -130,9 +131,9 @@ pub(crate) fn api_host(registry: &str) -> &str {
 
 pub(crate) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
     match error {
-        LoginError::Denied(words) => {
-            refused("log in to the registry", format!("{host}: unauthorized: {words}"))
+        LoginError::Denied(message) => {
+            refused("log in to the registry", format!("{host}: unauthorized: {message}"))
         }
-        LoginError::Later { error, .. } | LoginError::Final(error) => error,
+        LoginError::Temporary { error, .. } | LoginError::Final(error) => error,
     }
 }

@@ -78,7 +78,7 @@ fn choose<'a>(
             (None | Some(""), _) => Some(1),
             (Some(theirs), Some(ours)) if theirs == ours => Some(0),
             (Some(theirs), ours) => {
-                let (theirs, ours) = (level(theirs)?, level(ours.unwrap_or("v1"))?);
+                let (theirs, ours) = (variant_level(theirs)?, variant_level(ours.unwrap_or("v1"))?);
                 (theirs <= ours).then(|| 2 + ours - theirs)
             }
         }
@@ -88,7 +88,7 @@ fn choose<'a>(
 }
 
 /// Parses a variant such as `v7` into 7.
-fn level(variant: &str) -> Option<u32> {
+fn variant_level(variant: &str) -> Option<u32> {
     variant.strip_prefix('v')?.parse().ok()
 }
 

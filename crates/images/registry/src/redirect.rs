@@ -8,7 +8,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 /// Where a request may be redirected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Follow {
+pub(crate) enum RedirectPolicy {
     /// For content that is verified by its digest, and for insecure registries.
     Anywhere,
     /// Any server, but never from HTTPS to HTTP.
@@ -47,16 +47,17 @@ impl SendError {
 /// Sends the request that `build` creates for `url`, and again for the target of each redirect.
 pub(crate) async fn send(
     mut url: Url,
-    follow: Follow,
+    follow: RedirectPolicy,
     build: impl Fn(Url) -> RequestBuilder,
 ) -> Result<Response, SendError> {
     for _ in 0..=REDIRECTS_MAX {
         let (client, request) = build(url.clone()).build_split();
         let request = request?;
         let method = request.method().clone();
-        let answer = client.execute(request).await?;
-        let Some(next) = location(&answer).filter(|_| is_followed(&method, answer.status())) else {
-            return Ok(answer);
+        let response = client.execute(request).await?;
+        let Some(next) = location(&response).filter(|_| is_followed(&method, response.status()))
+        else {
+            return Ok(response);
         };
         check_hop(&url, &next, follow)?;
         url = next;
@@ -65,8 +66,8 @@ pub(crate) async fn send(
 }
 
 /// The response's `Location`, which may be relative.
-pub(crate) fn location(answer: &Response) -> Option<Url> {
-    answer.url().join(answer.headers().get(LOCATION)?.to_str().ok()?).ok()
+pub(crate) fn location(response: &Response) -> Option<Url> {
+    response.url().join(response.headers().get(LOCATION)?.to_str().ok()?).ok()
 }
 
 /// The scheme, host and port of a URL, for messages.
@@ -84,12 +85,12 @@ fn is_followed(method: &Method, status: StatusCode) -> bool {
     }
 }
 
-fn check_hop(from: &Url, to: &Url, follow: Follow) -> Result<(), SendError> {
+fn check_hop(from: &Url, to: &Url, follow: RedirectPolicy) -> Result<(), SendError> {
     match follow {
-        Follow::KeepTls if from.scheme() == "https" && to.scheme() != "https" => {
+        RedirectPolicy::KeepTls if from.scheme() == "https" && to.scheme() != "https" => {
             Err(SendError::Downgrade(origin_of(to)))
         }
-        Follow::SameOrigin if from.origin() != to.origin() => {
+        RedirectPolicy::SameOrigin if from.origin() != to.origin() => {
             Err(SendError::OtherOrigin(origin_of(to)))
         }
         _ => Ok(()),
@@ -107,12 +108,12 @@ mod tests {
     fn only_verified_content_is_followed_from_tls_to_plain_http() {
         let from = Url::parse("https://registry.test/v2/").unwrap();
         for (to, follow, is_allowed) in [
-            ("http://registry.test/v2/", Follow::Anywhere, true),
-            ("http://registry.test/v2/", Follow::KeepTls, false),
-            ("http://registry.test:443/v2/", Follow::SameOrigin, false),
-            ("https://storage.test/a", Follow::KeepTls, true),
-            ("https://registry.test:5000/a", Follow::SameOrigin, false),
-            ("https://registry.test:443/a", Follow::SameOrigin, true),
+            ("http://registry.test/v2/", RedirectPolicy::Anywhere, true),
+            ("http://registry.test/v2/", RedirectPolicy::KeepTls, false),
+            ("http://registry.test:443/v2/", RedirectPolicy::SameOrigin, false),
+            ("https://storage.test/a", RedirectPolicy::KeepTls, true),
+            ("https://registry.test:5000/a", RedirectPolicy::SameOrigin, false),
+            ("https://registry.test:443/a", RedirectPolicy::SameOrigin, true),
         ] {
             let hop = check_hop(&from, &Url::parse(to).unwrap(), follow);
             assert_eq!(hop.is_ok(), is_allowed, "{to} {follow:?}");

@@ -11,16 +11,16 @@ use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
 use crate::redirect::SendError;
-use crate::transport::read;
+use crate::transport::read_body;
 
 /// Why a request to a registry failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum RequestError {
     /// It answered, in the words of OCI's distribution specification if it knows them.
     #[error("it says {status}{words}")]
     Refused { status: StatusCode, codes: Vec<String>, words: String, after: Option<Duration> },
     #[error("the connection failed")]
-    Broken(#[from] SendError),
+    Transport(#[from] SendError),
     /// A server that the registry redirected to has refused the request.
     #[error("it redirects to {server}")]
     Redirected {
@@ -36,7 +36,7 @@ pub enum AskError {
 }
 
 #[derive(Default, Deserialize)]
-struct Envelope {
+struct ErrorResponse {
     errors: Vec<RegistryError>,
 }
 
@@ -47,26 +47,26 @@ struct RegistryError {
     message: String,
 }
 
-impl AskError {
-    pub(crate) fn broken(error: reqwest::Error) -> Self {
-        Self::Broken(error.into())
+impl RequestError {
+    pub(crate) fn transport(error: reqwest::Error) -> Self {
+        Self::Transport(error.into())
     }
 
-    pub(crate) async fn check(answer: Response) -> Result<Response, Self> {
-        let status = answer.status();
+    pub(crate) async fn check(response: Response) -> Result<Response, Self> {
+        let status = response.status();
         if status.is_success() {
-            return Ok(answer);
+            return Ok(response);
         }
-        let after = retry_after(&answer);
-        let body = read(answer, WORDS_BYTES_MAX).await.unwrap_or_default();
-        let said = serde_json::from_slice::<Envelope>(&body).unwrap_or_default().errors;
-        let words = said.iter().filter(|said| !said.message.is_empty());
-        let words = words.map(|said| format!(": {}", said.message)).take(1).collect();
-        let codes = said.into_iter().map(|said| said.code).collect();
+        let after = retry_after(&response);
+        let body = read_body(response, ERROR_BODY_BYTES_MAX).await.unwrap_or_default();
+        let output = serde_json::from_slice::<ErrorResponse>(&body).unwrap_or_default().errors;
+        let words = output.iter().filter(|output| !output.message.is_empty());
+        let words = words.map(|output| format!(": {}", output.message)).take(1).collect();
+        let codes = output.into_iter().map(|output| output.code).collect();
         Err(Self::Refused { status, codes, words, after })
     }
 
-    fn says(&self, wanted: &[&str]) -> bool {
+    fn has_code(&self, wanted: &[&str]) -> bool {
         let Self::Refused { codes, .. } = self else { return false };
         codes.iter().any(|code| wanted.contains(&code.as_str()))
     }
@@ -81,36 +81,36 @@ impl AskError {
 
     /// Returns `true` if a new token might help. Not every registry rejects an expired token with
     /// 401: ECR Public uses 400.
-    pub(crate) fn may_be_about_the_login(&self) -> bool {
+    pub(crate) fn may_need_login(&self) -> bool {
         let Self::Refused { status, codes, .. } = self else { return false };
         *status == StatusCode::UNAUTHORIZED
             || matches!(*status, StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
-                && (codes.is_empty() || self.says(&["UNAUTHORIZED", "DENIED"]))
+                && (codes.is_empty() || self.has_code(&["UNAUTHORIZED", "DENIED"]))
     }
 
     pub(crate) fn is_missing(&self) -> bool {
         self.status() == Some(StatusCode::NOT_FOUND)
-            || self.says(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "NOT_FOUND", "BLOB_UNKNOWN"])
+            || self.has_code(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "NOT_FOUND", "BLOB_UNKNOWN"])
     }
 
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
-            || self.says(&["UNAUTHORIZED", "DENIED"])
+            || self.has_code(&["UNAUTHORIZED", "DENIED"])
     }
 
-    fn is_limited(&self) -> bool {
-        self.status() == Some(StatusCode::TOO_MANY_REQUESTS) || self.says(&["TOOMANYREQUESTS"])
+    fn is_rate_limited(&self) -> bool {
+        self.status() == Some(StatusCode::TOO_MANY_REQUESTS) || self.has_code(&["TOOMANYREQUESTS"])
     }
 
     /// Returns `true` if a retry would fail in the same way.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Refused { status, .. } => {
-                !self.is_limited()
+                !self.is_rate_limited()
                     && *status != StatusCode::REQUEST_TIMEOUT
                     && !status.is_server_error()
             }
-            Self::Broken(error) => error.is_final(),
+            Self::Transport(error) => error.is_final(),
             // A signed URL of a storage service expires, and the next attempt gets a new one.
             Self::Redirected { error, .. } => error.status() != Some(StatusCode::FORBIDDEN),
             Self::Io(_) => false,
@@ -119,21 +119,21 @@ impl AskError {
     }
 
     /// Returns the delay before the next attempt. It is longer after a rate limit.
-    pub(crate) fn pause(&self, failures: u32) -> Duration {
+    pub(crate) fn retry_delay(&self, failures: u32) -> Duration {
         let after = if let Self::Refused { after, .. } = self { *after } else { None };
-        pause(if self.is_limited() { failures + 4 } else { failures }, after)
+        retry_delay(if self.is_rate_limited() { failures + 4 } else { failures }, after)
     }
 }
 
 /// Returns the delay that the response's `Retry-After` header asks for.
-pub(crate) fn retry_after(answer: &Response) -> Option<Duration> {
-    let after = answer.headers().get(RETRY_AFTER)?.to_str().ok()?;
+pub(crate) fn retry_after(response: &Response) -> Option<Duration> {
+    let after = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
     let until = || httpdate::parse_http_date(after).ok()?.duration_since(SystemTime::now()).ok();
     after.trim().parse().ok().map(Duration::from_secs).or_else(until)
 }
 
 /// Returns the delay after this many failures, which is at least what the registry asked for.
-pub(crate) fn pause(failures: u32, after: Option<Duration>) -> Duration {
+pub(crate) fn retry_delay(failures: u32, after: Option<Duration>) -> Duration {
     backoff(failures).max(after.unwrap_or_default().min(RETRY_AFTER_MAX))
 }
 
@@ -151,14 +151,14 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// How much of an error response is read. It may be a whole HTML page.
-const WORDS_BYTES_MAX: usize = 64 * 1024;
+const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_and_are_bounded() {
+    fn delays_grow_and_are_bounded() {
         let waits: Vec<Duration> = (1..=20).map(backoff).collect();
         assert!(waits[0] >= BACKOFF_MIN && waits[0] < BACKOFF_MIN * 2);
         assert!(waits[19] <= BACKOFF_MAX.mul_f64(1.25));

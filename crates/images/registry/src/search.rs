@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::DOCUMENT_BYTES_MAX;
 use crate::RegistryClient;
-use crate::auth::{ClientAuth, Registry, log_in, open};
+use crate::auth::{ClientAuth, LoginTarget, connect, log_in};
 use crate::lookup::{api_host, login_failed};
 use crate::redirect;
-use crate::transport::{read, ways};
+use crate::transport::{read_body, transports_for};
 
 /// A repository that was found. The field names are those of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,13 +42,13 @@ impl RegistryClient {
 }
 
 /// Splits a term into the registry's host and the query.
-fn split(term: &str) -> (&str, &str) {
+fn split_term(term: &str) -> (&str, &str) {
     let is_host = |first: &str| first == "localhost" || first.contains(['.', ':']);
-    let (host, words) =
+    let (host, query) =
         term.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("", term));
     match api_host(host) {
-        hub if hub == api_host("") => (hub, words.strip_prefix("library/").unwrap_or(words)),
-        host => (host, words),
+        hub if hub == api_host("") => (hub, query.strip_prefix("library/").unwrap_or(query)),
+        host => (host, query),
     }
 }
 
@@ -64,34 +64,40 @@ async fn search(
             format!("{term:?}: write WORD or HOST/WORD, without a scheme"),
         ));
     }
-    let (host, words) = split(term);
+    let (host, query) = split_term(term);
     let denied = |error| login_failed(host, error);
-    let (line, asked) = open(host, &ways(host, insecure).await).await.map_err(denied)?;
-    let shown = match auth {
+    let (connection, scheme) =
+        connect(host, &transports_for(host, insecure).await).await.map_err(denied)?;
+    let client_auth = match auth {
         None => ClientAuth::Anonymous,
         Some(RegistryAuth::Password { username, password }) => {
             ClientAuth::Basic(username, password)
         }
         Some(token) => {
-            let registry = Registry { line: &line, scopes: "registry:catalog:search" };
-            log_in(&registry, asked, Some(&token)).await.map_err(denied)?.auth
+            let registry =
+                LoginTarget { connection: &connection, scopes: "registry:catalog:search" };
+            log_in(&registry, scheme, Some(&token)).await.map_err(denied)?.auth
         }
     };
-    let mut url = line.url("/v1/search");
-    url.query_pairs_mut().append_pair("q", words).append_pair("n", &limit.to_string());
+    let mut url = connection.url("/v1/search");
+    url.query_pairs_mut().append_pair("q", query).append_pair("n", &limit.to_string());
     let get = |hop: reqwest::Url| {
-        line.sign(&shown, &hop, line.client.get(hop.clone()).header("X-Docker-Token", "true"))
+        connection.authorize(
+            &client_auth,
+            &hop,
+            connection.client.get(hop.clone()).header("X-Docker-Token", "true"),
+        )
     };
-    let answer = redirect::send(url, line.follow(), get).await;
-    let answer = answer.map_err(|error| failed(STEP, &error))?;
+    let response = redirect::send(url, connection.redirect_policy(), get).await;
+    let response = response.map_err(|error| failed(STEP, &error))?;
     let broken = |error: reqwest::Error| failed(STEP, &error.without_url());
-    let status = answer.status();
-    let body = read(answer, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
+    let status = response.status();
+    let body = read_body(response, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
     let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {
         (200, Ok(page)) => return Ok(page.results.into_iter().take(limit).collect()),
         (200 | 404 | 405 | 501, _) => format!(
             "{host} cannot search; {} lists its repositories, and /v2/NAME/tags/list their tags",
-            line.url("/v2/_catalog")
+            connection.url("/v2/_catalog")
         ),
         (401 | 403, _) => format!("{host} says {status}; log in first"),
         _ => format!("{host} says {status}"),
@@ -108,21 +114,21 @@ mod tests {
 
     #[test]
     fn a_term_without_a_host_means_docker_hub() {
-        assert_eq!(split("library/redis"), ("index.docker.io", "redis"));
-        assert_eq!(split("team/app"), ("index.docker.io", "team/app"));
-        assert_eq!(split("docker.io/a.b"), ("index.docker.io", "a.b"));
-        assert_eq!(split("localhost/library/x"), ("localhost", "library/x"));
+        assert_eq!(split_term("library/redis"), ("index.docker.io", "redis"));
+        assert_eq!(split_term("team/app"), ("index.docker.io", "team/app"));
+        assert_eq!(split_term("docker.io/a.b"), ("index.docker.io", "a.b"));
+        assert_eq!(split_term("localhost/library/x"), ("localhost", "library/x"));
     }
 
     #[tokio::test]
-    async fn an_index_is_asked_with_the_login_and_the_limit() {
+    async fn a_search_sends_the_credentials_and_the_limit() {
         let page = r#"{"results":[{"name":"a","description":null,"star_count":3},{"name":"b"}]}"#;
         let (address, server) = serve(vec![http("200 OK", "", "{}"), http("200 OK", "", page)]);
         let auth = RegistryAuth::Password { username: "u".into(), password: "p".into() };
         let found = search(&format!("{address}/a&b"), 1, Some(auth), &[]).await.unwrap();
         assert_eq!(found, [SearchResult { name: "a".into(), star_count: 3, ..Default::default() }]);
-        let asked = server.join().unwrap().remove(1);
-        assert!(asked.starts_with("GET /v1/search?q=a%26b&n=1 "), "{asked}");
-        assert!(asked.contains("authorization: Basic dTpw"), "{asked}");
+        let scheme = server.join().unwrap().remove(1);
+        assert!(scheme.starts_with("GET /v1/search?q=a%26b&n=1 "), "{scheme}");
+        assert!(scheme.contains("authorization: Basic dTpw"), "{scheme}");
     }
 }

@@ -20,19 +20,19 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 
 /// The CA certificates that are trusted for one server, and this node's client certificate.
 #[derive(Debug, Default)]
-pub struct Trust {
-    authorities: Vec<CertificateDer<'static>>,
+pub struct TlsSettings {
+    ca_certificates: Vec<CertificateDer<'static>>,
     /// The certificate chain and key to present if the server asks for them.
-    own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    client_identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
-impl Trust {
+impl TlsSettings {
     /// Loads the system's CAs, and reads `dir` as Docker does (moby,
     /// `daemon/pkg/registry/registry.go`, `ReadCertsDirectory`). `*.crt` files are CAs, and the
     /// first `*.cert` and `*.key` pair by name is the client certificate. A missing directory
     /// counts as empty.
-    pub(crate) fn with_dir(dir: &Path) -> io::Result<Self> {
-        let mut trust = Self { authorities: system_authorities(), own: None };
+    pub(crate) fn from_dir(dir: &Path) -> io::Result<Self> {
+        let mut trust = Self { ca_certificates: system_cas(), client_identity: None };
         let mut names = BTreeSet::new();
         match fs::read_dir(dir) {
             Ok(entries) => {
@@ -41,13 +41,13 @@ impl Trust {
                 );
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(named(dir, &error)),
+            Err(error) => return Err(with_path(dir, &error)),
         }
         for name in &names {
             let path = dir.join(name);
             if name.ends_with(".crt") {
-                match certificates(&path) {
-                    Ok(found) => trust.authorities.extend(found),
+                match read_certificates(&path) {
+                    Ok(found) => trust.ca_certificates.extend(found),
                     // Docker passes over it; the registry may do without.
                     Err(error) => tracing::warn!(%error, "an authority for a registry is not read"),
                 }
@@ -55,47 +55,51 @@ impl Trust {
                 let key = format!("{stem}.key");
                 if !names.contains(&key) {
                     let words = format!("{key} is missing; authorities end in .crt");
-                    return Err(named(&path, &io::Error::other(words)));
+                    return Err(with_path(&path, &io::Error::other(words)));
                 }
-                if trust.own.is_none() {
-                    trust.own = Some(own(&path, &dir.join(key))?);
+                if trust.client_identity.is_none() {
+                    trust.client_identity = Some(read_client_identity(&path, &dir.join(key))?);
                 }
             } else if let Some(stem) = name.strip_suffix(".key")
                 && !names.contains(&format!("{stem}.cert"))
             {
-                return Err(named(&path, &io::Error::other(format!("{stem}.cert is missing"))));
+                return Err(with_path(&path, &io::Error::other(format!("{stem}.cert is missing"))));
             }
         }
         Ok(trust)
     }
 
     /// Loads the CAs from a file, or else the system's, and an optional client certificate and key.
-    pub fn with_files(authority: Option<&Path>, shown: Option<(&Path, &Path)>) -> io::Result<Self> {
+    pub fn from_files(
+        ca_file: Option<&Path>,
+        client_files: Option<(&Path, &Path)>,
+    ) -> io::Result<Self> {
         let mut trust = Self::default();
-        match authority {
-            Some(path) => trust.authorities = certificates(path)?,
-            None => trust.authorities = system_authorities(),
+        match ca_file {
+            Some(path) => trust.ca_certificates = read_certificates(path)?,
+            None => trust.ca_certificates = system_cas(),
         }
-        trust.own = shown.map(|(cert, key)| own(cert, key)).transpose()?;
+        trust.client_identity =
+            client_files.map(|(cert, key)| read_client_identity(cert, key)).transpose()?;
         Ok(trust)
     }
 
     /// Returns `true` if there are no CA certificates, so no server can be verified.
-    pub(crate) fn knows_nobody(&self) -> bool {
-        self.authorities.is_empty()
+    pub(crate) fn has_no_cas(&self) -> bool {
+        self.ca_certificates.is_empty()
     }
 
     /// Returns a configuration that verifies the server's certificate.
-    pub fn checked(self) -> Result<ClientConfig, Error> {
+    pub fn verifying_config(self) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
         // As everywhere, what is no certificate after all is passed over.
-        roots.add_parsable_certificates(self.authorities.iter().cloned());
-        let known = self.authorities.clone();
-        self.config(|provider| Arc::new(AuthorityVerifier { roots, known, provider }))
+        roots.add_parsable_certificates(self.ca_certificates.iter().cloned());
+        let known = self.ca_certificates.clone();
+        self.config(|provider| Arc::new(CaVerifier { roots, known, provider }))
     }
 
     /// Returns a configuration that accepts any server certificate.
-    pub fn unchecked(self) -> Result<ClientConfig, Error> {
+    pub fn insecure_config(self) -> Result<ClientConfig, Error> {
         self.config(|provider| Arc::new(NoVerifier { provider }))
     }
 
@@ -108,37 +112,37 @@ impl Trust {
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(verifier(provider));
-        match self.own {
+        match self.client_identity {
             Some((chain, key)) => config.with_client_auth_cert(chain, key),
             None => Ok(config.with_no_client_auth()),
         }
     }
 }
 
-fn named(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
+fn with_path(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", path.display()))
 }
 
-fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).map_err(|error| named(path, &error))?;
+fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let read = CertificateDer::pem_file_iter(path).map_err(|error| with_path(path, &error))?;
     let found: Vec<_> = read.filter_map(Result::ok).collect();
     if found.is_empty() {
-        return Err(named(path, &"holds no certificate in PEM form"));
+        return Err(with_path(path, &"holds no certificate in PEM form"));
     }
     Ok(found)
 }
 
-fn own(
+fn read_client_identity(
     certificate: &Path,
     key: &Path,
 ) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
-    let shown = PrivateKeyDer::from_pem_file(key).map_err(|error| named(key, &error))?;
-    Ok((certificates(certificate)?, shown))
+    let client_files = PrivateKeyDer::from_pem_file(key).map_err(|error| with_path(key, &error))?;
+    Ok((read_certificates(certificate)?, client_files))
 }
 
 /// Looks where Go, and therefore Docker, looks (`crypto/x509/root_unix.go` and `root_linux.go`): in
 /// the first file that exists, and in all directories.
-fn system_authorities() -> Vec<CertificateDer<'static>> {
+fn system_cas() -> Vec<CertificateDer<'static>> {
     let from_env = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let files: Vec<PathBuf> = match from_env("SSL_CERT_FILE") {
         Some(path) => vec![path.into()],
@@ -148,11 +152,11 @@ fn system_authorities() -> Vec<CertificateDer<'static>> {
         Some(paths) => std::env::split_paths(&paths).collect(),
         None => SYSTEM_DIRS.iter().map(PathBuf::from).collect(),
     };
-    let mut found = files.iter().find_map(|path| certificates(path).ok()).unwrap_or_default();
+    let mut found = files.iter().find_map(|path| read_certificates(path).ok()).unwrap_or_default();
     // A bundle holds what the folder beside it does, which has hundreds of files.
     if found.is_empty() || from_env("SSL_CERT_DIR").is_some() {
         for entry in dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten() {
-            found.extend(certificates(&entry.path()).unwrap_or_default());
+            found.extend(read_certificates(&entry.path()).unwrap_or_default());
         }
     }
     found
@@ -171,22 +175,22 @@ const SYSTEM_DIRS: &[&str] = &["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 /// Accepts a certificate that a trusted CA has signed, or a trusted CA's own certificate.
 #[derive(Debug)]
-struct AuthorityVerifier {
+struct CaVerifier {
     roots: RootCertStore,
     known: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for AuthorityVerifier {
+impl ServerCertVerifier for CaVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        client_files: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(shown)?;
+        let parsed = ParsedCertificate::try_from(client_files)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         let vouched = verify_server_cert_signed_by_trust_anchor(
             &parsed,
@@ -200,8 +204,8 @@ impl ServerCertVerifier for AuthorityVerifier {
             // server's certificate, and webpki takes none for a server. Go does when it is known.
             // webpki looks at the time before it says so.
             Err(error)
-                if is_authority(&error)
-                    && self.known.iter().any(|known| known.as_ref() == shown.as_ref()) => {}
+                if is_ca_used_as_server(&error)
+                    && self.known.iter().any(|known| known.as_ref() == client_files.as_ref()) => {}
             other => other?,
         }
         verify_server_name(&parsed, server)?;
@@ -211,21 +215,21 @@ impl ServerCertVerifier for AuthorityVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        client_files: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, shown, signed, algorithms)
+        verify_tls12_signature(message, client_files, signed, algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        client_files: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, shown, signed, algorithms)
+        verify_tls13_signature(message, client_files, signed, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -234,7 +238,7 @@ impl ServerCertVerifier for AuthorityVerifier {
 }
 
 /// rustls has no variant for this error, and passes on webpki's.
-fn is_authority(error: &Error) -> bool {
+fn is_ca_used_as_server(error: &Error) -> bool {
     format!("{error:?}").contains("CaUsedAsEndEntity")
 }
 

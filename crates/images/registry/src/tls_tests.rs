@@ -37,39 +37,42 @@ fn serve() -> (std::net::SocketAddr, std::thread::JoinHandle<()>) {
 }
 
 /// Starts a server, connects to it as `name` and reads its greeting.
-fn hear(config: Result<ClientConfig, Error>, name: &str) -> io::Result<()> {
+fn read_greeting(config: Result<ClientConfig, Error>, name: &str) -> io::Result<()> {
     let (address, server) = serve();
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let connection = ClientConnection::new(Arc::new(config.unwrap()), name).unwrap();
     let mut stream = StreamOwned::new(connection, TcpStream::connect(address).unwrap());
-    let heard = stream.read_exact(&mut [0; 5]);
+    let received = stream.read_exact(&mut [0; 5]);
     drop(stream);
     server.join().unwrap();
-    heard
+    received
 }
 
 #[test]
-fn a_certificate_that_is_an_authority_serves_where_it_is_known() {
+fn a_self_signed_certificate_is_accepted_where_it_is_trusted() {
     let dir = tempfile::tempdir().unwrap();
-    let empty = || Trust::with_dir(dir.path()).unwrap();
-    assert!(hear(empty().checked(), "127.0.0.1").is_err(), "nobody vouches for it");
-    hear(empty().unchecked(), "elsewhere.test").unwrap();
+    let empty = || TlsSettings::from_dir(dir.path()).unwrap();
+    assert!(
+        read_greeting(empty().verifying_config(), "127.0.0.1").is_err(),
+        "nobody vouches for it"
+    );
+    read_greeting(empty().insecure_config(), "elsewhere.test").unwrap();
     fs::write(dir.path().join("ca.crt"), CERTIFICATE).unwrap();
-    let known = || Trust::with_dir(dir.path()).unwrap().checked();
-    hear(known(), "127.0.0.1").unwrap();
-    hear(known(), "registry.test").unwrap();
-    assert!(hear(known(), "elsewhere.test").is_err(), "it is another server's");
+    let known = || TlsSettings::from_dir(dir.path()).unwrap().verifying_config();
+    read_greeting(known(), "127.0.0.1").unwrap();
+    read_greeting(known(), "registry.test").unwrap();
+    assert!(read_greeting(known(), "elsewhere.test").is_err(), "it is another server's");
 }
 
 #[test]
-fn what_this_node_shows_has_a_key() {
+fn a_client_certificate_needs_a_key() {
     let dir = tempfile::tempdir().unwrap();
-    let read = || Trust::with_dir(dir.path()).map_err(|error| error.to_string());
-    assert!(Trust::with_dir(&dir.path().join("missing")).unwrap().own.is_none());
+    let read = || TlsSettings::from_dir(dir.path()).map_err(|error| error.to_string());
+    assert!(TlsSettings::from_dir(&dir.path().join("missing")).unwrap().client_identity.is_none());
     fs::write(dir.path().join("client.cert"), CERTIFICATE).unwrap();
     assert!(read().unwrap_err().contains("client.key is missing"));
     fs::write(dir.path().join("client.key"), KEY).unwrap();
-    assert!(read().unwrap().own.is_some());
+    assert!(read().unwrap().client_identity.is_some());
     fs::remove_file(dir.path().join("client.cert")).unwrap();
     assert!(read().unwrap_err().contains("client.cert is missing"));
 }

@@ -15,28 +15,28 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 
 use crate::auth::ClientAuth;
-use crate::redirect::{self, Follow, SendError};
-use crate::tls::Trust;
+use crate::redirect::{self, RedirectPolicy, SendError};
+use crate::tls::TlsSettings;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    Checked,
-    Unchecked,
+pub(crate) enum Transport {
+    VerifiedTls,
+    UnverifiedTls,
     Plain,
 }
 
 /// Returns the transports to try, in Docker's order: an insecure registry may still use TLS with an
 /// unknown certificate (dockerd's manual, "Insecure registries"). On loopback, plain HTTP comes
 /// first.
-pub(crate) async fn ways(host: &str, insecure: &[String]) -> Vec<Way> {
+pub(crate) async fn transports_for(host: &str, insecure: &[String]) -> Vec<Transport> {
     if is_loopback(host) {
-        return vec![Way::Plain, Way::Unchecked];
+        return vec![Transport::Plain, Transport::UnverifiedTls];
     }
     let named = insecure.iter().any(|known| known == host);
     if named || is_in_networks(host, insecure).await {
-        return vec![Way::Unchecked, Way::Plain];
+        return vec![Transport::UnverifiedTls, Transport::Plain];
     }
-    vec![Way::Checked]
+    vec![Transport::VerifiedTls]
 }
 
 /// As in Docker, an insecure CIDR range also matches host names that currently resolve into it.
@@ -51,7 +51,7 @@ async fn is_in_networks(host: &str, insecure: &[String]) -> bool {
     if let Ok(address) = name.parse::<IpAddr>() {
         return is_inside(address);
     }
-    let found = tokio::time::timeout(NAME_LIMIT, tokio::net::lookup_host((name, 0))).await;
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name, 0))).await;
     found.is_ok_and(|found| found.is_ok_and(|mut found| found.any(|at| is_inside(at.ip()))))
 }
 
@@ -70,34 +70,42 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 /// The HTTP clients for one registry and one transport.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Connection {
     /// For example `index.docker.io` or `host:port`.
     pub(crate) host: String,
-    pub(crate) way: Way,
+    pub(crate) transport: Transport,
     root: Url,
     /// Follows no redirects; `redirect::send` does that.
     pub(crate) client: Client,
     /// The same for uploads, because the read timeout also runs while a request is being sent.
-    pub(crate) patient: Client,
+    pub(crate) upload_client: Client,
 }
 
-impl Line {
-    pub(crate) fn new(host: &str, way: Way) -> Result<Self, RuntimeError> {
-        Self::with_certificates(host, way, &Path::new(CERTIFICATES).join(host))
+impl Connection {
+    pub(crate) fn new(host: &str, transport: Transport) -> Result<Self, RuntimeError> {
+        Self::with_certificates(host, transport, &Path::new(CERTS_DIR).join(host))
     }
 
-    fn with_certificates(host: &str, way: Way, dir: &Path) -> Result<Self, RuntimeError> {
+    fn with_certificates(
+        host: &str,
+        transport: Transport,
+        dir: &Path,
+    ) -> Result<Self, RuntimeError> {
         let failed = |words: String| refused("reach the registry", format!("{host}: {words}"));
-        let trust = match way {
-            Way::Plain => Trust::default(),
-            _ => Trust::with_dir(dir).map_err(|error| failed(error.to_string()))?,
+        let trust = match transport {
+            Transport::Plain => TlsSettings::default(),
+            _ => TlsSettings::from_dir(dir).map_err(|error| failed(error.to_string()))?,
         };
-        if way == Way::Checked && trust.knows_nobody() {
+        if transport == Transport::VerifiedTls && trust.has_no_cas() {
             let words = "no authority is known that vouches for certificates; are CA certificates \
                          installed (package ca-certificates)?";
             return Err(failed(words.to_owned()));
         }
-        let tls = if way == Way::Checked { trust.checked() } else { trust.unchecked() };
+        let tls = if transport == Transport::VerifiedTls {
+            trust.verifying_config()
+        } else {
+            trust.insecure_config()
+        };
         let mut tls = tls.map_err(|error| failed(error.to_string()))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let client = |limit: Duration| -> Result<Client, RuntimeError> {
@@ -105,7 +113,7 @@ impl Line {
                 .tls_backend_preconfigured(tls.clone())
                 .http1_only()
                 .redirect(Policy::none())
-                .connect_timeout(CONNECT_LIMIT)
+                .connect_timeout(CONNECT_TIMEOUT)
                 .read_timeout(limit)
                 .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
             for proxy in proxies(|name| std::env::var(name).ok()).map_err(failed)? {
@@ -113,14 +121,14 @@ impl Line {
             }
             builder.build().map_err(|error| failed(base::chain(&error).to_string()))
         };
-        let scheme = if way == Way::Plain { "http" } else { "https" };
+        let scheme = if transport == Transport::Plain { "http" } else { "https" };
         let root = Url::parse(&format!("{scheme}://{host}/"));
         Ok(Self {
             host: host.to_owned(),
-            way,
+            transport,
             root: root.map_err(|error| failed(error.to_string()))?,
-            client: client(STALL_LIMIT)?,
-            patient: client(UPLOAD_LIMIT)?,
+            client: client(STALL_TIMEOUT)?,
+            upload_client: client(UPLOAD_TIMEOUT)?,
         })
     }
 
@@ -131,38 +139,45 @@ impl Line {
     }
 
     /// Returns `true` if the URL has the registry's scheme, host and port.
-    pub(crate) fn is_own(&self, url: &Url) -> bool {
+    pub(crate) fn is_same_origin(&self, url: &Url) -> bool {
         url.origin() == self.root.origin()
     }
 
     /// The redirects to follow for a response that no digest protects.
-    pub(crate) fn follow(&self) -> Follow {
-        if self.way == Way::Checked { Follow::KeepTls } else { Follow::Anywhere }
+    pub(crate) fn redirect_policy(&self) -> RedirectPolicy {
+        if self.transport == Transport::VerifiedTls {
+            RedirectPolicy::KeepTls
+        } else {
+            RedirectPolicy::Anywhere
+        }
     }
 
     /// Sends a GET that carries `auth` only as long as it stays on this registry.
     pub(crate) async fn get(&self, url: Url, auth: &ClientAuth) -> Result<Response, SendError> {
-        redirect::send(url, self.follow(), |hop| {
-            self.sign(auth, &hop, self.client.get(hop.clone()))
+        redirect::send(url, self.redirect_policy(), |hop| {
+            self.authorize(auth, &hop, self.client.get(hop.clone()))
         })
         .await
     }
 
     /// Adds `auth` to a request for `url`, if that is a URL of this registry.
-    pub(crate) fn sign(
+    pub(crate) fn authorize(
         &self,
         auth: &ClientAuth,
         url: &Url,
         request: RequestBuilder,
     ) -> RequestBuilder {
-        if self.is_own(url) { auth.sign(request) } else { request }
+        if self.is_same_origin(url) { auth.apply(request) } else { request }
     }
 }
 
 /// Reads a response's body, and stops shortly after `bytes_max`.
-pub(crate) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Result<Vec<u8>> {
+pub(crate) async fn read_body(
+    mut response: Response,
+    bytes_max: usize,
+) -> reqwest::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = answer.chunk().await? {
+    while let Some(chunk) = response.chunk().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() > bytes_max {
             break;
@@ -172,8 +187,8 @@ pub(crate) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Res
 }
 
 /// Returns `true` for the response that a TLS server gives to a plain HTTP request.
-pub(crate) fn is_wrong_way(way: Way, answer: &Response) -> bool {
-    way == Way::Plain && answer.status() == StatusCode::BAD_REQUEST
+pub(crate) fn is_wrong_transport(transport: Transport, response: &Response) -> bool {
+    transport == Transport::Plain && response.status() == StatusCode::BAD_REQUEST
 }
 
 /// Reads the proxy variables as Go, and therefore Docker, does (`golang.org/x/net/http/httpproxy`).
@@ -185,7 +200,7 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Stri
         (!value.is_empty()).then_some((name.to_owned(), value))
     };
     let except = first("NO_PROXY").map(|(_, hosts)| hosts).unwrap_or_default();
-    let except = NoProxy::from_string(&format!("{except},{THIS_MACHINE}"));
+    let except = NoProxy::from_string(&format!("{except},{LOOPBACK_HOSTS}"));
     let mut found = Vec::new();
     for (name, make) in [
         ("HTTP_PROXY", Proxy::http as fn(String) -> reqwest::Result<Proxy>),
@@ -202,28 +217,28 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Stri
 }
 
 /// The hosts that never use a proxy.
-const THIS_MACHINE: &str = "localhost,127.0.0.0/8,::1";
+const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
 
 /// Docker's certificate directory, with a subdirectory for each `HOST[:PORT]`.
-const CERTIFICATES: &str = "/etc/docker/certs.d";
+const CERTS_DIR: &str = "/etc/docker/certs.d";
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a transfer may go without a single byte.
-pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The limit for uploading one blob, even if it keeps making progress.
-const UPLOAD_LIMIT: Duration = Duration::from_secs(24 * 3_600);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// The limit for resolving a host name.
-const NAME_LIMIT: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_this_machine_is_loopback() {
+    fn loopback_hosts_are_recognized() {
         for (registry, expected) in [
             ("localhost:5000", true),
             ("localhost", true),
@@ -238,9 +253,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_is_named_as_insecure_is_spoken_to_without_checks() {
+    async fn only_insecure_registries_skip_verification() {
         let insecure = ["corp:5000", "10.2.0.0/15", "fd00::/8", "0.0.0.0/33"].map(str::to_owned);
-        let (strict, loose) = (vec![Way::Checked], vec![Way::Unchecked, Way::Plain]);
+        let (strict, loose) =
+            (vec![Transport::VerifiedTls], vec![Transport::UnverifiedTls, Transport::Plain]);
         for (host, expected) in [
             ("corp:5000", &loose),
             ("corp.example:5000", &strict),
@@ -248,20 +264,20 @@ mod tests {
             ("10.4.0.1", &strict),
             ("[fd12::1]:443", &loose),
             ("[fe80::1]:443", &strict),
-            ("localhost:5000", &vec![Way::Plain, Way::Unchecked]),
+            ("localhost:5000", &vec![Transport::Plain, Transport::UnverifiedTls]),
         ] {
-            assert_eq!(ways(host, &insecure).await, *expected, "{host}");
+            assert_eq!(transports_for(host, &insecure).await, *expected, "{host}");
         }
-        assert_eq!(ways("10.4.0.1", &["0.0.0.0/0".to_owned()]).await, loose);
+        assert_eq!(transports_for("10.4.0.1", &["0.0.0.0/0".to_owned()]).await, loose);
     }
 
     #[tokio::test]
-    async fn this_machine_is_asked_without_a_proxy() {
+    async fn loopback_bypasses_the_proxy() {
         use super::super::auth::tests::{http, serve};
         let (address, server) = serve(vec![http("200 OK", "", "{}")]);
         // Nobody listens there.
         let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());
-        let tls = Trust::default().unchecked().unwrap();
+        let tls = TlsSettings::default().insecure_config().unwrap();
         let mut client = Client::builder().tls_backend_preconfigured(tls);
         for proxy in proxies(set).unwrap() {
             client = client.proxy(proxy);

@@ -8,75 +8,77 @@ use std::io;
 use std::mem::take;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use netplan::{Begun, Changes, ROUTES_AT_ONCE, RouteKey, RouteTo, Scope, link};
+use netplan::{
+    NamespaceId, PendingUpdate, ROUTES_AT_ONCE, RouteKey, RouteTarget, StateChanges, link,
+};
 use types::{NetworkId, NetworkMapUpdate};
 
-use crate::kernel::hops::Hops;
-use crate::namespace::space::{Filter, Space};
-use crate::node::Node;
+use crate::kernel::nexthops::NextHops;
+use crate::namespace::handle::{Filter, NamespaceHandle};
+use crate::state::DataPathState;
 
 /// Installs the routes of one namespace.
-struct Lane {
-    space: Space,
-    hops: Hops,
+struct RouteLoader {
+    namespace: NamespaceHandle,
+    hops: NextHops,
     /// The approximate number of routes to expect.
     count: usize,
-    laid: io::Result<()>,
+    installed: io::Result<()>,
 }
 
-type Routes = Vec<(RouteKey, RouteTo)>;
+type Routes = Vec<(RouteKey, RouteTarget)>;
 
-impl Node {
+impl DataPathState {
     /// Plans the rest of an update, and loads large networks meanwhile. Returns the remaining
     /// changes. Other networks are changed as `whole` says.
-    pub(crate) fn finish(
+    pub(crate) fn finish_update(
         &mut self,
         update: &NetworkMapUpdate,
-        mut begun: Begun<'_>,
-        whole: &mut BTreeSet<Scope>,
-    ) -> BTreeMap<Scope, Changes> {
-        let (mut lanes, mut filters) = (BTreeMap::new(), BTreeMap::new());
-        for (scope, count) in self.large(update) {
-            match self.open_lane(scope, count) {
-                Ok(Some((lane, filter))) => {
-                    begun.note_done(scope);
-                    lanes.insert(scope, lane);
+        mut started: PendingUpdate<'_>,
+        whole: &mut BTreeSet<NamespaceId>,
+    ) -> BTreeMap<NamespaceId, StateChanges> {
+        let (mut loaders, mut filters) = (BTreeMap::new(), BTreeMap::new());
+        for (scope, count) in self.large_networks(update) {
+            match self.open_loader(scope, count) {
+                Ok(Some((loader, filter))) => {
+                    started.mark_applied(scope);
+                    loaders.insert(scope, loader);
                     filters.insert(scope, filter);
                 }
                 Ok(None) => {}
                 Err(error) => tracing::debug!(?scope, %error, "a network is made later"),
             }
         }
-        if lanes.is_empty() {
-            return self.planner.finish(begun, |_, _| {});
+        if loaders.is_empty() {
+            return self.planner.finish_update(started, |_, _| {});
         }
-        let parts = update.endpoints.len() * FAMILIES / ROUTES_AT_ONCE + lanes.len();
+        let parts = update.endpoints.len() * FAMILIES / ROUTES_AT_ONCE + loaders.len();
         let (sender, receiver) = sync_channel(parts);
-        let (mut changes, edited, lanes) = std::thread::scope(|threads| {
-            let laying = threads.spawn(move || lay(lanes, &receiver));
+        let (mut changes, edited, loaders) = std::thread::scope(|threads| {
+            let laying = threads.spawn(move || install_routes(loaders, &receiver));
             // Who does not take it has panicked, which is seen below.
-            let hand_over = |scope: Scope, routes: &mut Routes| {
+            let hand_over = |scope: NamespaceId, routes: &mut Routes| {
                 if filters.contains_key(&scope) {
                     let _ = sender.send((scope, take(routes)));
                 }
             };
-            let mut changes = self.planner.finish(begun, hand_over);
+            let mut changes = self.planner.finish_update(started, hand_over);
             for (scope, changes) in &mut changes {
                 hand_over(*scope, &mut changes.routes);
             }
             drop(sender);
-            let edit = |(scope, filter): (&Scope, &mut Filter)| {
+            let edit = |(scope, filter): (&NamespaceId, &mut Filter)| {
                 let edits = changes.get_mut(scope).map(|changes| take(&mut changes.edits));
                 filter.edit(&edits.unwrap_or_default())
             };
             let edited: Vec<io::Result<()>> = filters.iter_mut().map(edit).collect();
-            let lanes = laying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            (changes, edited, lanes)
+            let loaders = laying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            (changes, edited, loaders)
         });
         let edited = filters.into_values().zip(edited);
-        for ((scope, lane), (filter, edited)) in lanes.into_iter().zip(edited) {
-            let mut space = lane.space;
-            match space.join(filter).and(lane.laid).and(edited) {
+        for ((scope, loader), (filter, edited)) in loaders.into_iter().zip(edited) {
+            let mut space = loader.namespace;
+            match space.join(filter).and(loader.installed).and(edited) {
                 Ok(()) => {
                     whole.remove(&scope);
                 }
@@ -85,14 +87,14 @@ impl Node {
                     whole.insert(scope);
                 }
             }
-            self.spaces.insert(scope, space);
+            self.handles.insert(scope, space);
         }
         changes.retain(|_, changes| !changes.is_empty());
         changes
     }
 
     /// Returns the networks that are new here and get very many endpoints, with their number.
-    fn large(&mut self, update: &NetworkMapUpdate) -> Vec<(Scope, usize)> {
+    fn large_networks(&mut self, update: &NetworkMapUpdate) -> Vec<(NamespaceId, usize)> {
         if update.endpoints.len() < ROUTES_AT_ONCE {
             return Vec::new();
         }
@@ -102,36 +104,41 @@ impl Node {
         }
         counts.retain(|_, count| *count >= ROUTES_AT_ONCE);
         let scopes = counts.into_iter().map(|(id, count)| (self.scope_of(id), count));
-        let mut scopes: Vec<(Scope, usize)> = scopes.collect();
+        let mut scopes: Vec<(NamespaceId, usize)> = scopes.collect();
         scopes.retain(|(scope, _)| self.has_no_device(*scope));
         scopes
     }
 
     /// Returns `true` if the namespace cannot reach other nodes yet. One that an earlier daemon
     /// left is still unknown, and is compared instead.
-    fn has_no_device(&mut self, scope: Scope) -> bool {
-        let there = self.sandbox_is_there(scope);
-        let space = self.spaces.get_mut(&scope);
+    fn has_no_device(&mut self, scope: NamespaceId) -> bool {
+        let there = self.sandbox_exists(scope);
+        let space = self.handles.get_mut(&scope);
         let without = space.is_some_and(|space| matches!(space.index(link::VXLAN), Ok(None)));
-        self.planner.wanted(scope).is_some() && (!there || without)
+        self.planner.desired(scope).is_some() && (!there || without)
     }
 
     /// Creates a namespace with what has been planned so far. Returns `None` if it has no device
     /// yet.
-    fn open_lane(&mut self, scope: Scope, count: usize) -> io::Result<Option<(Lane, Filter)>> {
+    fn open_loader(
+        &mut self,
+        scope: NamespaceId,
+        count: usize,
+    ) -> io::Result<Option<(RouteLoader, Filter)>> {
         self.repair_scope(scope)?;
-        let Some(mut space) = self.spaces.remove(&scope) else { return Ok(None) };
-        let filter = match space.index(link::VXLAN) {
-            Ok(Some(_)) => space.part(),
+        let Some(mut namespace) = self.handles.remove(&scope) else { return Ok(None) };
+        let filter = match namespace.index(link::VXLAN) {
+            Ok(Some(_)) => namespace.split_filter(),
             index => index.map(|_| None),
         };
         match filter {
             Ok(Some(filter)) => {
-                let lane = Lane { space, hops: Hops::default(), count, laid: Ok(()) };
-                Ok(Some((lane, filter)))
+                let loader =
+                    RouteLoader { namespace, hops: NextHops::default(), count, installed: Ok(()) };
+                Ok(Some((loader, filter)))
             }
             other => {
-                self.spaces.insert(scope, space);
+                self.handles.insert(scope, namespace);
                 other.map(|_| None)
             }
         }
@@ -139,15 +146,17 @@ impl Node {
 }
 
 /// Installs routes until no more arrive. After a failure, the rest of that namespace is skipped.
-fn lay(
-    mut lanes: BTreeMap<Scope, Lane>,
-    routes: &Receiver<(Scope, Routes)>,
-) -> BTreeMap<Scope, Lane> {
+fn install_routes(
+    mut loaders: BTreeMap<NamespaceId, RouteLoader>,
+    routes: &Receiver<(NamespaceId, Routes)>,
+) -> BTreeMap<NamespaceId, RouteLoader> {
     for (scope, routes) in routes {
-        let Some(lane) = lanes.get_mut(&scope).filter(|lane| lane.laid.is_ok()) else { continue };
-        lane.laid = lane.space.lay(routes, &mut lane.hops, lane.count);
+        let Some(loader) = loaders.get_mut(&scope).filter(|loader| loader.installed.is_ok()) else {
+            continue;
+        };
+        loader.installed = loader.namespace.install_routes(routes, &mut loader.hops, loader.count);
     }
-    lanes
+    loaders
 }
 
 /// An endpoint has one route per address family.

@@ -14,45 +14,45 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::chain;
-use netplan::Scope;
+use netplan::NamespaceId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::DataPath;
-use crate::kernel::netlink::Socket;
-use crate::kernel::{sockets, tracking};
+use crate::kernel::netlink::NetlinkSocket;
+use crate::kernel::{conntrack, sock_diag};
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// Addresses, grouped by the namespace that tracks connections to them.
-pub(crate) type Places = BTreeMap<Scope, BTreeSet<IpAddr>>;
+pub(crate) type TrackedAddresses = BTreeMap<NamespaceId, BTreeSet<IpAddr>>;
 
 /// A container whose connections are being drained.
 #[derive(Clone, Debug)]
-pub(crate) struct Leaver {
+pub(crate) struct DrainingContainer {
     pub(crate) id: String,
-    pub(crate) places: Places,
+    pub(crate) addresses: TrackedAddresses,
 }
 
 /// The requests that the next scan has to serve.
 #[derive(Debug, Default)]
-struct Questions {
-    counted: Vec<(Leaver, oneshot::Sender<usize>)>,
-    forgotten: Places,
+struct ScanRequests {
+    to_count: Vec<(DrainingContainer, oneshot::Sender<usize>)>,
+    to_flush: TrackedAddresses,
     told: Vec<oneshot::Sender<()>>,
 }
 
 /// The requests that are waiting for a scan.
 #[derive(Debug, Default)]
-pub(crate) struct Looks(Mutex<State>);
+pub(crate) struct ScanQueue(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     running: bool,
-    questions: Questions,
+    requests: ScanRequests,
 }
 
-impl Looks {
+impl ScanQueue {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -61,69 +61,69 @@ impl Looks {
 impl DataPath {
     /// Counts the open TCP connections to the container, both in conntrack and in its own
     /// namespace, so some count twice. Returns `None` if they cannot be counted.
-    pub(crate) async fn open_connections(&self, leaver: Leaver) -> Option<usize> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(|questions| questions.counted.push((leaver, answer)));
-        answered.await.ok()
+    pub(crate) async fn open_connections(&self, container: DrainingContainer) -> Option<usize> {
+        let (answer, responded) = oneshot::channel();
+        self.request_scan(|requests| requests.to_count.push((container, answer)));
+        responded.await.ok()
     }
 
     /// Removes the UDP flows to these addresses in the background, so that they are balanced again.
-    pub(crate) fn forget_soon(&self, places: Places) {
-        if !places.is_empty() {
-            self.ask(|questions| join(&mut questions.forgotten, places));
+    pub(crate) fn flush_flows_soon(&self, addresses: TrackedAddresses) {
+        if !addresses.is_empty() {
+            self.request_scan(|requests| merge(&mut requests.to_flush, addresses));
         }
     }
 
-    /// Like [`Self::forget_soon`], but waits for the result.
-    pub(crate) async fn forget(&self, places: Places) {
-        let (tell, told) = oneshot::channel();
-        self.ask(|questions| {
-            join(&mut questions.forgotten, places);
-            questions.told.push(tell);
+    /// Like [`Self::flush_flows_soon`], but waits for the result.
+    pub(crate) async fn flush_flows(&self, addresses: TrackedAddresses) {
+        let (tell, reported) = oneshot::channel();
+        self.request_scan(|requests| {
+            merge(&mut requests.to_flush, addresses);
+            requests.told.push(tell);
         });
-        let _ = told.await;
+        let _ = reported.await;
     }
 
-    fn ask(&self, add: impl FnOnce(&mut Questions)) {
-        let mut state = self.inner.looks.state();
-        add(&mut state.questions);
+    fn request_scan(&self, add: impl FnOnce(&mut ScanRequests)) {
+        let mut state = self.inner.scans.state();
+        add(&mut state.requests);
         if !std::mem::replace(&mut state.running, true) {
             let path = self.clone();
-            tokio::spawn(async move { path.look_until_answered().await });
+            tokio::spawn(async move { path.scan_until_idle().await });
         }
     }
 
-    async fn look_until_answered(self) {
+    async fn scan_until_idle(self) {
         loop {
-            let questions = {
-                let mut state = self.inner.looks.state();
-                let questions = std::mem::take(&mut state.questions);
-                if questions.counted.is_empty() && questions.forgotten.is_empty() {
+            let requests = {
+                let mut state = self.inner.scans.state();
+                let requests = std::mem::take(&mut state.requests);
+                if requests.to_count.is_empty() && requests.to_flush.is_empty() {
                     state.running = false;
                     return;
                 }
-                questions
+                requests
             };
-            let (begun, path) = (Instant::now(), self.clone());
-            let _ = tokio::task::spawn_blocking(move || path.answer(questions)).await;
-            tokio::time::sleep((begun.elapsed() * LOOK_REST).min(LOOK_REST_MAX)).await;
+            let (started, path) = (Instant::now(), self.clone());
+            let _ = tokio::task::spawn_blocking(move || path.serve_scan(requests)).await;
+            tokio::time::sleep((started.elapsed() * SCAN_REST_FACTOR).min(SCAN_REST_MAX)).await;
         }
     }
 
     /// A missing namespace has no connections. A count that fails gets no result.
-    fn answer(&self, questions: Questions) {
-        let mut counted = Places::new();
-        for (leaver, _) in &questions.counted {
-            join(&mut counted, leaver.places.clone());
+    fn serve_scan(&self, requests: ScanRequests) {
+        let mut counted = TrackedAddresses::new();
+        for (container, _) in &requests.to_count {
+            merge(&mut counted, container.addresses.clone());
         }
-        let mut scopes: BTreeSet<Scope> = counted.keys().copied().collect();
-        scopes.extend(questions.forgotten.keys());
+        let mut scopes: BTreeSet<NamespaceId> = counted.keys().copied().collect();
+        scopes.extend(requests.to_flush.keys());
         let (mut open, mut unknown) = (BTreeMap::new(), BTreeSet::new());
         for scope in scopes {
-            let (counted, forgotten) = (counted.remove(&scope), questions.forgotten.get(&scope));
+            let (counted, forgotten) = (counted.remove(&scope), requests.to_flush.get(&scope));
             let namespace = self.inner.node().namespace_of(scope);
             let looked = namespace.and_then(|found| match found {
-                Some(found) => look(&found, counted, forgotten.cloned()),
+                Some(found) => scan(&found, counted, forgotten.cloned()),
                 None => Ok(BTreeMap::new()),
             });
             match looked {
@@ -134,56 +134,56 @@ impl DataPath {
                 }
             }
         }
-        for (leaver, answer) in questions.counted {
-            if leaver.places.keys().any(|scope| unknown.contains(scope)) {
+        for (container, answer) in requests.to_count {
+            if container.addresses.keys().any(|scope| unknown.contains(scope)) {
                 continue;
             }
-            let of = |(scope, addresses): (&Scope, &BTreeSet<IpAddr>)| -> usize {
+            let of = |(scope, addresses): (&NamespaceId, &BTreeSet<IpAddr>)| -> usize {
                 let found = open.get(scope);
                 addresses.iter().filter_map(|address| found?.get(address)).sum()
             };
-            let tracked: usize = leaver.places.iter().map(of).sum();
-            match self.ending_in(&leaver) {
+            let tracked: usize = container.addresses.iter().map(of).sum();
+            match self.count_sockets(&container) {
                 Ok(own) => drop(answer.send(tracked + own)),
                 Err(error) => {
-                    let id = &leaver.id;
+                    let id = &container.id;
                     tracing::warn!(id, error = %chain(&error), "its sockets were not looked at");
                 }
             }
         }
-        for tell in questions.told {
+        for tell in requests.told {
             let _ = tell.send(());
         }
     }
 
     /// Needed because a network without virtual IPs tracks no connections.
-    fn ending_in(&self, leaver: &Leaver) -> io::Result<usize> {
-        let addresses: BTreeSet<IpAddr> = leaver.places.values().flatten().copied().collect();
+    fn count_sockets(&self, container: &DrainingContainer) -> io::Result<usize> {
+        let addresses: BTreeSet<IpAddr> = container.addresses.values().flatten().copied().collect();
         if addresses.is_empty() {
             return Ok(0);
         }
-        let namespace = self.inner.node().containers.open_one(&leaver.id);
+        let namespace = self.inner.node().containers.open_one(&container.id);
         match namespace {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            namespace => enter(&namespace?, || sockets::open_to(&addresses)),
+            namespace => enter(&namespace?, || sock_diag::open_to(&addresses)),
         }
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Returns the namespaces and addresses through which connections reach a container.
-    pub(crate) fn places_of(&self, id: &str) -> Places {
-        let mut places = Places::new();
+    pub(crate) fn tracked_addresses(&self, id: &str) -> TrackedAddresses {
+        let mut places = TrackedAddresses::new();
         for end in self.planner.containers().get(id).into_iter().flat_map(|c| &c.links) {
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             let addresses = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
             places.entry(scope).or_default().extend(addresses);
         }
         places
     }
 
-    fn namespace_of(&self, scope: Scope) -> io::Result<Option<OwnedFd>> {
-        if scope == Scope::Host {
+    fn namespace_of(&self, scope: NamespaceId) -> io::Result<Option<OwnedFd>> {
+        if scope == NamespaceId::Host {
             return self.namespace.try_clone().map(Some);
         }
         match self.sandboxes.open_one(&Self::sandbox_name(scope)) {
@@ -194,22 +194,22 @@ impl Node {
 }
 
 /// Counts open TCP connections by backend address, and removes UDP flows on the way.
-fn look(
+fn scan(
     namespace: &OwnedFd,
     counted: Option<BTreeSet<IpAddr>>,
     forgotten: Option<BTreeSet<IpAddr>>,
 ) -> io::Result<BTreeMap<IpAddr, usize>> {
     enter(namespace, move || {
-        let mut socket = Socket::open(libc::NETLINK_NETFILTER)?;
+        let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
         let mut open = BTreeMap::new();
-        if tracking::is_empty(&mut socket)? {
+        if conntrack::is_empty(&mut socket)? {
             return Ok(open);
         }
         if let Some(addresses) = forgotten {
-            tracking::forget_udp(&mut socket, &addresses)?;
+            conntrack::delete_udp_flows(&mut socket, &addresses)?;
         }
         if let Some(addresses) = counted {
-            for connection in tracking::tcp_to(&mut socket, &addresses)? {
+            for connection in conntrack::tcp_to(&mut socket, &addresses)? {
                 *open.entry(connection.server).or_default() += usize::from(connection.is_open());
             }
         }
@@ -217,14 +217,14 @@ fn look(
     })
 }
 
-fn join(places: &mut Places, more: Places) {
+fn merge(places: &mut TrackedAddresses, more: TrackedAddresses) {
     for (scope, addresses) in more {
         places.entry(scope).or_default().extend(addresses);
     }
 }
 
 /// The pause between two scans, as a multiple of the last scan's duration.
-const LOOK_REST: u32 = 9;
+const SCAN_REST_FACTOR: u32 = 9;
 
 /// The longest pause between two scans.
-const LOOK_REST_MAX: Duration = Duration::from_secs(1);
+const SCAN_REST_MAX: Duration = Duration::from_secs(1);

@@ -4,6 +4,6 @@
 
 mod bypass;
 pub(crate) mod egress;
-pub(crate) mod foreign;
-pub(crate) mod legacy;
+pub(crate) mod host_firewall;
+pub(crate) mod iptables_legacy;
 pub(crate) mod tables;

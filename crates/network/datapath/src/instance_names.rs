@@ -7,11 +7,11 @@ use std::net::Ipv6Addr;
 
 use interfaces::runtime::RuntimeError;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use netplan::MeshLinks;
+use netplan::MeshSubnets;
 
 /// The names that are derived from the instance ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Names {
+pub(crate) struct InstanceNames {
     /// The six-byte prefix of links on the host.
     pub(crate) link_prefix: String,
     /// The host's end of its link to the mesh.
@@ -23,8 +23,8 @@ pub(crate) struct Names {
     hash: u64,
 }
 
-impl Names {
-    pub(crate) fn of(instance: &str) -> io::Result<Self> {
+impl InstanceNames {
+    pub(crate) fn new(instance: &str) -> io::Result<Self> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         if instance.is_empty() || instance.len() > 32 || !instance.bytes().all(allowed) {
             return Err(io::Error::other(format!(
@@ -32,7 +32,7 @@ impl Names {
             )));
         }
         let hash = fnv(instance);
-        let link_prefix = format!("s{}-", short(hash, 4));
+        let link_prefix = format!("s{}-", base36(hash, 4));
         Ok(Self {
             gateway: format!("{link_prefix}gw"),
             link_prefix,
@@ -68,12 +68,12 @@ fn unique_local([a, b, c, d, e]: [u8; 5], subnet: u16) -> Ipv6Addr {
 }
 
 /// Returns the subnets that this instance already uses, or else the first that overlap no route.
-pub(crate) fn choose_links(
-    names: &Names,
+pub(crate) fn choose_mesh_subnets(
+    names: &InstanceNames,
     own: &[IpNet],
     routes: &[IpNet],
-    asked: Option<Ipv4Net>,
-) -> Option<MeshLinks> {
+    requested: Option<Ipv4Net>,
+) -> Option<MeshSubnets> {
     let overlaps = |net: &IpNet| {
         let specific = routes.iter().filter(|other| other.prefix_len() > 0);
         specific.clone().any(|other| other.contains(net) || net.contains(other))
@@ -83,7 +83,7 @@ pub(crate) fn choose_links(
         let chosen = candidates.iter().find(|net| used(net));
         chosen.or_else(|| candidates.iter().find(|net| !overlaps(net))).copied()
     };
-    let v4 = match asked {
+    let v4 = match requested {
         Some(v4) => v4,
         None => {
             let candidates: Vec<IpNet> =
@@ -96,18 +96,18 @@ pub(crate) fn choose_links(
     };
     let candidates: Vec<IpNet> = (0..V6_CANDIDATES).map(|n| names.v6(n).into()).collect();
     match choose(&candidates)? {
-        IpNet::V6(v6) => Some(MeshLinks { v4, v6 }),
+        IpNet::V6(v6) => Some(MeshSubnets { v4, v6 }),
         IpNet::V4(_) => None,
     }
 }
 
 /// Returns the name of a container's link, from a number that only increases.
 pub(crate) fn task_link(number: u64) -> String {
-    format!("{}{}", netplan::link::TASK_PREFIX, short(number, 10).trim_end_matches('0'))
+    format!("{}{}", netplan::link::TASK_PREFIX, base36(number, 10).trim_end_matches('0'))
 }
 
 /// Writes the least significant digit first.
-fn short(mut number: u64, length: usize) -> String {
+fn base36(mut number: u64, length: usize) -> String {
     let mut out = String::with_capacity(length);
     for _ in 0..length {
         out.push(char::from(b"0123456789abcdefghijklmnopqrstuvwxyz"[(number % 36) as usize]));
@@ -177,26 +177,26 @@ mod tests {
                 texts.into_iter().map(|text| text.parse().unwrap()).collect()
             };
             let (own, routes) = (parse(own), parse(routes));
-            let names = Names::of("a").unwrap();
-            let links = choose_links(&names, &own, &routes, None).unwrap();
+            let names = InstanceNames::new("a").unwrap();
+            let links = choose_mesh_subnets(&names, &own, &routes, None).unwrap();
             assert_eq!(links.v4, chosen.parse().unwrap(), "{routes:?}");
             assert!(links.v6.network().is_unique_local());
         }
         let all: Vec<IpNet> =
             ["0.0.0.0/1", "128.0.0.0/1"].iter().map(|text| text.parse().unwrap()).collect();
-        assert_eq!(choose_links(&Names::of("a").unwrap(), &[], &all, None), None);
+        assert_eq!(choose_mesh_subnets(&InstanceNames::new("a").unwrap(), &[], &all, None), None);
     }
 
     #[test]
     fn names_carry_the_instance_and_fit() {
-        let (a, b) = (Names::of("node-a").unwrap(), Names::of("node-b").unwrap());
+        let (a, b) = (InstanceNames::new("node-a").unwrap(), InstanceNames::new("node-b").unwrap());
         assert_ne!(a.gateway, b.gateway);
         assert_eq!(a.link_prefix.len(), 6);
         assert_ne!(a.v6(0), b.v6(0));
         assert!(task_link(u64::MAX).len() <= 15);
         assert_ne!(task_link(36), task_link(1));
         for bad in ["", "a/b", "a b", &"x".repeat(33)] {
-            assert!(Names::of(bad).is_err(), "{bad:?}");
+            assert!(InstanceNames::new(bad).is_err(), "{bad:?}");
         }
     }
 }

@@ -13,18 +13,18 @@
 
 #![allow(unsafe_code)]
 
+mod bulk_load;
 mod drain;
 mod firewall;
-mod gate;
+mod instance_names;
 mod kernel;
-mod load;
-mod local;
-mod names;
+mod local_api;
+mod local_networks;
 mod namespace;
-mod node;
-mod own;
+mod priority_lock;
 mod probe;
 mod standalone;
+mod state;
 mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,36 +36,37 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::chain;
-use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
-use types::{Condition, NetworkCheck, NetworkId, NetworkMapUpdate, PortBinding};
+use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBinding};
 
-use crate::drain::{Leaver, Looks, Places};
-use crate::gate::Gate;
-pub use crate::kernel::needs::lacking;
-pub use crate::names::{CANDIDATES, is_own_link};
-use crate::names::{Names, check_id};
+use crate::drain::{DrainingContainer, ScanQueue, TrackedAddresses};
+pub use crate::instance_names::{CANDIDATES, is_own_link};
+use crate::instance_names::{InstanceNames, check_id};
+pub use crate::kernel::requirements::missing_features;
+pub use crate::local_api::ConnectOptions;
 pub use crate::namespace::container::{chosen_ports, extra_hosts};
-use crate::namespace::persistent::Namespaces;
-use crate::namespace::resolver::Resolvers;
-use crate::namespace::spare::Spares;
-use crate::node::Node;
-pub use crate::own::Joining;
-pub use crate::probe::paths::Silence;
-use crate::probe::paths::{Paths, set_if_other};
-pub use crate::standalone::{PortRequest, Standalone};
+use crate::namespace::dns_redirect::ResolverPorts;
+use crate::namespace::persistent::NamespaceDir;
+use crate::namespace::pool::NamespacePool;
+use crate::priority_lock::PriorityLock;
+pub use crate::probe::paths::SilentPeers;
+use crate::probe::paths::{PathState, send_if_changed};
+pub use crate::standalone::{PortRequest, StandaloneNetworking};
+use crate::state::DataPathState;
 pub use crate::tunnel::encryption::{
-    EncryptionMode, EncryptionObservation, EncryptionStatus, PeerObservation, PeerStatus, Rotation,
-    Tunnel, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus, TunnelTo,
+    EncryptionMode, EncryptionObservation, EncryptionStatus, PeerObservation, PeerStatus,
+    RotationProgress, TunnelCheckResult, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus,
+    UserSpaceTunnel,
 };
-pub use netplan::{AskedBy, LinkOptions, LocalContainer, LocalLink};
+pub use netplan::{AttachedBy, LinkOptions, LocalContainer, LocalLink};
 
 /// The settings for opening the data path.
 #[derive(Clone, Debug)]
-pub struct NetworkOptions {
+pub struct DataPathOptions {
     /// The daemon's run directory, in which the data path has a few subdirectories.
     pub run_dir: PathBuf,
     /// Names this daemon among those of one machine: letters, digits and `-`, at most 32.
@@ -87,10 +88,10 @@ pub struct DataPath {
 
 #[derive(Debug)]
 struct Inner {
-    gate: Gate,
-    node: Mutex<Node>,
-    containers: Namespaces,
-    resolvers: Resolvers,
+    lock: PriorityLock,
+    node: Mutex<DataPathState>,
+    containers: NamespaceDir,
+    resolvers: ResolverPorts,
     /// The containers after the last change: readers need not wait for the kernel.
     attached: Mutex<BTreeMap<String, LocalContainer>>,
     /// The host's namespace.
@@ -98,27 +99,33 @@ struct Inner {
     resolver_port: u16,
     host_gateway: Ipv4Addr,
     subnet: Ipv4Net,
-    looks: Looks,
+    scans: ScanQueue,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
-    conditions: watch::Sender<Vec<Condition>>,
-    paths: Paths,
-    tunnels: watch::Sender<Vec<Tunnel>>,
-    rotation: watch::Sender<Rotation>,
+    conditions: watch::Sender<Vec<NodeCondition>>,
+    paths: PathState,
+    tunnels: watch::Sender<Vec<UserSpaceTunnel>>,
+    rotation: watch::Sender<RotationProgress>,
 }
 
 impl DataPath {
     /// Sets up the node in the calling thread's network namespace, and adopts what an earlier
     /// daemon of this instance left. Running containers keep their networking.
-    pub async fn open(options: NetworkOptions) -> Result<Self, RuntimeError> {
+    pub async fn open(options: DataPathOptions) -> Result<Self, RuntimeError> {
         let namespace = namespace::persistent::own_namespace()
             .map_err(|error| failed("find the network namespace", &chain(&error)))?;
-        let NetworkOptions { run_dir, instance_id, subnet, address, encryption, resolver_port } =
+        let DataPathOptions { run_dir, instance_id, subnet, address, encryption, resolver_port } =
             options;
         let (node, namespace) = blocking("prepare the network", move || {
-            let spares = Spares::start(namespace.try_clone()?, resolver_port)?;
-            let names = Names::of(&instance_id)?;
-            let mut node =
-                Node::open(namespace.try_clone()?, &run_dir, names, subnet, address, spares)?;
+            let spares = NamespacePool::start(namespace.try_clone()?, resolver_port)?;
+            let names = InstanceNames::new(&instance_id)?;
+            let mut node = DataPathState::open(
+                namespace.try_clone()?,
+                &run_dir,
+                names,
+                subnet,
+                address,
+                spares,
+            )?;
             node.encryption.mode = encryption;
             Ok((node, namespace))
         })
@@ -126,7 +133,7 @@ impl DataPath {
         let subnet = node.links.v4;
         let reservations = watch::Sender::new(node.planner.bindings().clone());
         let inner = Inner {
-            gate: Gate::default(),
+            lock: PriorityLock::default(),
             containers: node.containers.clone(),
             resolvers: node.resolvers.clone(),
             attached: Mutex::new(node.planner.containers().clone()),
@@ -135,10 +142,10 @@ impl DataPath {
             host_gateway: node.links.host_v4(),
             node: Mutex::new(node),
             subnet,
-            looks: Looks::default(),
+            scans: ScanQueue::default(),
             reservations,
             conditions: watch::Sender::new(Vec::new()),
-            paths: Paths::new(),
+            paths: PathState::new(),
             tunnels: watch::Sender::default(),
             rotation: watch::Sender::default(),
         };
@@ -165,43 +172,43 @@ impl DataPath {
 
     /// Watches this node's network problems. There is at most one condition per code.
     #[must_use]
-    pub fn conditions(&self) -> watch::Receiver<Vec<Condition>> {
+    pub fn conditions(&self) -> watch::Receiver<Vec<NodeCondition>> {
         self.inner.conditions.subscribe()
     }
 
     /// Sets the ports that another process holds, which are therefore not published.
     pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), RuntimeError> {
-        self.with("set the ports", move |node| node.set_unavailable(ports)).await
+        self.with_node("set the ports", move |node| node.set_unavailable(ports)).await
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, or the VXLAN port, on
     /// any node.
     pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
-        self.with("guard the managers", move |node| node.set_managers(&managers)).await
+        self.with_node("guard the managers", move |node| node.set_managers(&managers)).await
     }
 
     /// Sets the source address of this node's VXLAN packets.
     pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), RuntimeError> {
-        self.with("set the data path address", move |node| node.set_address(address)).await
+        self.with_node("set the data path address", move |node| node.set_address(address)).await
     }
 
-    /// Like [`Network::attach`], but sends the container's links to `begun` as soon as its
+    /// Like [`NodeNetworking::attach`], but sends the container's links to `begun` as soon as its
     /// namespace exists, while they are still being created. Nothing is sent if it fails before
     /// that.
-    pub async fn attach_telling(
+    pub async fn attach_with_progress(
         &self,
         wanted: &ContainerNetwork,
-        begun: oneshot::Sender<LocalContainer>,
-    ) -> Result<ContainerSetup, RuntimeError> {
+        started: oneshot::Sender<LocalContainer>,
+    ) -> Result<NetworkSandbox, RuntimeError> {
         check_id(&wanted.id)?;
         let step = "attach the task to the network";
         let (inner, wanted) = (Arc::clone(&self.inner), wanted.clone());
-        let tell = |container: &LocalContainer| drop(begun.send(container.clone()));
+        let tell = |container: &LocalContainer| drop(started.send(container.clone()));
         let (done, attached) = oneshot::channel();
-        let gate = self.inner.gate.enter().await;
+        let gate = self.inner.lock.lock().await;
         drop(tokio::task::spawn_blocking(move || {
             let _gate = gate;
-            let _ = done.send(inner.carry_out(|node| node.attach(&wanted, tell)));
+            let _ = done.send(inner.run_and_publish(|node| node.attach(&wanted, tell)));
             inner.node().after_attach(&wanted);
         }));
         let attached = attached.await.map_err(|_| failed(step, &"it ended before its time"))?;
@@ -215,49 +222,49 @@ impl DataPath {
             return Ok(());
         }
         let id = id.to_owned();
-        self.with("lead to the resolver", move |node| node.set_resolver(&id, port)).await
+        self.with_node("lead to the resolver", move |node| node.set_resolver(&id, port)).await
     }
 
     /// Describes this node's data path, which ends at `address`, for the managers.
     pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, RuntimeError> {
-        self.with("look at the node's links", move |node| node.survey(address)).await
+        self.with_node("look at the node's links", move |node| node.survey(address)).await
     }
 
     /// Compares everything with the kernel, repairs it, and returns the number of differences.
     pub async fn repair(&self) -> Result<usize, RuntimeError> {
-        self.mend(true).await
+        self.reconcile(true).await
     }
 
     /// Keeps the kernel in the desired state until shutdown. It checks for outside changes twice a
     /// second, and compares everything every few seconds.
     pub async fn run(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut ticks = tokio::time::interval(LOOK_PERIOD);
+        let mut ticks = tokio::time::interval(CHECK_PERIOD);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in (0..LOOKS_PER_COMPARISON).cycle() {
+        for tick in (0..CHECKS_PER_COMPARISON).cycle() {
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
                 _ = ticks.tick() => {}
             }
-            let thoroughly = tick + 1 == LOOKS_PER_COMPARISON;
-            match self.mend(thoroughly).await {
+            let thoroughly = tick + 1 == CHECKS_PER_COMPARISON;
+            match self.reconcile(thoroughly).await {
                 Ok(0) => {}
                 Ok(count) => tracing::warn!(count, "the network was not as wanted: mended"),
                 Err(error) => tracing::warn!(%error, "the network cannot be mended"),
             }
             if thoroughly {
-                self.note_conditions().await;
+                self.update_conditions().await;
             }
         }
     }
 
-    async fn mend(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
-        self.with("repair the network", move |node| node.repair(thoroughly)).await
+    async fn reconcile(&self, thoroughly: bool) -> Result<usize, RuntimeError> {
+        self.with_node("repair the network", move |node| node.repair(thoroughly)).await
     }
 
-    async fn note_conditions(&self) {
-        match self.with("look for what is wrong", Node::conditions).await {
+    async fn update_conditions(&self) {
+        match self.with_node("look for what is wrong", DataPathState::conditions).await {
             Ok(now) => {
                 self.inner.conditions.send_if_modified(|known| {
                     let other = *known != now;
@@ -272,35 +279,35 @@ impl DataPath {
     /// Describes how the kernel differs from the desired state of one network, without repairing
     /// it.
     pub async fn check(&self, network: NetworkId) -> Result<Vec<String>, RuntimeError> {
-        self.with("check the network", move |node| node.check(network)).await
+        self.with_node("check the network", move |node| node.check(network)).await
     }
 
     /// Removes every trace of this instance: the containers' networks, the rules and the mounts.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
-        self.with("remove the network", Node::remove_all).await
+        self.with_node("remove the network", DataPathState::remove_all).await
     }
 
     /// Runs `work` on the node, on a thread that may block.
-    async fn with<T: Send + 'static>(
+    async fn with_node<T: Send + 'static>(
         &self,
         step: &'static str,
-        work: impl FnOnce(&mut Node) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut DataPathState) -> io::Result<T> + Send + 'static,
     ) -> Result<T, RuntimeError> {
         let inner = Arc::clone(&self.inner);
-        let _gate = self.inner.gate.enter().await;
-        blocking(step, move || inner.carry_out(work)).await
+        let _gate = self.inner.lock.lock().await;
+        blocking(step, move || inner.run_and_publish(work)).await
     }
 
     /// Applies an update from the managers ahead of all other waiting work. A small one runs on
     /// this thread if the runtime has others, because it takes little longer than handing it to
     /// another thread.
-    async fn program(&self, update: NetworkMapUpdate) -> Result<Places, RuntimeError> {
+    async fn program(&self, update: NetworkMapUpdate) -> Result<TrackedAddresses, RuntimeError> {
         let step = "program the network";
         let is_here =
-            is_little(&update) && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+            is_small(&update) && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let inner = Arc::clone(&self.inner);
-        let work = move || inner.carry_out(|node| node.update(&update));
-        let _gate = self.inner.gate.enter_first().await;
+        let work = move || inner.run_and_publish(|node| node.update(&update));
+        let _gate = self.inner.lock.lock_urgent().await;
         match is_here {
             true => tokio::task::block_in_place(work).map_err(|error| failed(step, &chain(&error))),
             false => blocking(step, work).await,
@@ -308,22 +315,25 @@ impl DataPath {
     }
 }
 
-impl Network for DataPath {
+impl NodeNetworking for DataPath {
     async fn update(&self, update: NetworkMapUpdate) -> Result<(), RuntimeError> {
         let departed = self.program(update).await?;
-        self.forget_soon(departed);
+        self.flush_flows_soon(departed);
         Ok(())
     }
 
-    async fn attach(&self, wanted: &ContainerNetwork) -> Result<ContainerSetup, RuntimeError> {
-        self.attach_telling(wanted, oneshot::channel().0).await
+    async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
+        self.attach_with_progress(wanted, oneshot::channel().0).await
     }
 
-    async fn drain(&self, id: &str, limit: Drain) {
-        let begun = tokio::time::Instant::now();
-        let (least, most) = (begun + limit.min.as_duration(), begun + limit.max.as_duration());
+    async fn drain(&self, id: &str, limit: DrainLimits) {
+        let started = tokio::time::Instant::now();
+        let (least, most) = (started + limit.min.as_duration(), started + limit.max.as_duration());
         let most = most.max(least);
-        let leaver = Leaver { id: id.to_owned(), places: self.inner.node().places_of(id) };
+        let leaver = DrainingContainer {
+            id: id.to_owned(),
+            addresses: self.inner.node().tracked_addresses(id),
+        };
         let mut looks = tokio::time::interval(DRAIN_PERIOD);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let ended = async {
@@ -336,33 +346,36 @@ impl Network for DataPath {
             }
         };
         let _ = tokio::time::timeout_at(most, ended).await;
-        self.forget(leaver.places).await;
+        self.flush_flows(leaver.addresses).await;
     }
 
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         check_id(id)?;
         let id = id.to_owned();
-        self.with("detach the task from the network", move |node| node.detach(&id)).await
+        self.with_node("detach the task from the network", move |node| node.detach(&id)).await
     }
 
     async fn connections(&self, id: &str) -> Vec<NetworkId> {
         let links = self.container(id).map(|container| container.links).unwrap_or_default();
-        let connected = links.into_iter().filter(|end| end.asked_by == AskedBy::Managers);
+        let connected = links.into_iter().filter(|end| end.asked_by == AttachedBy::Managers);
         connected.filter_map(|end| end.network).collect()
     }
 
-    async fn examine(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
-        self.look_at(network).await
+    async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
+        self.diagnose(network).await
     }
 
-    async fn observe(&self) -> Result<Vec<String>, RuntimeError> {
-        self.with("observe the network", Node::observe).await
+    async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
+        self.with_node("observe the network", DataPathState::observe).await
     }
 }
 
 impl Inner {
     /// Runs `work` on the node, and publishes what it changed.
-    fn carry_out<T>(&self, work: impl FnOnce(&mut Node) -> io::Result<T>) -> io::Result<T> {
+    fn run_and_publish<T>(
+        &self,
+        work: impl FnOnce(&mut DataPathState) -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut node = self.node();
         let result = work(&mut node);
         for id in node.records.take_changed() {
@@ -374,8 +387,8 @@ impl Inner {
         if let Some(peers) = node.take_peers() {
             self.paths.peers.send_replace(peers);
         }
-        set_if_other(&self.tunnels, node.tunnels());
-        set_if_other(&self.rotation, node.rotation());
+        send_if_changed(&self.tunnels, node.tunnels());
+        send_if_changed(&self.rotation, node.rotation());
         let bindings = node.planner.bindings();
         self.reservations.send_if_modified(|known| {
             let other = known != bindings;
@@ -391,7 +404,7 @@ impl Inner {
         self.attached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn node(&self) -> MutexGuard<'_, Node> {
+    fn node(&self) -> MutexGuard<'_, DataPathState> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -411,25 +424,25 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Returns `true` if the update touches only a few services and endpoints.
-fn is_little(update: &NetworkMapUpdate) -> bool {
+fn is_small(update: &NetworkMapUpdate) -> bool {
     let removed = update.removed_services.len() + update.removed_endpoints.len();
     let others = update.networks.len() + update.peers.len() + update.removed_peers.len();
     let no_others = others + update.removed_networks.len() == 0 && update.own.is_none();
     let parts = update.services.len() + update.endpoints.len() + removed;
-    !update.full && no_others && parts <= LITTLE
+    !update.full && no_others && parts <= SMALL_UPDATE_PARTS
 }
 
 /// Applying this many parts takes about 0.1 ms.
-const LITTLE: usize = 16;
+const SMALL_UPDATE_PARTS: usize = 16;
 
 /// How soon an outside change is noticed.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// How soon the end of the last connection is noticed.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
 
 /// Every this many checks, everything is compared even if no change was noticed.
-const LOOKS_PER_COMPARISON: u32 = 10;
+const CHECKS_PER_COMPARISON: u32 = 10;
 
 #[cfg(test)]
 mod tests;

@@ -8,19 +8,19 @@ use std::io;
 use std::net::IpAddr;
 
 use interfaces::runtime::RuntimeError;
-use netplan::{AskedBy, LocalContainer};
+use netplan::{AttachedBy, LocalContainer};
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{
     Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkPart, NetworkSpec, Subnet,
 };
 
 use crate::DataPath;
-use crate::namespace::attach::{Lead, missing_links};
-use crate::node::Node;
+use crate::namespace::attach::{RouteRestore, missing_links};
+use crate::state::DataPathState;
 
 /// How to connect a container to a network.
 #[derive(Clone, Debug)]
-pub struct Joining {
+pub struct ConnectOptions {
     /// Missing addresses are allocated.
     pub attachment: Attachment,
     /// Additional names on this network.
@@ -30,36 +30,42 @@ pub struct Joining {
 impl DataPath {
     /// Sets the node's local networks at startup.
     pub async fn set_local(&self, networks: Vec<LocalNetwork>) -> Result<(), RuntimeError> {
-        self.with("make the node's own networks", move |node| node.set_local(networks)).await
+        self.with_node("make the node's own networks", move |node| node.set_local(networks)).await
     }
 
     /// Chooses subnets for a new local network. Fails if the requested ones are in use, or none is
     /// free.
     pub async fn plan_local(&self, spec: NetworkSpec) -> Result<Vec<Subnet>, Fault> {
-        self.fallibly("choose subnets", move |node| node.plan_local(&spec)).await
+        self.try_with_node("choose subnets", move |node| node.plan_local(&spec)).await
     }
 
     /// Creates a local network, unless it exists. If that fails, nothing of it is left.
-    pub async fn make_local(&self, network: LocalNetwork) -> Result<(), Fault> {
-        self.fallibly("make the network", move |node| node.make_local(&network)).await
+    pub async fn create_local(&self, network: LocalNetwork) -> Result<(), Fault> {
+        self.try_with_node("make the network", move |node| node.create_local(&network)).await
     }
 
     /// Removes a local network. Fails if a container is on it.
     pub async fn remove_local(&self, id: NetworkId) -> Result<(), Fault> {
-        self.fallibly("remove the network", move |node| node.remove_local(id)).await
+        self.try_with_node("remove the network", move |node| node.remove_local(id)).await
     }
 
     /// Connects a running container to a local network. If that fails, nothing has changed.
-    pub async fn join(&self, id: &str, joining: Joining) -> Result<(), Fault> {
+    pub async fn connect_container(&self, id: &str, options: ConnectOptions) -> Result<(), Fault> {
         let id = id.to_owned();
-        self.fallibly("connect the container", move |node| node.join(&id, &joining)).await
+        self.try_with_node("connect the container", move |node| {
+            node.connect_container(&id, &options)
+        })
+        .await
     }
 
     /// Disconnects a container from a network. Fails if it is not connected, or if its service
     /// requires the network.
-    pub async fn part(&self, id: &str, network: NetworkId) -> Result<(), Fault> {
+    pub async fn disconnect_container(&self, id: &str, network: NetworkId) -> Result<(), Fault> {
         let id = id.to_owned();
-        self.fallibly("disconnect the container", move |node| node.part(&id, network)).await
+        self.try_with_node("disconnect the container", move |node| {
+            node.disconnect_container(&id, network)
+        })
+        .await
     }
 
     /// Returns this node's containers with their attachments.
@@ -96,40 +102,44 @@ impl DataPath {
         node.planner.networks().chain(node.planner.ingress()).cloned().collect()
     }
 
-    pub(crate) async fn fallibly<T: Send + 'static>(
+    pub(crate) async fn try_with_node<T: Send + 'static>(
         &self,
         step: &'static str,
-        work: impl FnOnce(&mut Node) -> io::Result<Result<T, Fault>> + Send + 'static,
+        work: impl FnOnce(&mut DataPathState) -> io::Result<Result<T, Fault>> + Send + 'static,
     ) -> Result<T, Fault> {
-        match self.with(step, work).await {
+        match self.with_node(step, work).await {
             Ok(result) => result,
             Err(error) => Err(Fault::new(ErrorCode::Internal, base::chain(&error).to_string())),
         }
     }
 }
 
-impl Node {
-    fn join(&mut self, id: &str, joining: &Joining) -> io::Result<Result<(), Fault>> {
-        let network = joining.attachment.network;
+impl DataPathState {
+    fn connect_container(
+        &mut self,
+        id: &str,
+        options: &ConnectOptions,
+    ) -> io::Result<Result<(), Fault>> {
+        let network = options.attachment.network;
         let before = match self.check_join(id, network) {
             Ok(container) => container,
             Err(fault) => return Ok(Err(fault)),
         };
-        if let Err(fault) = self.check_addresses(joining) {
+        if let Err(fault) = self.check_addresses(options) {
             return Ok(Err(fault));
         }
         let mut after = before.clone();
-        let planned = self.plan_link(&mut after, &before, &joining.attachment, AskedBy::Node);
+        let planned = self.plan_link(&mut after, &before, &options.attachment, AttachedBy::Node);
         if let Err(error) = planned {
             return Ok(Err(Fault::new(ErrorCode::Conflict, error.to_string())));
         }
         if let Some(end) = after.links.last_mut() {
-            end.aliases.clone_from(&joining.aliases);
+            end.aliases.clone_from(&options.aliases);
         }
-        match self.turn(id, &before, &after) {
+        match self.change_attachments(id, &before, &after) {
             Ok(()) => Ok(Ok(())),
             Err(error) => {
-                self.turn(id, &after, &before)?;
+                self.change_attachments(id, &after, &before)?;
                 Ok(Err(Fault::new(ErrorCode::FailedPrecondition, error.to_string())))
             }
         }
@@ -161,19 +171,19 @@ impl Node {
         Ok(container)
     }
 
-    fn check_addresses(&self, joining: &Joining) -> Result<(), Fault> {
-        let network = joining.attachment.network;
+    fn check_addresses(&self, options: &ConnectOptions) -> Result<(), Fault> {
+        let network = options.attachment.network;
         let Some(known) = self.local.get(&network) else {
             return Err(Fault::new(ErrorCode::NotFound, format!("network {network} not found")));
         };
-        for address in joining.attachment.addresses() {
+        for address in options.attachment.addresses() {
             let flag = if address.is_ipv4() { "--ip" } else { "--ip6" };
             if network == NetworkId::BRIDGE {
                 let message =
                     "user specified IP address is supported on user defined networks only";
                 return Err(Fault::invalid(flag, message));
             }
-            if !known.may_hold(address) {
+            if !known.is_assignable(address) {
                 let nets: Vec<String> = known.nets().map(|net| net.to_string()).collect();
                 let message = format!(
                     "{address} is no address that a container of network {} may have: its subnets \
@@ -183,7 +193,7 @@ impl Node {
                 );
                 return Err(Fault::invalid(flag, message));
             }
-            if let Some(other) = self.holder(network, address) {
+            if let Some(other) = self.address_owner(network, address) {
                 let message = format!("Address already in use: {address} is that of {other}");
                 return Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid(flag, message) });
             }
@@ -191,7 +201,7 @@ impl Node {
         Ok(())
     }
 
-    pub(crate) fn holder(&self, network: NetworkId, address: IpAddr) -> Option<String> {
+    pub(crate) fn address_owner(&self, network: NetworkId, address: IpAddr) -> Option<String> {
         let (id, container) = self.planner.containers().iter().find(|(_, container)| {
             container.links.iter().any(|end| {
                 let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
@@ -201,7 +211,11 @@ impl Node {
         Some(container.names.first().unwrap_or(id).clone())
     }
 
-    fn part(&mut self, id: &str, network: NetworkId) -> io::Result<Result<(), Fault>> {
+    fn disconnect_container(
+        &mut self,
+        id: &str,
+        network: NetworkId,
+    ) -> io::Result<Result<(), Fault>> {
         let title = self
             .local
             .get(&network)
@@ -213,12 +227,12 @@ impl Node {
         let name = before.names.first().map_or(id, String::as_str);
         let end = before.links.iter().find(|end| end.network == Some(network));
         let fault = match end.map(|end| end.asked_by) {
-            Some(AskedBy::Node) => None,
+            Some(AttachedBy::Node) => None,
             None => Some(Fault::new(
                 ErrorCode::NotFound,
                 format!("container {name} is not connected to network {title}"),
             )),
-            Some(AskedBy::Service | AskedBy::Managers) => Some(Fault::new(
+            Some(AttachedBy::Service | AttachedBy::Managers) => Some(Fault::new(
                 ErrorCode::FailedPrecondition,
                 format!("container {name} is on network {title} because its service is"),
             )),
@@ -228,11 +242,11 @@ impl Node {
         }
         let mut after = before.clone();
         after.links.retain(|end| end.network != Some(network));
-        self.turn(id, &before, &after).map(Ok)
+        self.change_attachments(id, &before, &after).map(Ok)
     }
 
     /// Changes a container from one set of attachments to another.
-    pub(crate) fn turn(
+    pub(crate) fn change_attachments(
         &mut self,
         id: &str,
         before: &LocalContainer,
@@ -240,9 +254,9 @@ impl Node {
     ) -> io::Result<()> {
         self.records.write(id, after)?;
         let changes = self.planner.attach(id, after.clone());
-        let connected = self.connect(id, Lead::Elsewhere, None);
-        self.carry_out(changes, &BTreeSet::new())?;
-        self.cut(id, &missing_links(before, after))?;
-        connected?.settle(after)
+        let connected = self.connect(id, RouteRestore::Elsewhere, None);
+        self.apply_changes(changes, &BTreeSet::new())?;
+        self.remove_links(id, &missing_links(before, after))?;
+        connected?.wait_for_addresses(after)
     }
 }

@@ -12,17 +12,17 @@ use std::os::fd::OwnedFd;
 
 use ipnet::IpNet;
 use netplan::{
-    Bridge, GATEWAY_HARDWARE, Hardware, LocalContainer, LocalLink, Scope, Surroundings,
-    task_hardware,
+    BridgePolicy, GATEWAY_MAC, LocalContainer, LocalLink, MacAddress, NamespaceId, UsedSubnets,
+    task_mac,
 };
 use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
-use crate::kernel::devices::{self, Device, Part};
+use crate::kernel::devices::{self, ChildLink, Device};
 use crate::kernel::route::{self, ABSENT, Link, V4, V6};
 use crate::namespace::container::Interface;
-use crate::namespace::pair::{PairEnd, add_pair};
-use crate::namespace::space::{Kind, Space};
-use crate::node::Node;
+use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::veth::{VethEnd, add_pair};
+use crate::state::DataPathState;
 
 /// A snapshot of the host's links and their addresses.
 struct HostLinks {
@@ -30,13 +30,13 @@ struct HostLinks {
     addresses: Vec<(u32, IpNet)>,
 }
 
-impl Node {
+impl DataPathState {
     /// Chooses subnets for a new network that overlap nothing on this node.
     pub(crate) fn plan_local(
         &mut self,
         spec: &NetworkSpec,
     ) -> io::Result<Result<Vec<Subnet>, Fault>> {
-        let links = self.host.learn_links()?;
+        let links = self.host.refresh_links()?;
         let name = |index: u32| {
             let link = links.iter().find(|link| link.index == index);
             link.map_or_else(String::new, |link| link.name.clone())
@@ -50,7 +50,7 @@ impl Node {
                 let counts = route.net.prefix_len() > 0
                     && route.kind == libc::RTN_UNICAST
                     && !own.contains(&link)
-                    && !is_for_neighbours(route.net);
+                    && !is_link_scoped(route.net);
                 if counts {
                     routes.push((route.net, format!("route of this host ({link})")));
                 }
@@ -60,7 +60,7 @@ impl Node {
             let what = format!("network {}", part.name);
             routes.extend(part.subnets.iter().map(|(net, _)| (net.trunc(), what.clone())));
         }
-        let around = Surroundings {
+        let around = UsedSubnets {
             networks: self.local.values().collect(),
             routes,
             v6: self.names.local_v6(),
@@ -69,36 +69,36 @@ impl Node {
     }
 
     /// Adds a network and creates its devices. Fails if the kernel does not support it.
-    pub(crate) fn make_local(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
+    pub(crate) fn create_local(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
         if self.local.get(&network.id) == Some(network) {
             return Ok(Ok(()));
         }
-        let host = self.look_at_host()?;
+        let host = self.host_links()?;
         if let Err(fault) = self.check_local(network, &host.links) {
             return Ok(Err(fault));
         }
         self.local.insert(network.id, network.clone());
-        let made = match self.ensure_local(network, &host) {
-            Ok(_) if network.spec.driver == NetworkDriver::Bridge => self.tell_bridges().map(Ok),
-            Ok(_) => self.try_part(network),
+        let created = match self.ensure_local(network, &host) {
+            Ok(_) if network.spec.driver == NetworkDriver::Bridge => self.sync_bridges().map(Ok),
+            Ok(_) => self.try_child_link(network),
             Err(error) => Err(error),
         };
-        let refused = match made {
+        let rejected = match created {
             Ok(Ok(())) => return Ok(Ok(())),
             Ok(Err(fault)) => fault,
-            Err(error) => cannot(network, &error),
+            Err(error) => creation_failed(network, &error),
         };
         self.local.remove(&network.id);
-        self.take_down(network)?;
-        self.tell_bridges()?;
-        Ok(Err(refused))
+        self.delete_devices(network)?;
+        self.sync_bridges()?;
+        Ok(Err(rejected))
     }
 
     /// Sets the node's networks at startup. One that cannot be created now is retried later.
     pub(crate) fn set_local(&mut self, networks: Vec<LocalNetwork>) -> io::Result<()> {
         self.local = networks.into_iter().map(|network| (network.id, network)).collect();
-        self.mend_local();
-        self.tell_bridges()?;
+        self.repair_local();
+        self.sync_bridges()?;
         self.repair_containers(false).map(drop)
     }
 
@@ -125,20 +125,20 @@ impl Node {
                 .hint("disconnect them first: shoal network disconnect")));
         }
         self.local.remove(&id);
-        self.tell_bridges()?;
-        self.take_down(&network)?;
+        self.sync_bridges()?;
+        self.delete_devices(&network)?;
         // Its gateway was an address of the host.
-        self.look_around()?;
+        self.refresh_host_info()?;
         // Those of containers that left it end with their namespaces, which may take the kernel a
         // while.
-        self.sweep_links()?;
+        self.remove_stale_links()?;
         Ok(Ok(()))
     }
 
     /// Deletes the devices of all networks at shutdown. The caller keeps the list of networks.
-    pub(crate) fn take_down_local(&mut self) -> io::Result<()> {
+    pub(crate) fn delete_local_devices(&mut self) -> io::Result<()> {
         for network in std::mem::take(&mut self.local).into_values() {
-            self.take_down(&network)?;
+            self.delete_devices(&network)?;
         }
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Node {
 
     /// Repairs the networks' devices and the containers' bridge ports, and returns the number of
     /// differences.
-    pub(crate) fn mend_local(&mut self) -> usize {
+    pub(crate) fn repair_local(&mut self) -> usize {
         let mut count = 0;
         if self.local.is_empty() {
             return count;
@@ -199,9 +199,10 @@ impl Node {
         // One look serves all networks, until one of them had to be mended.
         let mut seen = None;
         for network in all {
-            let mended = seen.take().map_or_else(|| self.look_at_host(), Ok).and_then(|host| {
-                let made = self.ensure_local(&network, &host)?;
-                let differing = usize::from(made) + self.plug_all(&network, &host.links)?;
+            let mended = seen.take().map_or_else(|| self.host_links(), Ok).and_then(|host| {
+                let created = self.ensure_local(&network, &host)?;
+                let differing =
+                    usize::from(created) + self.reattach_to_bridge(&network, &host.links)?;
                 seen = (differing == 0).then_some(host);
                 Ok(differing)
             });
@@ -216,8 +217,8 @@ impl Node {
         count
     }
 
-    fn look_at_host(&mut self) -> io::Result<HostLinks> {
-        Ok(HostLinks { links: self.host.learn_links()?, addresses: self.host.route.addresses()? })
+    fn host_links(&mut self) -> io::Result<HostLinks> {
+        Ok(HostLinks { links: self.host.refresh_links()?, addresses: self.host.route.addresses()? })
     }
 
     /// Creates a network's device if it is missing, and returns whether anything differed.
@@ -233,14 +234,17 @@ impl Node {
             Some(link) => link.index,
             None => {
                 differs = true;
-                self.add_device(&name, Device::Bridge(bridge_hardware(network)))?
+                self.add_device(&name, Device::Bridge(bridge_mac(network)))?
             }
         };
         let ours = there.is_none_or(|link| link.alias == self.names.alias);
         let mtu = network.spec.mtu().unwrap_or_else(|| self.uplink_mtu());
         if ours && there.is_none_or(|link| !link.up || link.mtu != mtu) {
             differs = true;
-            let all = vec![route::quiet(index, false), route::dress(index, &self.names.alias, mtu)];
+            let all = vec![
+                route::harden_link(index, false),
+                route::configure_link(index, &self.names.alias, mtu),
+            ];
             self.host.route.batch(all, &[])?;
         }
         for subnet in &network.subnets {
@@ -283,13 +287,13 @@ impl Node {
 
     fn add_device(&mut self, name: &str, device: Device) -> io::Result<u32> {
         // Until it says whose it is, it has a name that tells: what is left of a crash is removed.
-        let first = self.new_link();
+        let first = self.new_link_name();
         let first = format!("{}{first}", self.names.link_prefix);
         self.host.route.request(devices::add_device(&first, device))?;
         let Some(index) = self.host.index_of(&first)? else {
             return Err(io::Error::other(format!("{first} vanished")));
         };
-        let whose = devices::own(index, &self.names.alias);
+        let whose = devices::set_alias(index, &self.names.alias);
         if let Err(error) = self.host.route.batch(vec![whose, devices::rename(index, name)], &[]) {
             self.host.route.delete_links(&[index], self.names.group)?;
             return Err(error);
@@ -298,33 +302,33 @@ impl Node {
     }
 
     /// Checks that the kernel supports such links on this parent, by creating one.
-    fn try_part(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
+    fn try_child_link(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
         let parent = self.local_device(network);
         let Some(parent) = self.host.index_of(&parent)? else {
             return Err(io::Error::other(format!("parent {parent} is not there")));
         };
         let name = format!("{}try", self.names.link_prefix);
-        let part = Part { name: &name, parent, hardware: [0; 6], mtu: 0, namespace: None };
+        let part = ChildLink { name: &name, parent, mac: [0; 6], mtu: 0, namespace: None };
         if let Some(left) = self.host.index_of(&name)? {
             self.host.route.batch(vec![route::delete_link(left)], ABSENT)?;
         }
-        if let Err(error) = self.host.route.request(devices::add_part(network, &part)) {
-            return Ok(Err(cannot(network, &error)));
+        if let Err(error) = self.host.route.request(devices::add_child_link(network, &part)) {
+            return Ok(Err(creation_failed(network, &error)));
         }
-        if let Some(made) = self.host.index_of(&name)? {
-            self.host.route.batch(vec![route::delete_link(made)], ABSENT)?;
+        if let Some(created) = self.host.index_of(&name)? {
+            self.host.route.batch(vec![route::delete_link(created)], ABSENT)?;
         }
         Ok(Ok(()))
     }
 
     /// Removes the devices that were created for a network, and keeps those that already existed.
-    fn take_down(&mut self, network: &LocalNetwork) -> io::Result<()> {
+    fn delete_devices(&mut self, network: &LocalNetwork) -> io::Result<()> {
         let name = self.local_device(network);
         let shared = self
             .local
             .values()
             .any(|other| other.id != network.id && self.local_device(other) == name);
-        let links = self.host.learn_links()?.into_iter();
+        let links = self.host.refresh_links()?.into_iter();
         let mut ours = links.filter(|link| link.name == name && link.alias == self.names.alias);
         match ours.next().filter(|_| !shared) {
             Some(link) => self.host.route.delete_links(&[link.index], self.names.group),
@@ -333,22 +337,22 @@ impl Node {
     }
 
     /// Updates the bridges in the host's table.
-    fn tell_bridges(&mut self) -> io::Result<()> {
-        let bridges: BTreeMap<String, Bridge> = self
+    fn sync_bridges(&mut self) -> io::Result<()> {
+        let bridges: BTreeMap<String, BridgePolicy> = self
             .local
             .values()
             .filter(|network| network.spec.driver == NetworkDriver::Bridge)
             .map(|network| {
                 let internal = network.spec.internal;
-                let bridge = Bridge { masquerades: network.masquerades(), internal };
+                let bridge = BridgePolicy { masquerades: network.masquerades(), internal };
                 (self.local_device(network), bridge)
             })
             .collect();
         let changes = self.planner.set_bridges(bridges);
-        self.carry_out(changes, &BTreeSet::new())?;
+        self.apply_changes(changes, &BTreeSet::new())?;
         // The gateways are addresses of the host, too.
-        self.look_around()?;
-        self.pass_firewalls().map(drop)
+        self.refresh_host_info()?;
+        self.open_firewalls().map(drop)
     }
 
     /// Returns the local network that a link leads to.
@@ -357,13 +361,13 @@ impl Node {
     }
 
     /// Creates a container's link to a local network, unless it exists.
-    pub(crate) fn lay_locally(
+    pub(crate) fn create_local_link(
         &mut self,
         id: &str,
         network: &LocalNetwork,
         (end, interface): (&LocalLink, &Interface),
         far: Option<&Link>,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
     ) -> io::Result<bool> {
         let near = match end.link.is_empty() {
             true => None,
@@ -386,7 +390,7 @@ impl Node {
         let device = self.local_device(network);
         let mut stands_on = self.host.index_of(&device)?;
         if stands_on.is_none() {
-            let host = self.look_at_host()?;
+            let host = self.host_links()?;
             self.ensure_local(network, &host)?;
             stands_on = self.host.index_of(&device)?;
         }
@@ -397,17 +401,13 @@ impl Node {
         let namespace = self.containers.open_one(id)?;
         if network.spec.driver != NetworkDriver::Bridge {
             // Kernels until 6.1 look for the name where the request is made: the host has it too.
-            self.lay_part(network, (end, interface), stands_on, inside, &namespace)?;
+            self.create_child_link(network, (end, interface), stands_on, inside, &namespace)?;
             return Ok(true);
         }
         let mtu = interface.mtu;
-        let near = PairEnd { name: &end.link, hardware: GATEWAY_HARDWARE, mtu, namespace: None };
-        let far = PairEnd {
-            name: &interface.name,
-            hardware: end.hardware,
-            mtu,
-            namespace: Some(&namespace),
-        };
+        let near = VethEnd { name: &end.link, mac: GATEWAY_MAC, mtu, namespace: None };
+        let far =
+            VethEnd { name: &interface.name, mac: end.hardware, mtu, namespace: Some(&namespace) };
         self.host.route.request(add_pair(&near, &far))?;
         let Some(port) = self.host.index_of(&end.link)? else {
             return Err(io::Error::other(format!("{} vanished", end.link)));
@@ -416,55 +416,60 @@ impl Node {
             // A link-local address would be announced to every other container on the bridge.
             inside
                 .route
-                .request(route::quiet(0, false).text(libc::IFLA_IFNAME, &interface.name))?;
+                .request(route::harden_link(0, false).text(libc::IFLA_IFNAME, &interface.name))?;
         }
         let alias = self.names.alias_of(id);
-        self.host.route.batch(vec![route::quiet(port, false)], &[])?;
-        self.plug(network, port, stands_on)?;
-        self.host.route.request(route::dress(port, &alias, mtu))?;
+        self.host.route.batch(vec![route::harden_link(port, false)], &[])?;
+        self.attach_to_bridge(network, port, stands_on)?;
+        self.host.route.request(route::configure_link(port, &alias, mtu))?;
         Ok(true)
     }
 
     /// Creates a container's macvlan or ipvlan link.
-    fn lay_part(
+    fn create_child_link(
         &mut self,
         network: &LocalNetwork,
         (end, interface): (&LocalLink, &Interface),
         parent: u32,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
         namespace: &OwnedFd,
     ) -> io::Result<()> {
-        let name = self.new_link();
+        let name = self.new_link_name();
         let prefix = &self.names.link_prefix;
-        let left = inside.learn_links()?.into_iter().filter(|l| l.name.starts_with(prefix));
+        let left = inside.refresh_links()?.into_iter().filter(|l| l.name.starts_with(prefix));
         let left = left.map(|link| route::delete_link(link.index)).collect();
         inside.route.batch(left, ABSENT)?;
         // Kernels until 6.1 look for the name where the request is made: the host has it too.
         let name = format!("{prefix}{name}");
-        let part = Part {
+        let part = ChildLink {
             name: &name,
             parent,
-            hardware: end.hardware,
+            mac: end.hardware,
             mtu: interface.mtu,
             namespace: Some(namespace),
         };
-        self.host.route.request(devices::add_part(network, &part))?;
+        self.host.route.request(devices::add_child_link(network, &part))?;
         let Some(index) = inside.index_of(&name)? else {
             return Err(io::Error::other(format!("{name} vanished")));
         };
         inside.route.request(devices::rename(index, &interface.name))
     }
 
-    fn plug(&mut self, network: &LocalNetwork, port: u32, bridge: u32) -> io::Result<()> {
-        self.host.route.request(devices::plug(port, bridge))?;
-        match network.connects_containers() {
+    fn attach_to_bridge(
+        &mut self,
+        network: &LocalNetwork,
+        port: u32,
+        bridge: u32,
+    ) -> io::Result<()> {
+        self.host.route.request(devices::set_master(port, bridge))?;
+        match network.allows_icc() {
             true => Ok(()),
             false => self.host.route.request(devices::isolate(port, true)),
         }
     }
 
     /// Attaches the containers again after their bridge was recreated.
-    fn plug_all(&mut self, network: &LocalNetwork, links: &[Link]) -> io::Result<usize> {
+    fn reattach_to_bridge(&mut self, network: &LocalNetwork, links: &[Link]) -> io::Result<usize> {
         if network.spec.driver != NetworkDriver::Bridge {
             return Ok(0);
         }
@@ -481,13 +486,13 @@ impl Node {
         let mut count = 0;
         for link in links.iter().filter(|link| link.master != bridge && ends.contains(&link.name)) {
             count += 1;
-            self.plug(network, link.index, bridge)?;
+            self.attach_to_bridge(network, link.index, bridge)?;
         }
         Ok(count)
     }
 
     /// Removes links that a running container no longer has.
-    pub(crate) fn cut(&mut self, id: &str, gone: &[LocalLink]) -> io::Result<()> {
+    pub(crate) fn remove_links(&mut self, id: &str, gone: &[LocalLink]) -> io::Result<()> {
         let kept: Vec<String> = match self.planner.containers().get(id) {
             Some(LocalContainer { links, .. }) => {
                 links.iter().map(|end| end.interface.clone()).collect()
@@ -496,8 +501,8 @@ impl Node {
         };
         for end in gone {
             let is_own = end.network.is_some_and(|network| self.local.contains_key(&network));
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-            let space = if is_own { Some(&mut self.host) } else { self.spaces.get_mut(&scope) };
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+            let space = if is_own { Some(&mut self.host) } else { self.handles.get_mut(&scope) };
             if let Some(space) = space.filter(|_| !end.link.is_empty()) {
                 if let Some(near) = space.index_of(&end.link)? {
                     space.route.batch(vec![route::delete_link(near)], ABSENT)?;
@@ -509,7 +514,7 @@ impl Node {
             }
             let interface = end.interface.clone();
             self.containers.enter(id, move || {
-                let mut inside = Space::open(Kind::Container)?;
+                let mut inside = NamespaceHandle::open(Ownership::Container)?;
                 match inside.index_of(&interface)? {
                     Some(index) => inside.route.batch(vec![route::delete_link(index)], ABSENT),
                     None => Ok(()),
@@ -520,7 +525,7 @@ impl Node {
     }
 }
 
-fn cannot(network: &LocalNetwork, error: &io::Error) -> Fault {
+fn creation_failed(network: &LocalNetwork, error: &io::Error) -> Fault {
     let (driver, name) = (network.spec.driver.name(), &network.spec.name);
     let parent = network.parent().map_or_else(String::new, |parent| format!(" on {parent}"));
     let what = match error.raw_os_error() {
@@ -547,17 +552,17 @@ fn split_vlan(name: &str) -> Option<(&str, u16)> {
 }
 
 /// Returns a fixed MAC address, so that the bridge's does not change with its ports.
-fn bridge_hardware(network: &LocalNetwork) -> Hardware {
+fn bridge_mac(network: &LocalNetwork) -> MacAddress {
     let gateway = network.subnets.first().map(|subnet| subnet.gateway);
     match gateway {
-        Some(IpAddr::V4(v4)) => task_hardware(Some(v4), None),
-        Some(IpAddr::V6(v6)) => task_hardware(None, Some(v6)),
-        None => GATEWAY_HARDWARE,
+        Some(IpAddr::V4(v4)) => task_mac(Some(v4), None),
+        Some(IpAddr::V6(v6)) => task_mac(None, Some(v6)),
+        None => GATEWAY_MAC,
     }
 }
 
 /// Every link has such a route, so it says nothing about which addresses are in use.
-fn is_for_neighbours(net: IpNet) -> bool {
+fn is_link_scoped(net: IpNet) -> bool {
     match net.addr() {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_multicast() || v4.is_loopback(),
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.is_multicast() || v6.is_loopback(),

@@ -3,13 +3,13 @@
 //!
 //! Every namespace carries the instance ID, and only its own daemon removes it.
 
+pub(crate) mod activate;
 pub(crate) mod attach;
 pub(crate) mod container;
-pub(crate) mod pair;
+pub(crate) mod dns_redirect;
+pub(crate) mod handle;
 pub(crate) mod persistent;
+pub(crate) mod pool;
 pub(crate) mod record;
-pub(crate) mod resolver;
 pub(crate) mod sandbox;
-pub(crate) mod settle;
-pub(crate) mod space;
-pub(crate) mod spare;
+pub(crate) mod veth;

@@ -10,27 +10,27 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// An async lock, so waiting for it costs no thread.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct PriorityLock {
     inner: Arc<Mutex<()>>,
     /// Ordinary changes queue here, so only one of them at a time waits for the inner lock.
     outer: Arc<Mutex<()>>,
 }
 
 /// Its holder may change the node.
-pub(crate) struct Turn {
+pub(crate) struct PriorityGuard {
     _inner: OwnedMutexGuard<()>,
     _outer: Option<OwnedMutexGuard<()>>,
 }
 
-impl Gate {
-    pub(crate) async fn enter(&self) -> Turn {
+impl PriorityLock {
+    pub(crate) async fn lock(&self) -> PriorityGuard {
         let outer = Arc::clone(&self.outer).lock_owned().await;
-        Turn { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: Some(outer) }
+        PriorityGuard { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: Some(outer) }
     }
 
     /// Goes ahead of the other waiters, except for one that may already be at the inner lock.
-    pub(crate) async fn enter_first(&self) -> Turn {
-        Turn { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: None }
+    pub(crate) async fn lock_urgent(&self) -> PriorityGuard {
+        PriorityGuard { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: None }
     }
 }
 
@@ -41,15 +41,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_goes_first_waits_for_the_change_under_way_only() {
-        let (gate, order) = (Arc::new(Gate::default()), Arc::new(Mutex::new(Vec::new())));
-        let under_way = gate.enter().await;
+    async fn an_urgent_change_waits_only_for_the_current_one() {
+        let (gate, order) = (Arc::new(PriorityLock::default()), Arc::new(Mutex::new(Vec::new())));
+        let under_way = gate.lock().await;
         let mut all = Vec::new();
         for name in ["second", "third", "first"] {
             let (gate, order) = (Arc::clone(&gate), Arc::clone(&order));
             all.push(tokio::spawn(async move {
                 let is_first = name == "first";
-                let turn = if is_first { gate.enter_first().await } else { gate.enter().await };
+                let turn = if is_first { gate.lock_urgent().await } else { gate.lock().await };
                 order.lock().unwrap().push(name);
                 drop(turn);
             }));
@@ -58,8 +58,8 @@ mod tests {
         }
         assert!(order.lock().unwrap().is_empty(), "one change at a time");
         drop(under_way);
-        for one in all {
-            one.await.unwrap();
+        for item in all {
+            item.await.unwrap();
         }
         assert_eq!(*order.lock().unwrap(), ["first", "second", "third"]);
     }

@@ -4,7 +4,7 @@
 //! None of these checks changes the data path.
 
 pub(crate) mod conditions;
+pub(crate) mod echo;
 pub(crate) mod paths;
-pub(crate) mod question;
-pub(crate) mod strangers;
 pub(crate) mod survey;
+pub(crate) mod unknown_senders;

@@ -4,10 +4,10 @@
 //! unmounted outside the data path's lock, so containers do not wait for each other's slow system
 //! calls.
 
-mod departed;
 mod inbound;
 mod plan;
 mod ports;
+mod released;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,19 +15,19 @@ use std::io;
 use netplan::{LocalContainer, LocalLink};
 use types::{ErrorCode, Fault, NetworkId, PortProtocol};
 
-pub(crate) use self::departed::Departed;
 pub use self::ports::PortRequest;
-use crate::drain::Places;
-use crate::names::check_id;
-use crate::namespace::attach::Lead;
+pub(crate) use self::released::ReleasedAddresses;
+use crate::drain::TrackedAddresses;
+use crate::instance_names::check_id;
+use crate::namespace::attach::RouteRestore;
 use crate::namespace::persistent::enter;
-use crate::namespace::spare::Spare;
-use crate::node::Node;
+use crate::namespace::pool::PooledNamespace;
+use crate::state::DataPathState;
 use crate::{DataPath, blocking};
 
 /// The desired network state of a standalone container.
 #[derive(Clone, Debug, Default)]
-pub struct Standalone {
+pub struct StandaloneNetworking {
     pub id: String,
     /// Names, resolvers and one link for each network. Addresses and names of interfaces that are
     /// left empty are kept or chosen.
@@ -38,50 +38,56 @@ pub struct Standalone {
 impl DataPath {
     /// Creates the container's namespace, or brings it to this state. If an address or a port is
     /// taken, or the kernel fails, nothing is changed.
-    pub async fn attach_standalone(&self, wanted: Standalone) -> Result<LocalContainer, Fault> {
+    pub async fn attach_standalone(
+        &self,
+        wanted: StandaloneNetworking,
+    ) -> Result<LocalContainer, Fault> {
         check_id(&wanted.id).map_err(internal)?;
-        let mut made = None;
+        let mut created = None;
         if wanted.container.linkless != Some(NetworkId::HOST)
             && !self.inner.containers.is_mounted(&wanted.id)
         {
             let inner = self.clone().inner;
-            let make = move || enter(&inner.namespace, || Spare::make(inner.resolver_port));
-            made = Some(blocking("make a network namespace", make).await.map_err(internal)?);
+            let make =
+                move || enter(&inner.namespace, || PooledNamespace::create(inner.resolver_port));
+            created = Some(blocking("make a network namespace", make).await.map_err(internal)?);
         }
-        self.fallibly("attach the container", move |node| match node.plan_standalone(&wanted) {
-            Ok(plan) => node.lay_standalone(&wanted.id, &plan, made).map(|()| Ok(plan)),
-            Err(fault) => Ok(Err(fault)),
+        self.try_with_node("attach the container", move |node| {
+            match node.plan_standalone(&wanted) {
+                Ok(plan) => node.apply_standalone(&wanted.id, &plan, created).map(|()| Ok(plan)),
+                Err(fault) => Ok(Err(fault)),
+            }
         })
         .await
     }
 
     /// Disconnects a container from the networks for which `leaves` returns `true`.
-    pub async fn part_standalone(
+    pub async fn disconnect_standalone(
         &self,
         id: &str,
         leaves: impl Fn(&LocalLink) -> bool + Send + 'static,
     ) -> Result<(), Fault> {
         let id = id.to_owned();
-        let part = move |node: &mut Node| {
+        let part = move |node: &mut DataPathState| {
             let Some(before) = node.planner.containers().get(&id).cloned() else { return Ok(()) };
             let mut after = before.clone();
             after.links.retain(|end| end.network.is_some() && !leaves(end));
-            node.plan_way_out(&mut after, &before)?;
+            node.plan_outbound(&mut after, &before)?;
             node.reshape(&id, &after)
         };
-        self.with("disconnect the container", part).await.map_err(internal)
+        self.with_node("disconnect the container", part).await.map_err(internal)
     }
 
     /// Removes the namespace and everything that leads to it. It is not an error if it is missing.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
-        let Some(container) = self.container(id).filter(|one| one.standalone) else {
+        let Some(container) = self.container(id).filter(|item| item.standalone) else {
             return Ok(());
         };
         // A part of a link of the host has no end outside the namespace, which may live on.
         if container.links.iter().any(|end| end.link.is_empty())
             && self.inner.containers.is_mounted(id)
         {
-            self.part_standalone(id, |end| end.link.is_empty()).await?;
+            self.disconnect_standalone(id, |end| end.link.is_empty()).await?;
         }
         // Links that vanished before the plan knew of it would be taken for damage.
         let _alive = self.inner.containers.open_one(id);
@@ -89,22 +95,22 @@ impl DataPath {
         let (step, id) = ("detach the container", id.to_owned());
         let (namespaces, name) = (self.inner.containers.clone(), id.clone());
         blocking(step, move || namespaces.remove(&name)).await.map_err(internal)?;
-        let flows = self.with(step, move |node| node.remove_standalone(&id, &container)).await;
-        self.forget_soon(flows.map_err(internal)?);
+        let flows = self.with_node(step, move |node| node.remove_standalone(&id, &container)).await;
+        self.flush_flows_soon(flows.map_err(internal)?);
         Ok(())
     }
 }
 
-impl Node {
+impl DataPathState {
     pub(crate) fn is_standalone(&self, id: &str) -> bool {
         self.planner.containers().get(id).is_some_and(|container| container.standalone)
     }
 
-    fn lay_standalone(
+    fn apply_standalone(
         &mut self,
         id: &str,
         plan: &LocalContainer,
-        made: Option<Spare>,
+        created: Option<PooledNamespace>,
     ) -> io::Result<()> {
         let known = self.planner.containers().get(id).filter(|_| self.containers.is_mounted(id));
         match known.cloned() {
@@ -112,28 +118,28 @@ impl Node {
                 self.reshape(id, plan).or_else(|error| self.reshape(id, &before).and(Err(error)))
             }
             None => self
-                .lay_first(id, plan, made)
+                .connect_new_standalone(id, plan, created)
                 .or_else(|error| self.remove_standalone(id, plan).and(Err(error))),
         }
     }
 
-    fn lay_first(
+    fn connect_new_standalone(
         &mut self,
         id: &str,
         plan: &LocalContainer,
-        made: Option<Spare>,
+        created: Option<PooledNamespace>,
     ) -> io::Result<()> {
         self.records.write(id, plan)?;
-        if let Some(made) = &made {
-            self.containers.adopt(id, &made.namespace)?;
-            self.resolvers.note(id, made.resolver_port);
+        if let Some(created) = &created {
+            self.containers.adopt(id, &created.namespace)?;
+            self.resolvers.insert(id, created.resolver_port);
         } else if plan.linkless == Some(NetworkId::HOST) {
             self.containers.adopt(id, &self.namespace)?;
         }
         let changes = self.planner.attach(id, plan.clone());
-        let connected = self.connect(id, Lead::Elsewhere, made);
-        self.carry_out(changes, &BTreeSet::new())?;
-        connected?.settle(plan)
+        let connected = self.connect(id, RouteRestore::Elsewhere, created);
+        self.apply_changes(changes, &BTreeSet::new())?;
+        connected?.wait_for_addresses(plan)
     }
 
     /// Removes links before creating others, which may reuse their names and addresses.
@@ -143,18 +149,22 @@ impl Node {
         let gone: Vec<LocalLink> = staying.links.extract_if(.., |end| !stays(end)).collect();
         if !gone.is_empty() {
             let changes = self.planner.attach(id, staying);
-            self.carry_out(changes, &BTreeSet::new())?;
-            self.cut(id, &gone)?;
+            self.apply_changes(changes, &BTreeSet::new())?;
+            self.remove_links(id, &gone)?;
         }
-        self.turn(id, after, after)
+        self.change_attachments(id, after, after)
     }
 
     /// Returns the addresses to which UDP flows may still lead.
-    fn remove_standalone(&mut self, id: &str, container: &LocalContainer) -> io::Result<Places> {
+    fn remove_standalone(
+        &mut self,
+        id: &str,
+        container: &LocalContainer,
+    ) -> io::Result<TrackedAddresses> {
         let has_flows = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
-        let flows = if has_flows { self.places_of(id) } else { Places::new() };
+        let flows = if has_flows { self.tracked_addresses(id) } else { TrackedAddresses::new() };
         self.detach(id)?;
-        self.note_departure(container)?;
+        self.release_addresses(container)?;
         Ok(flows)
     }
 }

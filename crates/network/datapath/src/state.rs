@@ -11,76 +11,76 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use ipnet::{IpNet, Ipv4Net};
-use netplan::paths::AllPeers;
-use netplan::{Changes, MeshLinks, Planner, Scope, Surplus, link};
+use netplan::probes::AllPeers;
+use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link};
 use types::{LocalNetwork, NetworkId, NetworkMapUpdate, PortBinding};
 
-use crate::drain::Places;
+use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
-use crate::kernel::nft::packet::Link;
+use crate::instance_names::{InstanceNames, choose_mesh_subnets};
+use crate::kernel::nft::evaluate::Link;
 use crate::kernel::route::{V4, V6};
 use crate::kernel::sysctl;
-use crate::kernel::uplink::{Uplink, find_holder, find_uplink};
-use crate::names::{Names, choose_links};
-use crate::namespace::persistent::{Namespaces, enter};
-use crate::namespace::record::Records;
-use crate::namespace::resolver::Resolvers;
-use crate::namespace::space::{Kind, Space};
-use crate::namespace::spare::Spares;
-use crate::standalone::Departed;
-use crate::tunnel::interface::Encryption;
+use crate::kernel::uplink::{Uplink, find_link_with_address, find_uplink};
+use crate::namespace::dns_redirect::ResolverPorts;
+use crate::namespace::handle::{NamespaceHandle, Ownership};
+use crate::namespace::persistent::{NamespaceDir, enter};
+use crate::namespace::pool::NamespacePool;
+use crate::namespace::record::AttachmentRecords;
+use crate::standalone::ReleasedAddresses;
+use crate::tunnel::controller::EncryptionState;
 
 /// The plan, the namespaces, and what is known about the host.
 #[derive(Debug)]
-pub(crate) struct Node {
-    pub(crate) names: Names,
+pub(crate) struct DataPathState {
+    pub(crate) names: InstanceNames,
     /// The host's namespace.
     pub(crate) namespace: OwnedFd,
-    pub(crate) containers: Namespaces,
+    pub(crate) containers: NamespaceDir,
     /// Namespaces of networks and of the mesh.
-    pub(crate) sandboxes: Namespaces,
-    pub(crate) records: Records,
-    pub(crate) links: MeshLinks,
-    pub(crate) planner: Planner,
-    pub(crate) host: Space,
-    pub(crate) spaces: BTreeMap<Scope, Space>,
-    pub(crate) around: Around,
-    pub(crate) kernel: Abilities,
+    pub(crate) sandboxes: NamespaceDir,
+    pub(crate) records: AttachmentRecords,
+    pub(crate) links: MeshSubnets,
+    pub(crate) planner: NetworkPlanner,
+    pub(crate) host: NamespaceHandle,
+    pub(crate) handles: BTreeMap<NamespaceId, NamespaceHandle>,
+    pub(crate) host_info: HostInfo,
+    pub(crate) kernel: KernelFeatures,
     /// `true` once the managers have sent a full network map: from then on, anything that they do
     /// not name may be removed.
-    heard_full: bool,
-    pub(crate) resolvers: Resolvers,
+    has_full_map: bool,
+    pub(crate) resolvers: ResolverPorts,
     /// The container that was compared last.
     pub(crate) compared: String,
     pub(crate) next_link: u64,
     /// The node's local networks.
     pub(crate) local: BTreeMap<NetworkId, LocalNetwork>,
     peers: Peers,
-    pub(crate) encryption: Encryption,
-    pub(crate) spares: Spares,
-    pub(crate) departed: Departed,
+    pub(crate) encryption: EncryptionState,
+    pub(crate) pool: NamespacePool,
+    pub(crate) departed: ReleasedAddresses,
 }
 
 /// The state of the host, apart from Shoal's own links and tables.
 #[derive(Debug, Default)]
-pub(crate) struct Around {
+pub(crate) struct HostInfo {
     /// The source address of this node's VXLAN packets.
     pub(crate) address: Option<IpAddr>,
     /// The link that has this address.
-    pub(crate) holder: Option<Link>,
+    pub(crate) address_link: Option<Link>,
     /// The link of the default route, if there is one.
     pub(crate) uplink: Option<Uplink>,
     /// The node has outbound IPv6.
-    pub(crate) v6_outwards: bool,
+    pub(crate) has_v6_route: bool,
     /// Other firewalls' tables that rejected Shoal's rules at the last attempt.
     pub(crate) closed_tables: BTreeSet<String>,
 }
 
 /// Features that not every kernel has.
 #[derive(Debug)]
-pub(crate) struct Abilities {
+pub(crate) struct KernelFeatures {
     /// It supports conntrack timeout objects.
-    pub(crate) time_outs: bool,
+    pub(crate) timeouts: bool,
     /// nftables has the egress hook.
     pub(crate) egress_hook: bool,
 }
@@ -95,26 +95,26 @@ struct Peers {
     token: u64,
 }
 
-impl Node {
+impl DataPathState {
     pub(crate) fn open(
         namespace: OwnedFd,
         run_dir: &Path,
-        names: Names,
+        names: InstanceNames,
         subnet: Option<Ipv4Net>,
         address: Option<IpAddr>,
-        spares: Spares,
+        pool: NamespacePool,
     ) -> io::Result<Self> {
-        let containers = Namespaces::open(run_dir.join("netns"))?;
-        let sandboxes = Namespaces::open(run_dir.join("sandboxes"))?;
-        let records = Records::open(run_dir.join("attached"))?;
-        let kind = Kind::Host { link: names.gateway.clone() };
+        let containers = NamespaceDir::open(run_dir.join("netns"))?;
+        let sandboxes = NamespaceDir::open(run_dir.join("sandboxes"))?;
+        let records = AttachmentRecords::open(run_dir.join("attached"))?;
+        let kind = Ownership::Host { link: names.gateway.clone() };
         let mut host = enter(&namespace, move || {
             sysctl::host()?;
             sysctl::raise_tracked_connections();
-            Space::open(kind)
+            NamespaceHandle::open(kind)
         })?;
-        let links = find_links(&mut host, &names, subnet)?;
-        let planner = Planner::new(links, &names.gateway);
+        let links = find_mesh_subnets(&mut host, &names, subnet)?;
+        let planner = NetworkPlanner::new(links, &names.gateway);
         let mut node = Self {
             names,
             namespace,
@@ -124,30 +124,30 @@ impl Node {
             links,
             planner,
             host,
-            spaces: BTreeMap::new(),
-            around: Around { address, ..Around::default() },
-            kernel: Abilities { time_outs: true, egress_hook: egress::has_hook() },
-            heard_full: false,
-            resolvers: Resolvers::default(),
+            handles: BTreeMap::new(),
+            host_info: HostInfo { address, ..HostInfo::default() },
+            kernel: KernelFeatures { timeouts: true, egress_hook: egress::has_hook() },
+            has_full_map: false,
+            resolvers: ResolverPorts::default(),
             compared: String::new(),
             next_link: 1,
             local: BTreeMap::new(),
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
-            encryption: Encryption::default(),
-            spares,
-            departed: Departed::default(),
+            encryption: EncryptionState::default(),
+            pool,
+            departed: ReleasedAddresses::default(),
         };
-        node.recall()?;
-        node.repair_scope(Scope::Mesh)?;
+        node.load_containers()?;
+        node.repair_scope(NamespaceId::Mesh)?;
         node.probe_host()?;
-        node.look_around()?;
-        node.pass_firewalls()?;
-        node.replace_spares(Vec::new());
+        node.refresh_host_info()?;
+        node.open_firewalls()?;
+        node.refill_pool(Vec::new());
         Ok(node)
     }
 
     /// Loads the containers that an earlier daemon connected.
-    fn recall(&mut self) -> io::Result<()> {
+    fn load_containers(&mut self) -> io::Result<()> {
         for (id, container) in self.records.read_all()? {
             if !self.containers.is_mounted(&id) {
                 self.records.remove(&id)?;
@@ -160,22 +160,22 @@ impl Node {
 
     /// Older kernels have no timeout objects, and use the host's timeouts.
     fn probe_host(&mut self) -> io::Result<()> {
-        if let Err(error) = self.repair_scope(Scope::Host) {
+        if let Err(error) = self.repair_scope(NamespaceId::Host) {
             tracing::warn!(%error, "connections of the mesh get the host's own time-outs");
-            self.kernel.time_outs = false;
-            self.repair_scope(Scope::Host)?;
+            self.kernel.timeouts = false;
+            self.repair_scope(NamespaceId::Host)?;
         }
         Ok(())
     }
 
     /// Reads the host's own addresses and routes again. Returns `true` if the plan has changed.
-    pub(crate) fn look_around(&mut self) -> io::Result<bool> {
-        let links = self.host.learn_links()?;
+    pub(crate) fn refresh_host_info(&mut self) -> io::Result<bool> {
+        let links = self.host.refresh_links()?;
         let all = self.host.route.addresses()?;
-        self.around.holder = find_holder(&links, &all, self.around.address);
+        self.host_info.address_link = find_link_with_address(&links, &all, self.host_info.address);
         let mut routes = self.host.route.routes(V4)?;
         routes.extend(self.host.route.routes(V6)?);
-        self.around.uplink = find_uplink(&links, &routes, &self.names.gateway);
+        self.host_info.uplink = find_uplink(&links, &routes, &self.names.gateway);
         let names: BTreeMap<u32, String> =
             links.into_iter().map(|link| (link.index, link.name)).collect();
         let mut addresses: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
@@ -184,7 +184,7 @@ impl Node {
                 addresses.entry(name.clone()).or_default().push(net.addr());
             }
         }
-        self.around.v6_outwards = routes.iter().any(|route| {
+        self.host_info.has_v6_route = routes.iter().any(|route| {
             route.net.prefix_len() == 0
                 && route.net.addr().is_ipv6()
                 && route.kind == libc::RTN_UNICAST
@@ -192,44 +192,44 @@ impl Node {
         });
         let changes = self.planner.set_node_addresses(addresses);
         let changed = !changes.is_empty();
-        self.carry_out(changes, &BTreeSet::new())?;
+        self.apply_changes(changes, &BTreeSet::new())?;
         Ok(changed)
     }
 
     /// Applies an update from the managers, and returns once the kernel has it. The result lists
     /// the backends, on any node, that left the load balancers.
-    pub(crate) fn update(&mut self, update: &NetworkMapUpdate) -> io::Result<Places> {
-        let begun = self.planner.begin(update);
-        let mut whole: BTreeSet<Scope> =
+    pub(crate) fn update(&mut self, update: &NetworkMapUpdate) -> io::Result<TrackedAddresses> {
+        let started = self.planner.begin_update(update);
+        let mut whole: BTreeSet<NamespaceId> =
             update.networks.iter().map(|part| self.scope_of(part.id)).collect();
-        if update.own.is_some() || (update.full && !self.heard_full) {
+        if update.own.is_some() || (update.full && !self.has_full_map) {
             whole.extend(self.scopes());
         }
-        self.heard_full |= update.full;
-        let changes = self.finish(update, begun, &mut whole);
-        self.note_peers(update);
-        self.carry_out(changes, &whole)?;
-        let tunnelled = self.spaces.contains_key(&Scope::Tunnel);
+        self.has_full_map |= update.full;
+        let changes = self.finish_update(update, started, &mut whole);
+        self.update_peers(update);
+        self.apply_changes(changes, &whole)?;
+        let tunnelled = self.handles.contains_key(&NamespaceId::Tunnel);
         if update.full || !update.removed_networks.is_empty() {
             self.remove_stale_sandboxes()?;
         }
-        self.note_tunnel_nodes(update)?;
-        if update.own.is_some() || tunnelled != self.spaces.contains_key(&Scope::Tunnel) {
-            self.pass_firewalls()?;
+        self.update_tunnel_nodes(update)?;
+        if update.own.is_some() || tunnelled != self.handles.contains_key(&NamespaceId::Tunnel) {
+            self.open_firewalls()?;
         }
-        Ok(self.take_departed())
+        Ok(self.take_removed_backends())
     }
 
-    fn take_departed(&mut self) -> Places {
-        let mut departed = Places::new();
-        for (scope, address) in self.planner.take_departed() {
+    fn take_removed_backends(&mut self) -> TrackedAddresses {
+        let mut departed = TrackedAddresses::new();
+        for (scope, address) in self.planner.take_removed_backends() {
             departed.entry(scope).or_default().insert(address);
         }
         departed
     }
 
     /// Records the peers of each network, for the path monitor.
-    fn note_peers(&mut self, update: &NetworkMapUpdate) {
+    fn update_peers(&mut self, update: &NetworkMapUpdate) {
         let mut touched: BTreeSet<NetworkId> = update.removed_networks.iter().copied().collect();
         touched.extend(update.networks.iter().map(|part| part.id));
         touched.extend(update.peers.iter().map(|part| part.network));
@@ -255,50 +255,50 @@ impl Node {
     pub(crate) fn set_suspected(
         &mut self,
         suspected: BTreeSet<u32>,
-    ) -> io::Result<(NetworkMapUpdate, Places)> {
+    ) -> io::Result<(NetworkMapUpdate, TrackedAddresses)> {
         let (changes, update) = self.planner.set_suspected(suspected);
-        self.carry_out(changes, &BTreeSet::new())?;
-        Ok((update, self.take_departed()))
+        self.apply_changes(changes, &BTreeSet::new())?;
+        Ok((update, self.take_removed_backends()))
     }
 
-    pub(crate) fn scope_of(&self, network: NetworkId) -> Scope {
+    pub(crate) fn scope_of(&self, network: NetworkId) -> NamespaceId {
         match self.planner.ingress() {
-            Some(part) if part.id == network => Scope::Mesh,
-            _ => Scope::Overlay(network),
+            Some(part) if part.id == network => NamespaceId::Mesh,
+            _ => NamespaceId::Overlay(network),
         }
     }
 
-    pub(crate) fn scopes(&self) -> Vec<Scope> {
-        let mut all: Vec<Scope> =
-            self.planner.networks().map(|part| Scope::Overlay(part.id)).collect();
-        all.extend([Scope::Mesh, Scope::Host]);
+    pub(crate) fn scopes(&self) -> Vec<NamespaceId> {
+        let mut all: Vec<NamespaceId> =
+            self.planner.networks().map(|part| NamespaceId::Overlay(part.id)).collect();
+        all.extend([NamespaceId::Mesh, NamespaceId::Host]);
         // Others need what is in it.
-        let tunnel = self.planner.is_tunnelled().then_some(Scope::Tunnel);
+        let tunnel = self.planner.is_tunnelled().then_some(NamespaceId::Tunnel);
         tunnel.into_iter().chain(all).collect()
     }
 
     /// Makes the kernel follow the plan. Namespaces in `whole` are compared completely, and the
     /// others get the changes.
-    pub(crate) fn carry_out(
+    pub(crate) fn apply_changes(
         &mut self,
-        changes: BTreeMap<Scope, Changes>,
-        whole: &BTreeSet<Scope>,
+        changes: BTreeMap<NamespaceId, StateChanges>,
+        whole: &BTreeSet<NamespaceId>,
     ) -> io::Result<()> {
         let mut result = Ok(());
-        let scopes: BTreeSet<Scope> = changes.keys().chain(whole).copied().collect();
+        let scopes: BTreeSet<NamespaceId> = changes.keys().chain(whole).copied().collect();
         for scope in scopes {
-            if self.planner.wanted(scope).is_none() {
+            if self.planner.desired(scope).is_none() {
                 continue;
             }
-            let known = scope == Scope::Host || self.spaces.contains_key(&scope);
+            let known = scope == NamespaceId::Host || self.handles.contains_key(&scope);
             let applied = match changes.get(&scope) {
                 Some(changes) if known && !changes.balances && !whole.contains(&scope) => {
-                    self.space(scope).map_or(Ok(()), |space| space.apply(changes))
+                    self.handle(scope).map_or(Ok(()), |handle| handle.apply(changes))
                 }
                 _ => {
                     // The changes are not carried out one by one, so nothing is as it was.
-                    if let Some(space) = self.space(scope) {
-                        space.doubt();
+                    if let Some(handle) = self.handle(scope) {
+                        handle.invalidate();
                     }
                     self.repair_scope(scope).map(drop)
                 }
@@ -314,24 +314,24 @@ impl Node {
         result
     }
 
-    pub(crate) fn space(&mut self, scope: Scope) -> Option<&mut Space> {
+    pub(crate) fn handle(&mut self, scope: NamespaceId) -> Option<&mut NamespaceHandle> {
         match scope {
-            Scope::Host => Some(&mut self.host),
-            scope => self.spaces.get_mut(&scope),
+            NamespaceId::Host => Some(&mut self.host),
+            scope => self.handles.get_mut(&scope),
         }
     }
 
     /// Compares one namespace with the plan, repairs it, and returns the number of differences.
-    pub(crate) fn repair_scope(&mut self, scope: Scope) -> io::Result<usize> {
+    pub(crate) fn repair_scope(&mut self, scope: NamespaceId) -> io::Result<usize> {
         self.ensure(scope)?;
-        let known = self.heard_full && (scope != Scope::Tunnel || self.has_keys());
-        let surplus = if known { Surplus::Remove } else { Surplus::Keep };
-        let Some(wanted) = self.planner.wanted(scope) else { return Ok(0) };
-        let space = match scope {
-            Scope::Host => Some(&mut self.host),
-            scope => self.spaces.get_mut(&scope),
+        let known = self.has_full_map && (scope != NamespaceId::Tunnel || self.has_keys());
+        let surplus = if known { SurplusPolicy::Remove } else { SurplusPolicy::Keep };
+        let Some(wanted) = self.planner.desired(scope) else { return Ok(0) };
+        let handle = match scope {
+            NamespaceId::Host => Some(&mut self.host),
+            scope => self.handles.get_mut(&scope),
         };
-        space.map_or(Ok(0), |space| space.repair(wanted, surplus))
+        handle.map_or(Ok(0), |handle| handle.repair(wanted, surplus))
     }
 
     /// Checks whatever may have changed, or everything, and returns the number of differences.
@@ -340,55 +340,55 @@ impl Node {
         let mut result = Ok(());
         enter(&self.namespace, sysctl::host)?;
         if thoroughly {
-            self.spares.look()?;
+            self.pool.check_sysctls()?;
         }
-        if thoroughly || self.host.is_doubtful() {
-            count += usize::from(self.look_around()?);
-            count += self.pass_firewalls()?;
-            count += self.mend_local();
+        if thoroughly || self.host.may_have_changed() {
+            count += usize::from(self.refresh_host_info()?);
+            count += self.open_firewalls()?;
+            count += self.repair_local();
         }
         for scope in self.scopes() {
-            let mounted = self.sandbox_is_there(scope);
-            let doubtful = self.space(scope).is_none_or(|space| space.is_doubtful());
+            let mounted = self.sandbox_exists(scope);
+            let doubtful = self.handle(scope).is_none_or(|handle| handle.may_have_changed());
             if thoroughly || doubtful || !mounted {
-                match self.mend_scope(scope) {
+                match self.repair_outside_changes(scope) {
                     Ok(differing) => count += differing,
                     Err(error) => result = Err(error),
                 }
             }
         }
         result?;
-        self.look_at_tunnel(thoroughly)?;
+        self.poll_tunnel(thoroughly)?;
         count += self.repair_containers(thoroughly)?;
         Ok(count)
     }
 
     /// Repairs one namespace, and returns how much others had changed in it.
-    fn mend_scope(&mut self, scope: Scope) -> io::Result<usize> {
-        if scope != Scope::Tunnel {
+    fn repair_outside_changes(&mut self, scope: NamespaceId) -> io::Result<usize> {
+        if scope != NamespaceId::Tunnel {
             return self.repair_scope(scope);
         }
-        let before = self.space(scope).map(|space| space.links().clone());
+        let before = self.handle(scope).map(|handle| handle.links().clone());
         let differing = self.repair_scope(scope)?;
         // What encrypts has made a device, or ended one: its routes follow.
-        let follows = self.space(scope).map(|space| space.links()) != before.as_ref();
+        let follows = self.handle(scope).map(|handle| handle.links()) != before.as_ref();
         Ok(if follows { 0 } else { differing })
     }
 
     /// Describes how the kernel differs from the desired state of one network.
     pub(crate) fn check(&mut self, network: NetworkId) -> io::Result<Vec<String>> {
         let scope = self.scope_of(network);
-        let Some(wanted) = self.planner.wanted(scope) else {
+        let Some(wanted) = self.planner.desired(scope) else {
             return Ok(vec![format!("this node takes no part in network {network}")]);
         };
-        let Some(space) = self.spaces.get_mut(&scope) else {
+        let Some(handle) = self.handles.get_mut(&scope) else {
             return Ok(vec!["the namespace of the network is missing".to_owned()]);
         };
         let mut all = Vec::new();
-        if space.index(link::VXLAN)?.is_none() {
+        if handle.index(link::VXLAN)?.is_none() {
             all.push("there is no VXLAN device: the node has no data path address yet".to_owned());
         }
-        let changes = space.differences(wanted)?;
+        let changes = handle.differences(wanted)?;
         for (count, what) in [
             (changes.routes.len(), "routes are missing"),
             (changes.neighbours.len() + changes.forwarding.len(), "peers are missing"),
@@ -410,7 +410,7 @@ impl Node {
 
     /// Removes the sandboxes of networks that this node has left.
     fn remove_stale_sandboxes(&mut self) -> io::Result<()> {
-        if !self.heard_full {
+        if !self.has_full_map {
             return Ok(());
         }
         let wanted: BTreeSet<String> = self
@@ -425,29 +425,29 @@ impl Node {
                 self.remove_sandbox(&name)?;
             }
         }
-        self.spaces.retain(|scope, _| self.planner.wanted(*scope).is_some());
-        self.spares.keep(|network| self.planner.network(network).is_some());
+        self.handles.retain(|scope, _| self.planner.desired(*scope).is_some());
+        self.pool.retain(|network| self.planner.network(network).is_some());
         Ok(())
     }
 
     pub(crate) fn set_address(&mut self, address: Option<IpAddr>) -> io::Result<()> {
-        if self.around.address == address {
+        if self.host_info.address == address {
             return Ok(());
         }
-        self.around.address = address;
-        self.look_around()?;
+        self.host_info.address = address;
+        self.refresh_host_info()?;
         let all = self.scopes().into_iter().collect();
-        self.carry_out(BTreeMap::new(), &all)
+        self.apply_changes(BTreeMap::new(), &all)
     }
 
     pub(crate) fn set_managers(&mut self, managers: &BTreeSet<SocketAddr>) -> io::Result<()> {
         let changes = self.planner.set_managers(managers);
-        self.carry_out(changes, &BTreeSet::new())
+        self.apply_changes(changes, &BTreeSet::new())
     }
 
     pub(crate) fn set_unavailable(&mut self, ports: BTreeSet<PortBinding>) -> io::Result<()> {
         let changes = self.planner.set_unavailable(ports);
-        self.carry_out(changes, &BTreeSet::new())
+        self.apply_changes(changes, &BTreeSet::new())
     }
 
     /// Lists the containers of tasks, and forgets those whose namespace is gone.
@@ -464,7 +464,7 @@ impl Node {
         for id in gone {
             self.detach(&id)?;
         }
-        self.sweep_links()?;
+        self.remove_stale_links()?;
         Ok(there)
     }
 
@@ -474,13 +474,13 @@ impl Node {
         for id in all.into_iter().chain(self.containers.list()?) {
             self.detach(&id)?;
         }
-        self.sweep_links()?;
+        self.remove_stale_links()?;
         for name in self.sandboxes.list()? {
             self.remove_sandbox(&name)?;
         }
-        self.spaces.clear();
-        self.take_down_local()?;
-        self.leave_firewalls()?;
+        self.handles.clear();
+        self.delete_local_devices()?;
+        self.remove_firewall_rules()?;
         let table = self.names.table.clone();
         self.host.remove_table(crate::kernel::nft::INET, &table)?;
         if let Some(index) = self.host_link()? {
@@ -492,8 +492,8 @@ impl Node {
     }
 
     /// Returns `true` once a full network map has arrived.
-    pub(crate) fn has_heard(&self) -> bool {
-        self.heard_full
+    pub(crate) fn has_network_map(&self) -> bool {
+        self.has_full_map
     }
 
     pub(crate) fn vxlan_port(&self) -> Option<u16> {
@@ -501,7 +501,11 @@ impl Node {
     }
 }
 
-fn find_links(host: &mut Space, names: &Names, asked: Option<Ipv4Net>) -> io::Result<MeshLinks> {
+fn find_mesh_subnets(
+    host: &mut NamespaceHandle,
+    names: &InstanceNames,
+    requested: Option<Ipv4Net>,
+) -> io::Result<MeshSubnets> {
     let gateway = host.index(&names.gateway)?;
     let addresses = host.route.addresses()?;
     let own: Vec<IpNet> = addresses
@@ -514,7 +518,7 @@ fn find_links(host: &mut Space, names: &Names, asked: Option<Ipv4Net>) -> io::Re
         let all = host.route.routes(family)?.into_iter();
         routes.extend(all.filter(|route| Some(route.link) != gateway).map(|route| route.net));
     }
-    choose_links(names, &own, &routes, asked)
+    choose_mesh_subnets(names, &own, &routes, requested)
         .ok_or_else(|| io::Error::other("every candidate subnet is in use; name one"))
 }
 

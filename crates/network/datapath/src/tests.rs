@@ -3,8 +3,8 @@
 
 mod balancing;
 mod connections;
-mod encrypted;
 mod encryption;
+mod encryption_support;
 mod firewall;
 mod firewalls;
 mod kernels;

@@ -3,5 +3,5 @@
 //!
 //! A packet of an encrypted network leaves through the tunnel or not at all.
 
+pub(crate) mod controller;
 pub(crate) mod encryption;
-pub(crate) mod interface;

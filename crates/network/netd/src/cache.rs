@@ -17,7 +17,7 @@ use crate::query::{
 pub(crate) type CacheKey = Vec<u8>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
+pub(crate) struct DnsCache {
     entries: HashMap<CacheKey, Entry>,
     /// Every key once, oldest first.
     order: VecDeque<CacheKey>,
@@ -26,7 +26,7 @@ pub(crate) struct Cache {
 
 #[derive(Debug)]
 struct Entry {
-    answer: Box<[u8]>,
+    response: Box<[u8]>,
     /// The offsets of the TTL fields, which count down.
     ttls: Box<[u16]>,
     since: Instant,
@@ -48,7 +48,7 @@ pub(crate) fn key(servers: u64, query: &Query<'_>) -> CacheKey {
     key
 }
 
-impl Cache {
+impl DnsCache {
     /// Writes a cached response to `out`, with the ID and the letter case of `query`.
     pub(crate) fn find(
         &self,
@@ -63,7 +63,7 @@ impl Cache {
             return false;
         }
         out.clear();
-        out.extend_from_slice(&entry.answer);
+        out.extend_from_slice(&entry.response);
         out[..2].copy_from_slice(&query.id.to_be_bytes());
         // Echo the question as this client wrote it: some randomize its letter case and check it.
         out[HEADER_BYTES..HEADER_BYTES + query.question.len()].copy_from_slice(query.question);
@@ -86,10 +86,10 @@ impl Cache {
         while self.entries.len() >= ENTRIES_MAX || self.bytes + size > BYTES_MAX {
             self.drop_oldest();
         }
-        let entry = Entry { answer: answer.into(), ttls: ttls.into(), since: now, ttl_secs };
+        let entry = Entry { response: answer.into(), ttls: ttls.into(), since: now, ttl_secs };
         self.bytes += size;
         match self.entries.insert(key.clone(), entry) {
-            Some(old) => self.bytes -= key.len() + old.answer.len(),
+            Some(old) => self.bytes -= key.len() + old.response.len(),
             None => self.order.push_back(key),
         }
     }
@@ -97,7 +97,7 @@ impl Cache {
     fn drop_oldest(&mut self) {
         let Some(key) = self.order.pop_front() else { return };
         if let Some(entry) = self.entries.remove(&key) {
-            self.bytes -= key.len() + entry.answer.len();
+            self.bytes -= key.len() + entry.response.len();
         }
     }
 }

@@ -12,24 +12,24 @@ use tokio::time::timeout;
 use types::{NetworkMapUpdate, PortBinding, PortProtocol};
 
 use crate::counters::Counters;
-use crate::keeper::{Answer, Call, Command, Keeper};
-use crate::part::Change;
-use crate::{Container, Scope, Tunnel, TunnelStatus};
+use crate::part::MapChange;
+use crate::supervisor::{Call, CallResult, Command, NetdSupervisor};
+use crate::{DnsClient, MapSource, TunnelConfig, TunnelStatus};
 
 /// How to find and start netd.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct NetdOptions {
     /// The run directory. There is one netd per directory.
     pub dir: PathBuf,
     /// The program whose `main` calls [`crate::run_if_netd`].
     pub executable: PathBuf,
     /// Identifies the build. A netd that was started with another one is replaced.
     pub build: String,
-    /// How long the replaced one goes on at most, unless [`Client::settled`] is called before.
+    /// How long the replaced one goes on at most, unless [`NetdClient::settled`] is called before.
     pub handover: Duration,
 }
 
-impl Options {
+impl NetdOptions {
     /// Runs netd from the current executable.
     #[must_use]
     pub fn new(dir: PathBuf, build: String) -> Self {
@@ -40,25 +40,25 @@ impl Options {
 
 /// Why netd did not carry out a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClientError {
+pub enum NetdError {
     /// It cannot be started or reached; the next call tries again. Its reason stands in
     /// `netd.log` of the run directory.
     #[error("netd cannot be reached: {0}")]
     Unreachable(String),
     /// It did not respond in time, and is being restarted.
     #[error("netd does not answer")]
-    Late,
+    TimedOut,
     /// The container's namespace is gone, or the system is out of sockets.
     #[error("names cannot be served to container {id}: {reason}")]
     Container { id: String, reason: String },
-    /// [`Client::stop`] was called.
+    /// [`NetdClient::stop`] was called.
     #[error("netd was stopped")]
     Stopped,
 }
 
 /// The port on 127.0.0.11 at which each container's resolver listens, inside its namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ports {
+pub struct ResolverPorts {
     /// Counts the processes that have held them: after a change all ports are others.
     pub epoch: u64,
     pub by_container: BTreeMap<String, u16>,
@@ -66,7 +66,7 @@ pub struct Ports {
 
 /// The status that netd reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct NetdStatus {
     pub pid: u32,
     /// The index of the last update of the cluster's network map.
     pub index: u64,
@@ -76,117 +76,114 @@ pub struct Status {
 
 /// A handle to netd. Clones talk to the same process.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct NetdClient {
     commands: mpsc::Sender<Command>,
-    ports: watch::Receiver<Ports>,
+    ports: watch::Receiver<ResolverPorts>,
 }
 
-impl Client {
+impl NetdClient {
     /// Connects to the netd of the run directory, or starts one.
-    pub async fn connect_or_start(options: Options) -> Result<Self, ClientError> {
+    pub async fn connect_or_start(options: NetdOptions) -> Result<Self, NetdError> {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let (ports, watched) = watch::channel(Ports::default());
-        Keeper::begin(options, receiver, ports).await?;
+        let (ports, watched) = watch::channel(ResolverPorts::default());
+        NetdSupervisor::start(options, receiver, ports).await?;
         Ok(Self { commands, ports: watched })
     }
 
     /// Applies an update of the managers' network map, and returns once DNS reflects it.
-    pub async fn update(&self, update: &NetworkMapUpdate) -> Result<(), ClientError> {
-        self.update_scope(Scope::Cluster, update).await
+    pub async fn update(&self, update: &NetworkMapUpdate) -> Result<(), NetdError> {
+        self.update_scope(MapSource::Cluster, update).await
     }
 
     /// Like [`Self::update`], for the given source. Cluster and local networks never replace each
     /// other's entries.
     pub async fn update_scope(
         &self,
-        scope: Scope,
+        scope: MapSource,
         update: &NetworkMapUpdate,
-    ) -> Result<(), ClientError> {
+    ) -> Result<(), NetdError> {
         let (full, index) = (update.full, update.index);
-        let change = Change::of(update);
+        let change = MapChange::of(update);
         self.call(Call::Update { scope, full, index, change }).await.map(drop)
     }
 
     /// Starts or updates a container's resolver, and returns its port on 127.0.0.11. The port stays
-    /// the same until the namespace or netd is replaced: see [`Client::ports`].
-    pub async fn serve(&self, container: Container) -> Result<u16, ClientError> {
+    /// the same until the namespace or netd is replaced: see [`NetdClient::ports`].
+    pub async fn serve(&self, container: DnsClient) -> Result<u16, NetdError> {
         match self.call(Call::Serve(Box::new(container))).await? {
-            Answer::Port(port) => Ok(port),
-            _ => Err(ClientError::Late),
+            CallResult::Port(port) => Ok(port),
+            _ => Err(NetdError::TimedOut),
         }
     }
 
     /// Closes a container's sockets. It is not an error if it has none.
-    pub async fn release(&self, id: &str) -> Result<(), ClientError> {
+    pub async fn release(&self, id: &str) -> Result<(), NetdError> {
         self.call(Call::Release(id.to_owned())).await.map(drop)
     }
 
     /// Reserves exactly these ports against the host's other processes, and returns those that are
     /// taken. netd retries those every second, and the next call reports the result.
-    pub async fn reserve(&self, bindings: &[PortBinding]) -> Result<Vec<PortBinding>, ClientError> {
+    pub async fn reserve(&self, bindings: &[PortBinding]) -> Result<Vec<PortBinding>, NetdError> {
         match self.call(Call::Reserve(bindings.iter().copied().collect())).await? {
-            Answer::Missing(missing) => Ok(missing),
-            _ => Err(ClientError::Late),
+            CallResult::Missing(missing) => Ok(missing),
+            _ => Err(NetdError::TimedOut),
         }
     }
 
     /// Forwards exactly these ports from ::1 to 127.0.0.1.
-    pub async fn forward_loopback6(
-        &self,
-        ports: &[(PortProtocol, u16)],
-    ) -> Result<(), ClientError> {
+    pub async fn forward_loopback6(&self, ports: &[(PortProtocol, u16)]) -> Result<(), NetdError> {
         self.call(Call::Loopback6(ports.iter().copied().collect())).await.map(drop)
     }
 
     /// The ports of all containers, and their changes: after a change of `epoch` the rules of
-    /// every container must lead to its new port. Call [`Client::settled`] then.
+    /// every container must lead to its new port. Call [`NetdClient::settled`] then.
     #[must_use]
-    pub fn ports(&self) -> watch::Receiver<Ports> {
+    pub fn ports(&self) -> watch::Receiver<ResolverPorts> {
         self.ports.clone()
     }
 
     /// Reports that all containers use the ports of this epoch, so a replaced netd may exit.
-    pub async fn settled(&self, epoch: u64) -> Result<(), ClientError> {
+    pub async fn settled(&self, epoch: u64) -> Result<(), NetdError> {
         self.call(Call::Settled(epoch)).await.map(drop)
     }
 
     /// Runs exactly these tunnels. A tunnel that fails is retried until it works, and
-    /// [`Client::tunnels`] reports its state. The tunnels keep running after this daemon exits.
-    pub async fn set_tunnels(&self, tunnels: Vec<Tunnel>) -> Result<(), ClientError> {
+    /// [`NetdClient::tunnels`] reports its state. The tunnels keep running after this daemon exits.
+    pub async fn set_tunnels(&self, tunnels: Vec<TunnelConfig>) -> Result<(), NetdError> {
         self.call(Call::Tunnels(tunnels)).await.map(drop)
     }
 
     /// Returns the state of netd's tunnels.
-    pub async fn tunnels(&self) -> Result<Vec<TunnelStatus>, ClientError> {
+    pub async fn tunnels(&self) -> Result<Vec<TunnelStatus>, NetdError> {
         match self.call(Call::TunnelsSeen).await? {
-            Answer::Tunnels(tunnels) => Ok(tunnels),
-            _ => Err(ClientError::Late),
+            CallResult::Tunnels(tunnels) => Ok(tunnels),
+            _ => Err(NetdError::TimedOut),
         }
     }
 
-    pub async fn status(&self) -> Result<Status, ClientError> {
+    pub async fn status(&self) -> Result<NetdStatus, NetdError> {
         match self.call(Call::Status).await? {
-            Answer::Status(status) => Ok(*status),
-            _ => Err(ClientError::Late),
+            CallResult::Status(status) => Ok(*status),
+            _ => Err(NetdError::TimedOut),
         }
     }
 
     /// Stops netd and removes its state. All later calls fail.
-    pub async fn stop(&self) -> Result<(), ClientError> {
+    pub async fn stop(&self) -> Result<(), NetdError> {
         self.call(Call::Stop).await.map(drop)
     }
 
-    async fn call(&self, call: Call) -> Result<Answer, ClientError> {
+    async fn call(&self, call: Call) -> Result<CallResult, NetdError> {
         let (done, answer) = oneshot::channel();
         let command = Command { call, done: Some(done) };
         let called = async {
-            self.commands.send(command).await.map_err(|_| ClientError::Stopped)?;
-            answer.await.map_err(|_| ClientError::Stopped)?
+            self.commands.send(command).await.map_err(|_| NetdError::Stopped)?;
+            answer.await.map_err(|_| NetdError::Stopped)?
         };
-        timeout(CALL_TIME, called).await.unwrap_or(Err(ClientError::Late))
+        timeout(CALL_TIMEOUT, called).await.unwrap_or(Err(NetdError::TimedOut))
     }
 }
 
 const COMMANDS_MAX: usize = 64;
 /// A call may have to wait for netd to restart.
-const CALL_TIME: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -18,30 +18,30 @@ use crate::launch::SOCKET;
 use crate::proto::{Decoder, READ_BYTES, Reply, Request};
 
 /// The write half of a connection, and the replies from its read half.
-pub(crate) struct Link {
+pub(crate) struct NetdConnection {
     pub(crate) writer: OwnedWriteHalf,
     pub(crate) replies: mpsc::Receiver<(u32, Reply)>,
     reader: JoinHandle<()>,
     pub(crate) pid: Option<i32>,
 }
 
-impl Drop for Link {
+impl Drop for NetdConnection {
     fn drop(&mut self) {
         self.reader.abort();
     }
 }
 
-impl Link {
+impl NetdConnection {
     /// Connects, and returns the build that netd reports.
     pub(crate) async fn open(dir: &Path) -> io::Result<(Self, String)> {
         let stream = UnixStream::connect(dir.join(SOCKET)).await?;
         let pid = stream.peer_cred()?.pid();
         let (read, writer) = stream.into_split();
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
-        let reader = tokio::spawn(listen(read, sender));
-        let said = timeout(ANSWER_TIME, replies.recv()).await;
+        let reader = tokio::spawn(read_replies(read, sender));
+        let output = timeout(REPLY_TIMEOUT, replies.recv()).await;
         let link = Self { writer, replies, reader, pid };
-        match said {
+        match output {
             Ok(Some((_, Reply::Hello { build, .. }))) => Ok((link, build)),
             // It holds ports and sockets that its successor needs.
             Err(_) => {
@@ -53,13 +53,13 @@ impl Link {
     }
 
     /// Sends one request to a netd that is being replaced, and waits briefly for the reply.
-    pub(crate) async fn ask(&mut self, request: &Request) {
-        let asked = async {
+    pub(crate) async fn request(&mut self, request: &Request) {
+        let requested = async {
             self.writer.write_all(&request.encode(LAST_TAG)).await.ok()?;
             while self.replies.recv().await?.0 != LAST_TAG {}
             Some(())
         };
-        if timeout(OLD_TIME, asked).await.is_err() {
+        if timeout(OLD_NETD_TIMEOUT, requested).await.is_err() {
             self.kill();
         }
     }
@@ -75,7 +75,7 @@ impl Link {
 }
 
 /// Reads replies until the connection closes.
-async fn listen(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
+async fn read_replies(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
     let (mut decoder, mut buffer) = (Decoder::default(), vec![0; READ_BYTES]);
     while let Ok(length @ 1..) = read.read(&mut buffer).await {
         decoder.push(&buffer[..length]);
@@ -102,6 +102,6 @@ async fn listen(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
 
 const REPLIES_MAX: usize = 1_024;
 /// If netd sends no reply for this long, it is considered hung.
-pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(10);
-const OLD_TIME: Duration = Duration::from_secs(2);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const OLD_NETD_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_TAG: u32 = u32::MAX;

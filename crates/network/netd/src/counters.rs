@@ -64,6 +64,6 @@ counters! {
     unreadable,
 }
 
-pub(crate) fn count(counter: &Cell<u64>) {
+pub(crate) fn increment(counter: &Cell<u64>) {
     counter.set(counter.get().wrapping_add(1));
 }

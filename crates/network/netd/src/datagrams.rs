@@ -9,12 +9,12 @@ use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, sendmmsg};
 
 /// A batch of queries from one container, and their responses.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(crate) struct DatagramBatch {
     incoming: MultiHeaders<SockaddrIn>,
     outgoing: MultiHeaders<SockaddrIn>,
-    buffers: Box<[[u8; QUESTION_BYTES_MAX]]>,
+    buffers: Box<[[u8; QUERY_BYTES_MAX]]>,
     received: Vec<(usize, SockaddrIn)>,
-    answers: Vec<Vec<u8>>,
+    responses: Vec<Vec<u8>>,
     peers: Vec<Option<SockaddrIn>>,
 }
 
@@ -26,14 +26,14 @@ pub(crate) enum Outcome {
     Nothing,
 }
 
-impl Batch {
+impl DatagramBatch {
     pub(crate) fn new() -> Self {
         Self {
             incoming: MultiHeaders::preallocate(BATCH_MAX, None),
             outgoing: MultiHeaders::preallocate(BATCH_MAX, None),
-            buffers: vec![[0; QUESTION_BYTES_MAX]; BATCH_MAX].into(),
+            buffers: vec![[0; QUERY_BYTES_MAX]; BATCH_MAX].into(),
             received: Vec::with_capacity(BATCH_MAX),
-            answers: vec![Vec::new(); BATCH_MAX],
+            responses: vec![Vec::new(); BATCH_MAX],
             peers: Vec::with_capacity(BATCH_MAX),
         }
     }
@@ -54,14 +54,14 @@ impl Batch {
     }
 
     /// Calls `each` for every query, sends all responses, and returns how many could not be sent.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &mut self,
         socket: RawFd,
         mut each: impl FnMut(&[u8], SockaddrIn, &mut Vec<u8>) -> Outcome,
     ) -> u64 {
         self.peers.clear();
         for ((length, peer), question) in self.received.iter().zip(&self.buffers) {
-            let answer = &mut self.answers[self.peers.len()];
+            let answer = &mut self.responses[self.peers.len()];
             if each(&question[..*length], *peer, answer) == Outcome::Answer {
                 self.peers.push(Some(*peer));
             }
@@ -82,7 +82,7 @@ impl Batch {
 
     fn send(&mut self, socket: RawFd, begin: usize) -> io::Result<usize> {
         let mut slices = [[IoSlice::new(&[])]; BATCH_MAX];
-        for (slice, answer) in slices.iter_mut().zip(&self.answers[begin..]) {
+        for (slice, answer) in slices.iter_mut().zip(&self.responses[begin..]) {
             *slice = [IoSlice::new(answer)];
         }
         let peers = &self.peers[begin..];
@@ -92,7 +92,7 @@ impl Batch {
     }
 }
 
-fn slices(buffers: &mut [[u8; QUESTION_BYTES_MAX]]) -> [[IoSliceMut<'_>; 1]; BATCH_MAX] {
+fn slices(buffers: &mut [[u8; QUERY_BYTES_MAX]]) -> [[IoSliceMut<'_>; 1]; BATCH_MAX] {
     let mut buffers = buffers.iter_mut();
     std::array::from_fn(|_| {
         let buffer = buffers.next().map_or(&mut [][..], |buffer| &mut buffer[..]);
@@ -101,6 +101,6 @@ fn slices(buffers: &mut [[u8; QUESTION_BYTES_MAX]]) -> [[IoSliceMut<'_>; 1]; BAT
 }
 
 /// Many times the size of a query with every option that is in use.
-pub(crate) const QUESTION_BYTES_MAX: usize = 4_096;
+pub(crate) const QUERY_BYTES_MAX: usize = 4_096;
 /// How many queries of one container are handled before the others get their turn.
 pub(crate) const BATCH_MAX: usize = 32;

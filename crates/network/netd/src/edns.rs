@@ -9,7 +9,7 @@ use crate::query::{
 };
 
 /// Builds the query for an upstream server, with a new ID. A signed query is passed on unchanged.
-pub(crate) fn to_server(query: &Query<'_>, id: u16) -> Vec<u8> {
+pub(crate) fn upstream_query(query: &Query<'_>, id: u16) -> Vec<u8> {
     if query.is_signed {
         let mut bytes = query.bytes.to_vec();
         bytes[..2].copy_from_slice(&id.to_be_bytes());
@@ -22,12 +22,12 @@ pub(crate) fn to_server(query: &Query<'_>, id: u16) -> Vec<u8> {
         bytes.extend(word.to_be_bytes());
     }
     bytes.extend_from_slice(query.question);
-    say(query, &mut bytes);
+    append_opt(query, &mut bytes);
     bytes
 }
 
 /// Appends netd's own OPT record, if the client sent one.
-pub(crate) fn say(query: &Query<'_>, message: &mut Vec<u8>) {
+pub(crate) fn append_opt(query: &Query<'_>, message: &mut Vec<u8>) {
     let Some(edns) = query.edns.filter(|_| !query.is_signed) else { return };
     let Some(count) = message.get(10..HEADER_BYTES).and_then(|rest| rest.first_chunk()) else {
         return;
@@ -39,7 +39,7 @@ pub(crate) fn say(query: &Query<'_>, message: &mut Vec<u8>) {
 
 /// Removes the server's OPT record and everything after it. Returns the full response code, whose
 /// upper bits are in that record, or `None` if the message is malformed.
-pub(crate) fn take_out(answer: &mut Vec<u8>) -> Option<u16> {
+pub(crate) fn remove_opt(answer: &mut Vec<u8>) -> Option<u16> {
     let header: &[u8; HEADER_BYTES] = answer.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
     let code = word(2) & 0xf;
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_says_of_itself_goes_no_further() {
+    fn a_clients_edns_options_are_not_forwarded() {
         let mut question = Message::new(7, MessageType::Query, OpCode::Query);
         let name = Name::from_ascii("www.example.").unwrap();
         question.add_query(hickory_proto::op::Query::query(name, RecordType::A));
@@ -89,31 +89,32 @@ mod tests {
             }
             let bytes = question.to_vec().unwrap();
             let query = Query::parse(&bytes).unwrap();
-            let sent = Message::from_vec(&to_server(&query, 9)).unwrap();
+            let sent = Message::from_vec(&upstream_query(&query, 9)).unwrap();
             assert_eq!((sent.metadata.id, &sent.queries), (9, &question.queries));
-            let said = sent.edns.as_ref().map(|edns| (edns.max_payload(), edns.flags().dnssec_ok));
-            assert_eq!(said, speaks.then_some((1_232, true)));
+            let output =
+                sent.edns.as_ref().map(|edns| (edns.max_payload(), edns.flags().dnssec_ok));
+            assert_eq!(output, speaks.then_some((1_232, true)));
             assert!(sent.edns.is_none_or(|edns| edns.options().as_ref().is_empty()));
 
             // And the server's word not to the client.
             let mut answer = question.clone().into_response();
             cookie(&mut answer, 512);
             let mut answer = answer.to_vec().unwrap();
-            assert_eq!(take_out(&mut answer), Some(0));
+            assert_eq!(remove_opt(&mut answer), Some(0));
             assert!(Message::from_vec(&answer).unwrap().edns.is_none());
-            say(&query, &mut answer);
-            let said = Message::from_vec(&answer).unwrap().edns.map(|edns| edns.max_payload());
-            assert_eq!(said, speaks.then_some(1_232));
+            append_opt(&query, &mut answer);
+            let output = Message::from_vec(&answer).unwrap().edns.map(|edns| edns.max_payload());
+            assert_eq!(output, speaks.then_some(1_232));
         }
     }
 
     #[test]
-    fn answers_that_end_early_are_none() {
+    fn truncated_responses_are_rejected() {
         let mut whole = vec![0, 1, 0x80, 0, 0, 1, 0, 0, 0, 0, 0, 1, 0, 0, 1, 0, 1];
         whole.extend([0, 0, 41, 4, 0, 1, 0, 0, 0, 0, 0]);
-        assert_eq!(take_out(&mut whole.clone()), Some(16), "a version that nobody has");
+        assert_eq!(remove_opt(&mut whole.clone()), Some(16), "a version that nobody has");
         for length in 0..whole.len() {
-            assert_eq!(take_out(&mut whole[..length].to_vec()), None, "{length}");
+            assert_eq!(remove_opt(&mut whole[..length].to_vec()), None, "{length}");
         }
     }
 }

@@ -16,39 +16,44 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cache;
-use crate::counters::count;
-use crate::query::{Code, HEADER_BYTES, Query};
-use crate::site::{Permit, Shared, Site, Via};
-use crate::{Forward, Origin, Upstream, edns, search};
+use crate::counters::increment;
+use crate::query::{HEADER_BYTES, Query, ResponseCode};
+use crate::resolver::{ContainerResolver, Permit, Shared, Transport};
+use crate::{Forwarding, QueryOrigin, UpstreamServer, edns, search};
 
 /// Returns the response to a well-formed query.
-pub(crate) async fn ask(shared: &Shared, site: &Site, question: Vec<u8>, via: Via) -> Vec<u8> {
+pub(crate) async fn forward(
+    shared: &Shared,
+    resolver: &ContainerResolver,
+    question: Vec<u8>,
+    via: Transport,
+) -> Vec<u8> {
     let mut out = Vec::new();
     let Ok(query) = Query::parse(&question) else { return out };
     let all = Permit::take(&shared.forwards, FORWARDS_MAX);
-    let own = Permit::take(&site.forwards, FORWARDS_OF_ONE_MAX);
+    let own = Permit::take(&resolver.forwards, FORWARDS_PER_CONTAINER_MAX);
     if all.is_none() || own.is_none() {
-        count(&shared.counting.refused);
-        query.refuse(Code::ServFail, &mut out);
+        increment(&shared.counting.refused);
+        query.refuse(ResponseCode::ServFail, &mut out);
         return out;
     }
-    count(&shared.counting.forwarded);
-    let limit = Instant::now() + QUESTION_TIME;
-    let found = match search(shared, site, &query, via, limit).await {
-        None => ask_servers(shared, site, &query, via, limit).await,
+    increment(&shared.counting.forwarded);
+    let limit = Instant::now() + QUERY_TIMEOUT;
+    let found = match search(shared, resolver, &query, via, limit).await {
+        None => query_servers(shared, resolver, &query, via, limit).await,
         found => found,
     };
     let Some(mut answer) = found else {
-        count(&shared.counting.unanswered);
-        query.refuse(Code::ServFail, &mut out);
+        increment(&shared.counting.unanswered);
+        query.refuse(ResponseCode::ServFail, &mut out);
         return out;
     };
     answer[..2].copy_from_slice(&query.id.to_be_bytes());
     if !query.is_signed {
-        let key = cache::key(site.servers.get(), &query);
+        let key = cache::key(resolver.servers.get(), &query);
         shared.cache.borrow_mut().insert(key, &answer, Instant::now());
     }
-    edns::say(&query, &mut answer);
+    edns::append_opt(&query, &mut answer);
     if answer.len() > via.bytes_max(&query) {
         query.truncated(&mut out);
         return out;
@@ -59,16 +64,16 @@ pub(crate) async fn ask(shared: &Shared, site: &Site, question: Vec<u8>, via: Vi
 /// Looks for a single-label name in the container's search domains.
 async fn search(
     shared: &Shared,
-    site: &Site,
+    resolver: &ContainerResolver,
     query: &Query<'_>,
-    via: Via,
+    via: Transport,
     limit: Instant,
 ) -> Option<Vec<u8>> {
-    let domains = site.container.borrow().search.clone();
+    let domains = resolver.container.borrow().search.clone();
     for domain in &domains {
-        let longer = search::within(query, domain)?;
+        let longer = search::with_domain(query, domain)?;
         let Ok(longer) = Query::parse(&longer) else { continue };
-        let found = ask_servers(shared, site, &longer, via, limit).await;
+        let found = query_servers(shared, resolver, &longer, via, limit).await;
         let found = found.and_then(|found| search::as_alias(query, &found));
         if found.is_some() {
             return found;
@@ -78,24 +83,24 @@ async fn search(
 }
 
 /// Returns the first usable response. `limit` is the deadline for all servers together.
-async fn ask_servers(
+async fn query_servers(
     shared: &Shared,
-    site: &Site,
+    resolver: &ContainerResolver,
     query: &Query<'_>,
-    via: Via,
+    via: Transport,
     limit: Instant,
 ) -> Option<Vec<u8>> {
-    let upstreams = match &site.container.borrow().forward {
-        Forward::None => return None,
-        Forward::Servers(upstreams) => upstreams.clone(),
+    let upstreams = match &resolver.container.borrow().forward {
+        Forwarding::None => return None,
+        Forwarding::Servers(upstreams) => upstreams.clone(),
     };
     let mut failed = None;
     let count = upstreams.len().min(SERVERS_MAX);
     for (number, upstream) in upstreams.into_iter().take(SERVERS_MAX).enumerate() {
         let left = limit.saturating_duration_since(Instant::now()) / (count - number) as u32;
-        let asked = timeout(left, ask_server(shared, site, query, upstream, via)).await;
-        let Ok(Ok(mut answer)) = asked else { continue };
-        let code = if query.is_signed { None } else { edns::take_out(&mut answer) };
+        let requested = timeout(left, query_server(shared, resolver, query, upstream, via)).await;
+        let Ok(Ok(mut answer)) = requested else { continue };
+        let code = if query.is_signed { None } else { edns::remove_opt(&mut answer) };
         let code = code.unwrap_or(u16::from(answer[3] & 0xf));
         // Others may do better: it fails, does not know how, or refuses us.
         if [2, 4, 5].contains(&code) || code > 15 {
@@ -107,29 +112,29 @@ async fn ask_servers(
     failed
 }
 
-async fn ask_server(
+async fn query_server(
     shared: &Shared,
-    site: &Site,
+    resolver: &ContainerResolver,
     query: &Query<'_>,
-    upstream: Upstream,
-    via: Via,
+    upstream: UpstreamServer,
+    via: Transport,
 ) -> io::Result<Vec<u8>> {
     let kind = match via {
-        Via::Datagram => SockType::Datagram,
-        Via::Stream => SockType::Stream,
+        Transport::Datagram => SockType::Datagram,
+        Transport::Stream => SockType::Stream,
     };
     let open = move || open(kind, upstream.address);
     let fd = match upstream.from {
-        Origin::Host => open()?,
-        Origin::Container => {
-            let netns = site.container.borrow().netns.clone();
-            shared.spaces.visit(&netns, open)?
+        QueryOrigin::Host => open()?,
+        QueryOrigin::Container => {
+            let netns = resolver.container.borrow().netns.clone();
+            shared.namespaces.run_inline(&netns, open)?
         }
     };
     let id = next_id(shared);
-    let mut sent = edns::to_server(query, id);
+    let mut sent = edns::upstream_query(query, id);
     match via {
-        Via::Datagram => {
+        Transport::Datagram => {
             let socket = UdpSocket::from_std(fd.into())?;
             socket.send(&sent).await?;
             let (mut patience, mut again) = (RESEND_FIRST, Instant::now() + RESEND_FIRST);
@@ -146,13 +151,13 @@ async fn ask_server(
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                     answer => answer?,
                 };
-                if fits(&answer, id, query) {
+                if matches_query(&answer, id, query) {
                     return Ok(answer);
                 }
-                count(&shared.counting.mismatched);
+                increment(&shared.counting.mismatched);
             }
         }
-        Via::Stream => {
+        Transport::Stream => {
             let mut stream = TcpStream::from_std(fd.into())?;
             stream.writable().await?;
             let mut framed = Vec::with_capacity(sent.len() + 2);
@@ -162,10 +167,10 @@ async fn ask_server(
             let length = usize::from(stream.read_u16().await?);
             let mut answer = vec![0; length];
             stream.read_exact(&mut answer).await?;
-            if fits(&answer, id, query) {
+            if matches_query(&answer, id, query) {
                 return Ok(answer);
             }
-            count(&shared.counting.mismatched);
+            increment(&shared.counting.mismatched);
             Err(io::ErrorKind::InvalidData.into())
         }
     }
@@ -197,7 +202,7 @@ fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
 }
 
 /// Returns `true` if the response belongs to this query.
-pub(crate) fn fits(answer: &[u8], id: u16, query: &Query<'_>) -> bool {
+pub(crate) fn matches_query(answer: &[u8], id: u16, query: &Query<'_>) -> bool {
     let Some((header, body)) = answer.split_first_chunk::<HEADER_BYTES>() else { return false };
     let is_answer = header[..2] == id.to_be_bytes() && header[2] & 0x80 != 0;
     let repeats = header[4..6] == [0, 1]
@@ -222,10 +227,10 @@ fn next_id(shared: &Shared) -> u16 {
 /// Docker's overall limit. Each forwarded query takes a socket and a few KiB.
 const FORWARDS_MAX: usize = 1_024;
 /// Keeps one container from using up the overall limit.
-const FORWARDS_OF_ONE_MAX: usize = 256;
+const FORWARDS_PER_CONTAINER_MAX: usize = 256;
 const SERVERS_MAX: usize = 3;
 /// Covers all servers of a query. The C library retries after five seconds.
-const QUESTION_TIME: Duration = Duration::from_millis(4_500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The delay doubles with each retry.
 const RESEND_FIRST: Duration = Duration::from_millis(500);
 const DATAGRAM_BYTES_MAX: usize = 65_535;

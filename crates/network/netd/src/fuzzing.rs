@@ -9,16 +9,16 @@ use hickory_proto::op::Message;
 use tokio::time::Instant;
 use types::{NetworkId, NetworkKey, NetworkMapUpdate};
 
-use crate::cache::{self, Cache};
-use crate::forward::fits;
-use crate::names::NetworkMap;
-use crate::part::Change;
-use crate::proto::{Decoder, PIECE_BYTES_MAX, Reply, Request};
-use crate::query::{Malformed, Query, refuse_malformed};
-use crate::resolve::{Records, Scratch, Verdict};
-use crate::site::Via;
-use crate::tunnels::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
-use crate::{Container, Forward, Scope};
+use crate::cache::{self, DnsCache};
+use crate::forward::matches_query;
+use crate::part::MapChange;
+use crate::proto::{CHUNK_BYTES_MAX, Decoder, Reply, Request};
+use crate::query::{MalformedQuery, Query, refuse_malformed};
+use crate::resolve::{Records, Resolution, Scratch};
+use crate::resolver::Transport;
+use crate::tunnels::{TunnelConfig, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
+use crate::zones::NetworkMap;
+use crate::{DnsClient, Forwarding, MapSource};
 
 /// The DNS resolver without the process around it.
 #[derive(Debug, Default)]
@@ -39,11 +39,11 @@ pub enum Outcome {
 impl Resolver {
     /// Applies an update of the network map.
     pub fn apply(&mut self, update: &NetworkMapUpdate) {
-        let network_map = &mut self.records.scopes[Scope::Cluster as usize];
+        let network_map = &mut self.records.scopes[MapSource::Cluster as usize];
         if update.full {
             *network_map = NetworkMap::default();
         }
-        assert_eq!(network_map.apply(Change::of(update)), 0, "what we write is read");
+        assert_eq!(network_map.apply(MapChange::of(update)), 0, "what we write is read");
     }
 
     /// Answers a query of a container on `networks`. `by_stream` selects TCP instead of UDP.
@@ -51,20 +51,20 @@ impl Resolver {
         let mut out = Vec::new();
         let query = match Query::parse(question) {
             Ok(query) => query,
-            Err(Malformed::Silent) => return Outcome::Nothing,
-            Err(Malformed::Refused { id, flags, code }) => {
+            Err(MalformedQuery::Silent) => return Outcome::Nothing,
+            Err(MalformedQuery::Refused { id, flags, code }) => {
                 refuse_malformed(id, flags, code, &mut out);
                 return Outcome::Answer(out);
             }
         };
-        let via = if by_stream { Via::Stream } else { Via::Datagram };
+        let via = if by_stream { Transport::Stream } else { Transport::Datagram };
         let bytes_max = via.bytes_max(&query);
         match self.records.resolve(&query, networks, bytes_max, &mut self.scratch, &mut out) {
-            Verdict::Answered => {
+            Resolution::Answered => {
                 assert!(out.len() <= bytes_max, "{} bytes of {bytes_max}", out.len());
                 Outcome::Answer(out)
             }
-            Verdict::Foreign => Outcome::Foreign,
+            Resolution::Foreign => Outcome::Foreign,
         }
     }
 }
@@ -79,13 +79,13 @@ pub fn query(bytes: &[u8], resolver: &mut Resolver, networks: &[NetworkId]) {
 }
 
 /// Treats the bytes as a server's response to the query `asked`.
-pub fn server_answer(bytes: &[u8], asked: &[u8]) {
-    let Ok(query) = Query::parse(asked) else { return };
+pub fn upstream_response(bytes: &[u8], requested: &[u8]) {
+    let Ok(query) = Query::parse(requested) else { return };
     let id = bytes.first_chunk().map_or(0, |id| u16::from_be_bytes(*id));
-    if !fits(bytes, id, &query) {
+    if !matches_query(bytes, id, &query) {
         return;
     }
-    let (mut cache, now) = (Cache::default(), Instant::now());
+    let (mut cache, now) = (DnsCache::default(), Instant::now());
     let key = cache::key(1, &query);
     cache.insert(key.clone(), bytes, now);
     for age in [0, 1, 59, 100_000] {
@@ -103,17 +103,17 @@ pub fn journal(bytes: &[u8]) {
     while let Ok(Some(frame)) = decoder.next_frame() {
         let Ok(Some(request)) = Request::decode(&frame) else { continue };
         let Request::NetworkMap { full, piece, .. } = request else { continue };
-        let mut change = Change::default();
+        let mut change = MapChange::default();
         // What cannot be read ends the piece; what was read before stands.
         let _ = match full {
-            true => network_map.take_piece(&piece).map(drop),
-            false => change.take_piece(&piece),
+            true => network_map.apply_chunk(&piece).map(drop),
+            false => change.add_chunk(&piece),
         };
         network_map.apply(change);
     }
     let mut again = NetworkMap::default();
-    for piece in network_map.pieces(PIECE_BYTES_MAX) {
-        assert_eq!(again.take_piece(&piece), Ok(0), "what is kept is read");
+    for piece in network_map.chunks(CHUNK_BYTES_MAX) {
+        assert_eq!(again.apply_chunk(&piece), Ok(0), "what is kept is read");
     }
     assert_eq!(again.len(), network_map.len(), "what is kept is all of it");
 }
@@ -144,16 +144,16 @@ pub fn frames(bytes: &[u8]) {
 /// Returns frames of every kind, including a network map.
 #[must_use]
 pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
-    let change = Change::of(update);
-    let network_map = change.pieces(PIECE_BYTES_MAX).map(|piece| {
-        let (scope, full, more, index) = (Scope::Cluster, update.full, false, update.index);
+    let change = MapChange::of(update);
+    let network_map = change.chunks(CHUNK_BYTES_MAX).map(|piece| {
+        let (scope, full, more, index) = (MapSource::Cluster, update.full, false, update.index);
         Request::NetworkMap { scope, full, more, index, piece }.encode(1)
     });
-    let container = Container {
+    let container = DnsClient {
         id: "a".into(),
         netns: "/proc/1/ns/net".into(),
         networks: update.networks.iter().map(|part| part.id).collect(),
-        forward: Forward::None,
+        forward: Forwarding::None,
         search: vec!["example.com".into()],
         links: vec![("db".into(), "data".into())],
     };
@@ -163,7 +163,7 @@ pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
         Request::Reserve { more: false, bindings: Vec::new() },
         Request::Loopback6(vec![(types::PortProtocol::Tcp, 80)]),
         Request::Tunnels { more: false, tunnels: vec![tunnel()] },
-        Request::TunnelsSeen,
+        Request::TunnelStatus,
         Request::Status,
         Request::Yield,
         Request::Stop { forget: true },
@@ -183,7 +183,7 @@ pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
     ]
 }
 
-fn tunnel() -> Tunnel {
+fn tunnel() -> TunnelConfig {
     let peer = |number: u8, endpoint: Option<&str>| TunnelPeer {
         number: number.into(),
         key: NetworkKey([number; 32]),
@@ -191,7 +191,7 @@ fn tunnel() -> Tunnel {
         address: [10, 0, 0, number].into(),
         keepalive: endpoint.is_none(),
     };
-    Tunnel {
+    TunnelConfig {
         generation: 1,
         netns: "/proc/1/ns/net".into(),
         device: "wg1".into(),

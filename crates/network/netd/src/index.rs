@@ -6,14 +6,14 @@
 
 /// Uses eight bytes per slot, linear probing, and a load factor of at most 7/8.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct HashIndex {
     /// Each slot has the hash in its upper half and the number plus one in its lower half, so zero
     /// means empty. The length is zero or a power of two.
     slots: Box<[u64]>,
     used: usize,
 }
 
-impl Index {
+impl HashIndex {
     /// Does nothing if the pair is already present. `number` must be less than `u32::MAX`.
     pub(crate) fn insert(&mut self, hash: u32, number: u32) {
         if self.find(hash).any(|other| other == number) {
@@ -28,7 +28,7 @@ impl Index {
     /// Does nothing if the pair is not present.
     pub(crate) fn remove(&mut self, hash: u32, number: u32) {
         let entry = u64::from(hash) << 32 | u64::from(number + 1);
-        let Some(mut hole) = self.places(hash).find(|at| self.slots[*at] == entry) else { return };
+        let Some(mut hole) = self.probe(hash).find(|at| self.slots[*at] == entry) else { return };
         let mask = self.slots.len() - 1;
         let mut at = hole;
         loop {
@@ -53,12 +53,12 @@ impl Index {
 
     /// Returns the numbers of a hash, in insertion order.
     pub(crate) fn find(&self, hash: u32) -> impl Iterator<Item = u32> + Clone + '_ {
-        let entries = self.places(hash).map(|at| self.slots[at]);
+        let entries = self.probe(hash).map(|at| self.slots[at]);
         entries.filter(move |entry| (entry >> 32) as u32 == hash).map(|entry| entry as u32 - 1)
     }
 
     /// Iterates from a hash's ideal slot up to the first empty one.
-    fn places(&self, hash: u32) -> impl Iterator<Item = usize> + Clone + '_ {
+    fn probe(&self, hash: u32) -> impl Iterator<Item = usize> + Clone + '_ {
         let mask = self.slots.len().wrapping_sub(1);
         (0..self.slots.len())
             .map(move |step| (hash as usize).wrapping_add(step) & mask)
@@ -94,7 +94,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::Index;
+    use super::HashIndex;
 
     proptest! {
         #[test]
@@ -102,7 +102,7 @@ mod tests {
             steps in prop::collection::vec((any::<bool>(), 0..60_u32, 0..50_u32), 0..600),
             spread in prop::sample::select(vec![1, 4, 0x1000_0001_u32]),
         ) {
-            let (mut index, mut model) = (Index::default(), BTreeMap::<u32, Vec<u32>>::new());
+            let (mut index, mut model) = (HashIndex::default(), BTreeMap::<u32, Vec<u32>>::new());
             for (adds, hash, number) in steps {
                 let hash = hash.wrapping_mul(spread).wrapping_sub(9);
                 let list = model.entry(hash).or_default();

@@ -50,7 +50,7 @@ impl Journal {
 
     /// Returns `true` if there is no file, or if enough has been appended to make compacting it
     /// worthwhile.
-    pub(crate) fn wants_all(&self) -> bool {
+    pub(crate) fn needs_rewrite(&self) -> bool {
         self.file.is_none() || self.appended > self.written.max(APPENDED_BYTES_MIN)
     }
 
@@ -63,7 +63,7 @@ impl Journal {
     }
 
     /// Replaces the file.
-    pub(crate) fn write_all(&mut self, frames: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
+    pub(crate) fn rewrite(&mut self, frames: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
         self.file = None;
         let fresh = self.path.with_extension(format!("new-{}", std::process::id()));
         let open =
@@ -80,7 +80,7 @@ impl Journal {
         Ok(())
     }
 
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn remove(&mut self) {
         self.file = None;
         // It may never have been written.
         let _ = std::fs::remove_file(&self.path);

@@ -37,10 +37,10 @@ pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Res
     let Some(mut output) = child.stdout.take() else {
         return Err(io::ErrorKind::BrokenPipe.into());
     };
-    let mut said = [0; READY.len()];
-    match timeout(START_TIME, output.read_exact(&mut said)).await {
+    let mut message = [0; READY.len()];
+    match timeout(START_TIMEOUT, output.read_exact(&mut message)).await {
         // The runtime reaps it when it ends.
-        Ok(Ok(_)) if said == READY => Ok(()),
+        Ok(Ok(_)) if message == READY => Ok(()),
         Ok(_) => {
             let reason = std::fs::read_to_string(dir.join(LOG)).unwrap_or_default();
             Err(io::Error::other(format!("netd ended at once: {}", reason.trim())))
@@ -54,4 +54,4 @@ pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Res
 }
 
 const LOG: &str = "netd.log";
-const START_TIME: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);

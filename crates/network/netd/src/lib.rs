@@ -15,27 +15,27 @@ pub mod proto;
 mod cache;
 mod client;
 mod codec;
+mod connection;
 mod counters;
 mod datagrams;
 mod edns;
 mod forward;
 mod index;
 mod journal;
-mod keeper;
 mod launch;
-mod link;
 mod loopback;
-mod names;
+mod netns;
 mod part;
 mod query;
 mod reserve;
-mod resolv;
+mod resolv_conf;
 mod resolve;
+mod resolver;
 mod search;
 mod server;
-mod site;
-mod spaces;
+mod supervisor;
 mod tunnels;
+mod zones;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -43,17 +43,17 @@ use std::path::PathBuf;
 
 use types::NetworkId;
 
-pub use client::{Client, ClientError, Options, Ports, Status};
+pub use client::{NetdClient, NetdError, NetdOptions, NetdStatus, ResolverPorts};
 pub use counters::Counters;
-pub use resolv::{RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, searched};
-pub use tunnels::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
+pub use resolv_conf::{RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, search_domains};
+pub use tunnels::{TunnelConfig, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 
 /// The first argument that makes the binary run as netd.
 pub const SUBCOMMAND: &str = "netd";
 
 /// A container whose DNS queries netd answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Container {
+pub struct DnsClient {
     /// Unique on the node.
     pub id: String,
     /// Its network namespace, in which the sockets are opened.
@@ -61,7 +61,7 @@ pub struct Container {
     /// The networks on which names are looked up, in this order.
     pub networks: Vec<NetworkId>,
     /// The upstream DNS servers for all other names, if any.
-    pub forward: Forward,
+    pub forward: Forwarding,
     /// The search domains for unknown single-label names.
     pub search: Vec<String>,
     /// Names on its networks, each with an alias that only this container sees.
@@ -70,23 +70,23 @@ pub struct Container {
 
 /// Where queries for names outside the container's networks go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Forward {
+pub enum Forwarding {
     /// Nobody: other names do not exist. For containers with internal networks only.
     None,
     /// These servers, one after the other. If there are none, other names cannot be resolved.
-    Servers(Vec<Upstream>),
+    Servers(Vec<UpstreamServer>),
 }
 
 /// A DNS server that queries are forwarded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Upstream {
+pub struct UpstreamServer {
     pub address: SocketAddr,
-    pub from: Origin,
+    pub from: QueryOrigin,
 }
 
 /// The network namespace from which a query is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Origin {
+pub enum QueryOrigin {
     Container,
     /// netd's own, for servers on the host's loopback interface.
     Host,
@@ -94,14 +94,14 @@ pub enum Origin {
 
 /// Where a network's entries in the network map come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum MapSource {
     /// The managers.
     Cluster = 0,
     /// The node itself, for its local networks.
     Node = 1,
 }
 
-impl Scope {
+impl MapSource {
     pub(crate) const ALL: [Self; 2] = [Self::Cluster, Self::Node];
 
     pub(crate) fn from_number(number: u8) -> Option<Self> {

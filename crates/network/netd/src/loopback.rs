@@ -21,9 +21,9 @@ use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::timeout;
 use types::PortProtocol;
 
-use crate::counters::count;
+use crate::counters::increment;
 use crate::proto::LOOPBACK6_ADDRESS;
-use crate::site::Shared;
+use crate::resolver::Shared;
 
 /// One forwarded port.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     /// Starts forwarding from a bound socket.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         shared: &Rc<Shared>,
         protocol: PortProtocol,
         port: u16,
@@ -49,12 +49,12 @@ impl Forwarder {
                 // Connections inherit it: closed ones must not keep the next holder from the port.
                 setsockopt(&fd, sockopt::ReuseAddr, &true)?;
                 listen(&fd, Backlog::new(BACKLOG)?)?;
-                spawn_local(carry_streams(shared, TcpListener::from_std(fd.into())?, port))
+                spawn_local(forward_streams(shared, TcpListener::from_std(fd.into())?, port))
             }
             PortProtocol::Udp => {
                 setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true)?;
                 setsockopt(&fd, sockopt::RcvBuf, &RECEIVE_BYTES)?;
-                spawn_local(carry_datagrams(shared, UdpSocket::from_std(fd.into())?, port))
+                spawn_local(forward_datagrams(shared, UdpSocket::from_std(fd.into())?, port))
             }
             PortProtocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         };
@@ -62,7 +62,7 @@ impl Forwarder {
     }
 
     /// Stops, and returns once the socket is bound but no longer listening.
-    pub(crate) async fn end(self) {
+    pub(crate) async fn stop(self) {
         self.task.abort();
         // It was aborted, which is what this waits for.
         let _ = self.task.await;
@@ -79,7 +79,7 @@ impl Forwarder {
 
 thread_local! {
     /// The connections and senders of all ports.
-    static UNDER_WAY: Cell<usize> = const { Cell::new(0) };
+    static ACTIVE: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A share of the overall limit. A failure to get one is counted.
@@ -87,23 +87,23 @@ struct ConnectionPermit;
 
 impl ConnectionPermit {
     fn take(shared: &Shared) -> Option<Self> {
-        let taken = UNDER_WAY.get();
-        if taken >= CARRIED_MAX {
-            count(&shared.counting.loopback_refused);
+        let taken = ACTIVE.get();
+        if taken >= ACTIVE_MAX {
+            increment(&shared.counting.loopback_refused);
             return None;
         }
-        UNDER_WAY.set(taken + 1);
+        ACTIVE.set(taken + 1);
         Some(Self)
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        UNDER_WAY.set(UNDER_WAY.get() - 1);
+        ACTIVE.set(ACTIVE.get() - 1);
     }
 }
 
-async fn carry_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
+async fn forward_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
@@ -121,7 +121,7 @@ async fn carry_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
         connections.spawn_local(async move {
             let _place = place;
             let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            let Ok(Ok(mut onward)) = timeout(CONNECT_TIME, TcpStream::connect(to)).await else {
+            let Ok(Ok(mut onward)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await else {
                 return reset(&stream);
             };
             // Either end may break off at any time.
@@ -138,7 +138,7 @@ fn reset(stream: &TcpStream) {
 
 type Senders = Rc<RefCell<HashMap<SocketAddr, Rc<UdpSocket>>>>;
 
-async fn carry_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
+async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
     let socket = Rc::new(socket);
     let senders = Senders::default();
     let mut answers = JoinSet::new();
@@ -158,10 +158,10 @@ async fn carry_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
             Some(onward) => onward,
             None => {
                 let Some(place) = ConnectionPermit::take(&shared) else { continue };
-                let Ok(onward) = onward_socket(port).await else { continue };
+                let Ok(onward) = backend_socket(port).await else { continue };
                 let onward = Rc::new(onward);
                 senders.borrow_mut().insert(from, onward.clone());
-                let answering = answer(socket.clone(), onward.clone(), from);
+                let answering = forward_replies(socket.clone(), onward.clone(), from);
                 let senders = senders.clone();
                 answers.spawn_local(async move {
                     let _place = place;
@@ -176,7 +176,7 @@ async fn carry_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
     }
 }
 
-async fn onward_socket(port: u16) -> io::Result<UdpSocket> {
+async fn backend_socket(port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     socket.connect((Ipv4Addr::LOCALHOST, port)).await?;
     // Until the runtime has heard of it, nothing can be sent without waiting.
@@ -185,9 +185,9 @@ async fn onward_socket(port: u16) -> io::Result<UdpSocket> {
 }
 
 /// Forwards replies until none has arrived for a while.
-async fn answer(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: SocketAddr) {
+async fn forward_replies(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: SocketAddr) {
     let mut buffer = Vec::new();
-    while let Ok(Ok(())) = timeout(SENDER_TIME, onward.readable()).await {
+    while let Ok(Ok(())) = timeout(UDP_IDLE_TIMEOUT, onward.readable()).await {
         buffer.clear();
         buffer.reserve(DATAGRAM_BYTES_MAX);
         // Refused by the other end, or nothing to read after all.
@@ -223,10 +223,10 @@ fn receive(
 
 const BACKLOG: i32 = 128;
 /// Each takes two sockets and 16 KiB.
-const CARRIED_MAX: usize = 1_024;
-const CONNECT_TIME: Duration = Duration::from_secs(10);
+const ACTIVE_MAX: usize = 1_024;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same as the kernel's timeout for a UDP flow.
-const SENDER_TIME: Duration = Duration::from_secs(60);
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const RECEIVE_BYTES: usize = 256 * 1024;
 const DATAGRAM_BYTES_MAX: usize = 65_535;

@@ -15,40 +15,40 @@ use tokio::sync::oneshot;
 
 /// A handle to the helper thread.
 #[derive(Debug)]
-pub(crate) struct Spaces {
+pub(crate) struct NamespaceRunner {
     jobs: SyncSender<Job>,
-    home: File,
+    host_netns: File,
 }
 
 /// Identifies a namespace, whichever path leads to it.
-pub(crate) type SpaceId = (u64, u64);
+pub(crate) type NamespaceId = (u64, u64);
 
 struct Job {
     netns: PathBuf,
     work: Box<dyn FnOnce(io::Result<()>) + Send>,
 }
 
-impl Spaces {
+impl NamespaceRunner {
     pub(crate) fn start() -> io::Result<Self> {
         let (jobs, receiver) = sync_channel(JOBS_MAX);
-        let home = File::open(OWN_NAMESPACE)?;
-        let there = home.try_clone()?;
+        let host_netns = File::open(OWN_NAMESPACE)?;
+        let there = host_netns.try_clone()?;
         // It ends with the last sender, that is with the process.
         std::thread::Builder::new()
             .name("netns".into())
             .stack_size(STACK_BYTES)
             .spawn(move || serve(&receiver, &there))?;
-        Ok(Self { jobs, home })
+        Ok(Self { jobs, host_netns })
     }
 
     /// Runs `work` in the namespace at `netns` on the calling thread. It must be as quick as
     /// opening a socket.
-    pub(crate) fn visit<T>(
+    pub(crate) fn run_inline<T>(
         &self,
         netns: &Path,
         work: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let _way_back = WayBack(&self.home);
+        let _way_back = NamespaceGuard(&self.host_netns);
         enter(netns).and_then(|()| work())
     }
 
@@ -72,9 +72,9 @@ impl Spaces {
     }
 }
 
-fn serve(jobs: &Receiver<Job>, home: &File) {
+fn serve(jobs: &Receiver<Job>, host_netns: &File) {
     while let Ok(Job { netns, work }) = jobs.recv() {
-        let _way_back = WayBack(home);
+        let _way_back = NamespaceGuard(host_netns);
         work(enter(&netns));
     }
 }
@@ -84,9 +84,9 @@ fn enter(netns: &Path) -> io::Result<()> {
 }
 
 /// Returns to the original namespace on drop, even after a panic.
-struct WayBack<'a>(&'a File);
+struct NamespaceGuard<'a>(&'a File);
 
-impl Drop for WayBack<'_> {
+impl Drop for NamespaceGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = setns(self.0, CloneFlags::CLONE_NEWNET) {
             eprintln!("shoal netd: cannot leave a container's network namespace: {error}");
@@ -96,7 +96,7 @@ impl Drop for WayBack<'_> {
 }
 
 /// Identifies the namespace that a path leads to.
-pub(crate) fn space_id(netns: &Path) -> io::Result<SpaceId> {
+pub(crate) fn namespace_id(netns: &Path) -> io::Result<NamespaceId> {
     let metadata = std::fs::metadata(netns)?;
     Ok((metadata.dev(), metadata.ino()))
 }

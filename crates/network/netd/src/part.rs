@@ -18,14 +18,14 @@ use crate::codec::{CodecError, Reader, Texts, Writer};
 
 /// What the resolver stores about a network.
 #[derive(Clone, Debug)]
-pub(crate) struct Network<'a> {
+pub(crate) struct NetworkEntry<'a> {
     pub(crate) name: &'a str,
     pub(crate) subnets: Vec<IpNet>,
 }
 
 /// What the resolver stores about a service.
 #[derive(Clone, Debug)]
-pub(crate) struct Service<'a> {
+pub(crate) struct ServiceEntry<'a> {
     pub(crate) mode: EndpointMode,
     pub(crate) v4: Option<Ipv4Addr>,
     pub(crate) v6: Option<Ipv6Addr>,
@@ -35,7 +35,7 @@ pub(crate) struct Service<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Port<'a> {
+pub(crate) struct PortEntry<'a> {
     pub(crate) name: &'a str,
     pub(crate) protocol: PortProtocol,
     pub(crate) target: u16,
@@ -43,7 +43,7 @@ pub(crate) struct Port<'a> {
 
 /// What the resolver stores about a task on one network.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint<'a> {
+pub(crate) struct EndpointEntry<'a> {
     pub(crate) service: Option<ServiceId>,
     pub(crate) serving: bool,
     pub(crate) v4: Option<Ipv4Addr>,
@@ -54,9 +54,9 @@ pub(crate) struct Endpoint<'a> {
 /// One part.
 #[derive(Clone, Debug)]
 pub(crate) enum Part<'a> {
-    Network(Network<'a>),
-    Service(Service<'a>),
-    Endpoint(Endpoint<'a>),
+    Network(NetworkEntry<'a>),
+    Service(ServiceEntry<'a>),
+    Endpoint(EndpointEntry<'a>),
 }
 
 /// Identifies a part. The parts of a network sort together, with the network itself first.
@@ -100,7 +100,7 @@ fn object_key(kind: u8, object: [u8; 16]) -> ObjectKey {
 
 /// The difference between two network maps. Removals are applied first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct MapChange {
     pub(crate) removed: Vec<PartKey>,
     pub(crate) parts: Vec<(NetworkId, Box<[u8]>)>,
 }
@@ -111,7 +111,7 @@ pub(crate) enum Item<'a> {
     Part(NetworkId, &'a [u8]),
 }
 
-impl Change {
+impl MapChange {
     /// Extracts the records that a resolver needs from an update.
     pub(crate) fn of(update: &NetworkMapUpdate) -> Self {
         let mut change = Self::default();
@@ -128,15 +128,15 @@ impl Change {
 
     /// Encodes the change in at least one chunk. Each is a frame's payload, and exceeds `bytes_max`
     /// only if it is a single part.
-    pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
+    pub(crate) fn chunks(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
         let removed = self.removed.iter().map(|key| Item::Removed(*key));
         let parts = self.parts.iter().map(|(network, part)| Item::Part(*network, part));
-        pieces(removed.chain(parts), bytes_max)
+        chunks(removed.chain(parts), bytes_max)
     }
 
     /// Adds the entries of one chunk.
-    pub(crate) fn take_piece(&mut self, piece: &[u8]) -> Result<(), CodecError> {
-        for item in items(piece) {
+    pub(crate) fn add_chunk(&mut self, chunk: &[u8]) -> Result<(), CodecError> {
+        for item in items(chunk) {
             match item? {
                 Item::Removed(key) => self.removed.push(key),
                 Item::Part(network, part) => self.parts.push((network, part.into())),
@@ -147,8 +147,8 @@ impl Change {
 }
 
 /// Iterates over the entries of a chunk, up to the first unreadable one.
-pub(crate) fn items(piece: &[u8]) -> impl Iterator<Item = Result<Item<'_>, CodecError>> {
-    let mut reader = Reader::new(piece);
+pub(crate) fn items(chunk: &[u8]) -> impl Iterator<Item = Result<Item<'_>, CodecError>> {
+    let mut reader = Reader::new(chunk);
     let mut is_over = false;
     std::iter::from_fn(move || {
         if is_over || reader.is_empty() {
@@ -169,7 +169,7 @@ fn item<'a>(reader: &mut Reader<'a>) -> Result<Item<'a>, CodecError> {
     Ok(Item::Removed(PartKey { network, object: reader.array()? }))
 }
 
-pub(crate) fn pieces<'a>(
+pub(crate) fn chunks<'a>(
     items: impl Iterator<Item = Item<'a>>,
     bytes_max: usize,
 ) -> impl Iterator<Item = Vec<u8>> {
@@ -217,12 +217,12 @@ impl Item<'_> {
 
 /// The daemon's copy of all parts of a network map.
 #[derive(Debug, Default)]
-pub(crate) struct Mirror {
+pub(crate) struct MapMirror {
     parts: BTreeMap<PartKey, Box<[u8]>>,
 }
 
-impl Mirror {
-    pub(crate) fn apply(&mut self, change: Change) {
+impl MapMirror {
+    pub(crate) fn apply(&mut self, change: MapChange) {
         for key in &change.removed {
             if key.is_network() {
                 self.parts.retain(|other, _| other.network != key.network);
@@ -235,9 +235,9 @@ impl Mirror {
             .extend(parts.filter_map(|(network, part)| Some((PartKey::of(network, &part)?, part))));
     }
 
-    /// Encodes the whole map like [`Change::pieces`].
-    pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
-        pieces(self.parts.iter().map(|(key, part)| Item::Part(key.network, part)), bytes_max)
+    /// Encodes the whole map like [`MapChange::chunks`].
+    pub(crate) fn chunks(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
+        chunks(self.parts.iter().map(|(key, part)| Item::Part(key.network, part)), bytes_max)
     }
 }
 
@@ -299,21 +299,21 @@ impl<'a> Part<'a> {
         let object = ServiceId::from_bytes(&object);
         match kind {
             SERVICE | ENDPOINT if object.is_none() => Err(CodecError::Value("an identity")),
-            NETWORK => Network::read(r).map(|part| Some(Self::Network(part))),
-            SERVICE => Service::read(r).map(|part| Some(Self::Service(part))),
-            ENDPOINT => Endpoint::read(r).map(|part| Some(Self::Endpoint(part))),
+            NETWORK => NetworkEntry::read(r).map(|part| Some(Self::Network(part))),
+            SERVICE => ServiceEntry::read(r).map(|part| Some(Self::Service(part))),
+            ENDPOINT => EndpointEntry::read(r).map(|part| Some(Self::Endpoint(part))),
             _ => Ok(None),
         }
     }
 }
 
-impl<'a> Network<'a> {
+impl<'a> NetworkEntry<'a> {
     fn read(mut r: Reader<'a>) -> Result<Self, CodecError> {
         Ok(Self { name: r.str()?, subnets: r.list(Reader::net)? })
     }
 }
 
-impl<'a> Service<'a> {
+impl<'a> ServiceEntry<'a> {
     fn read(mut r: Reader<'a>) -> Result<Self, CodecError> {
         let [is_dnsrr, has_v4, has_v6, _] = r.flags()?;
         let mode = if is_dnsrr { EndpointMode::Dnsrr } else { EndpointMode::Vip };
@@ -330,14 +330,14 @@ impl<'a> Service<'a> {
         self.names.clone().next().unwrap_or_default()
     }
 
-    pub(crate) fn ports(&self) -> impl Iterator<Item = Port<'a>> {
+    pub(crate) fn ports(&self) -> impl Iterator<Item = PortEntry<'a>> {
         let mut ports = self.ports.clone();
         let count = ports.u32().unwrap_or(0);
         (0..count).filter_map(move |_| read_port(&mut ports).ok().flatten())
     }
 }
 
-impl<'a> Endpoint<'a> {
+impl<'a> EndpointEntry<'a> {
     fn read(mut r: Reader<'a>) -> Result<Self, CodecError> {
         let [serving, has_v4, has_v6, has_service] = r.flags()?;
         let (v4, v6) = read_addresses(&mut r, has_v4, has_v6)?;
@@ -374,10 +374,10 @@ pub(crate) fn endpoint_addresses(part: &[u8]) -> (Option<Ipv4Addr>, Option<Ipv6A
 }
 
 /// Returns `None` for a protocol from a later version.
-fn read_port<'a>(r: &mut Reader<'a>) -> Result<Option<Port<'a>>, CodecError> {
+fn read_port<'a>(r: &mut Reader<'a>) -> Result<Option<PortEntry<'a>>, CodecError> {
     let (name, protocol, target) = (r.str()?, r.u8()?, r.u16()?);
     let protocol = PortProtocol::from_number(i32::from(protocol));
-    Ok(protocol.map(|protocol| Port { name, protocol, target }))
+    Ok(protocol.map(|protocol| PortEntry { name, protocol, target }))
 }
 
 /// Iterates over both addresses, IPv4 first.

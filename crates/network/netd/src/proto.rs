@@ -16,15 +16,17 @@ use types::{NetworkId, PortBinding, PortProtocol};
 
 use crate::codec::{CodecError, Reader, Writer};
 use crate::part::network_id;
-use crate::tunnels::{put_statuses, put_tunnels, take_statuses, take_tunnels};
-use crate::{Container, Forward, Origin, Scope, Tunnel, TunnelStatus, Upstream};
+use crate::tunnels::{put_statuses, put_tunnels, read_statuses, read_tunnels};
+use crate::{
+    DnsClient, Forwarding, MapSource, QueryOrigin, TunnelConfig, TunnelStatus, UpstreamServer,
+};
 
 /// Version written into every frame.
 pub const VERSION: u8 = 1;
 /// The largest accepted frame, without its length field.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
 /// The largest chunk of a longer message. A single part may exceed it.
-pub(crate) const PIECE_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const CHUNK_BYTES_MAX: usize = 256 * 1024;
 /// The most port bindings in one frame.
 pub(crate) const BINDINGS_MAX: usize = 8_192;
 
@@ -33,13 +35,13 @@ pub(crate) const BINDINGS_MAX: usize = 8_192;
 pub(crate) enum Request {
     /// One piece of a change of a network map; it takes effect with the last one.
     NetworkMap {
-        scope: Scope,
+        scope: MapSource,
         full: bool,
         more: bool,
         index: u64,
         piece: Vec<u8>,
     },
-    Serve(Container),
+    Serve(DnsClient),
     Release(String),
     /// The complete set of ports, in chunks. It takes effect with the last one.
     Reserve {
@@ -52,10 +54,10 @@ pub(crate) enum Request {
     /// comes again in the next. It takes effect with the last one.
     Tunnels {
         more: bool,
-        tunnels: Vec<Tunnel>,
+        tunnels: Vec<TunnelConfig>,
     },
     /// Asks for the state of the tunnels.
-    TunnelsSeen,
+    TunnelStatus,
     Status,
     /// Release all ports and tunnels for a successor, but remember them.
     Yield,
@@ -139,12 +141,12 @@ impl Decoder {
         let rest = &self.bytes[self.taken..];
         let Some((head, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
         let length = u32::from_le_bytes(*head) as usize;
-        if !(HEAD_BYTES..=FRAME_BYTES_MAX).contains(&length) {
+        if !(HEADER_BYTES..=FRAME_BYTES_MAX).contains(&length) {
             return Err(FrameError::Length { length });
         }
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         let tag = u32::from_le_bytes([frame[2], frame[3], frame[4], frame[5]]);
-        let (kind, payload) = (frame[1], frame[HEAD_BYTES..].to_vec());
+        let (kind, payload) = (frame[1], frame[HEADER_BYTES..].to_vec());
         self.taken += 4 + length;
         if self.taken == self.bytes.len() {
             self.bytes.clear();
@@ -166,7 +168,7 @@ impl Request {
                 w.flag(*more);
                 w.u64(*index);
                 w.blob(piece);
-                DIRECTORY
+                NETWORK_MAP
             }
             Self::Serve(container) => {
                 put_container(&mut w, container);
@@ -193,7 +195,7 @@ impl Request {
                 put_tunnels(&mut w, tunnels);
                 TUNNELS
             }
-            Self::TunnelsSeen => TUNNELS_SEEN,
+            Self::TunnelStatus => TUNNEL_STATUS,
             Self::Status => STATUS,
             Self::Yield => YIELD,
             Self::Stop { forget } => {
@@ -213,16 +215,16 @@ impl Request {
 
     fn read(kind: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match kind {
-            DIRECTORY => Self::NetworkMap {
-                scope: Scope::from_number(r.u8()?).ok_or(CodecError::Value("a scope"))?,
+            NETWORK_MAP => Self::NetworkMap {
+                scope: MapSource::from_number(r.u8()?).ok_or(CodecError::Value("a scope"))?,
                 full: r.flag()?,
                 more: r.flag()?,
                 index: r.u64()?,
                 piece: r.blob()?.to_vec(),
             },
-            SERVE => Self::Serve(take_container(r)?),
+            SERVE => Self::Serve(read_container(r)?),
             RELEASE => Self::Release(r.text()?),
-            RESERVE => Self::Reserve { more: r.flag()?, bindings: take_bindings(r)? },
+            RESERVE => Self::Reserve { more: r.flag()?, bindings: read_bindings(r)? },
             LOOPBACK6 => {
                 let ports =
                     r.list(|r| Ok((PortProtocol::from_number(r.u8()?.into()), r.u16()?)))?;
@@ -233,8 +235,8 @@ impl Request {
                         .collect(),
                 )
             }
-            TUNNELS => Self::Tunnels { more: r.flag()?, tunnels: take_tunnels(r)? },
-            TUNNELS_SEEN => Self::TunnelsSeen,
+            TUNNELS => Self::Tunnels { more: r.flag()?, tunnels: read_tunnels(r)? },
+            TUNNEL_STATUS => Self::TunnelStatus,
             STATUS => Self::Status,
             YIELD => Self::Yield,
             STOP => Self::Stop { forget: r.flag()? },
@@ -294,35 +296,35 @@ impl Reply {
             HELLO => Self::Hello { build: r.text()?, pid: r.u32()? },
             DONE => Self::Done,
             SERVED => Self::Served { port: r.u16()?, error: r.text()? },
-            RESERVED => Self::Reserved { more: r.flag()?, missing: take_bindings(r)? },
+            RESERVED => Self::Reserved { more: r.flag()?, missing: read_bindings(r)? },
             STATUS_REPLY => Self::Status {
                 more: r.flag()?,
                 index: r.u64()?,
                 counters: r.list(Reader::u64)?,
                 containers: r.list(|r| Ok((r.text()?, r.u16()?)))?,
             },
-            TUNNELS_REPLY => Self::Tunnels { more: r.flag()?, tunnels: take_statuses(r)? },
+            TUNNELS_REPLY => Self::Tunnels { more: r.flag()?, tunnels: read_statuses(r)? },
             _ => return Ok(None),
         }))
     }
 }
 
 fn frame(kind: u8, tag: u32, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(4 + HEAD_BYTES + payload.len());
-    bytes.extend(((HEAD_BYTES + payload.len()) as u32).to_le_bytes());
+    let mut bytes = Vec::with_capacity(4 + HEADER_BYTES + payload.len());
+    bytes.extend(((HEADER_BYTES + payload.len()) as u32).to_le_bytes());
     bytes.extend([VERSION, kind]);
     bytes.extend(tag.to_le_bytes());
     bytes.extend_from_slice(payload);
     bytes
 }
 
-fn put_container(w: &mut Writer, container: &Container) {
+fn put_container(w: &mut Writer, container: &DnsClient) {
     w.text(&container.id);
     w.blob(container.netns.as_os_str().as_bytes());
     w.list(&container.networks, |w, id| w.raw(&id.to_bytes()));
     let upstreams = match &container.forward {
-        Forward::None => None,
-        Forward::Servers(upstreams) => Some(upstreams.as_slice()),
+        Forwarding::None => None,
+        Forwarding::Servers(upstreams) => Some(upstreams.as_slice()),
     };
     w.flag(upstreams.is_some());
     w.list(upstreams.unwrap_or_default(), |w, upstream| {
@@ -332,7 +334,7 @@ fn put_container(w: &mut Writer, container: &Container) {
             SocketAddr::V4(_) => 0,
             SocketAddr::V6(v6) => v6.scope_id(),
         });
-        w.flag(upstream.from == Origin::Host);
+        w.flag(upstream.from == QueryOrigin::Host);
     });
     if !container.search.is_empty() || !container.links.is_empty() {
         w.texts(&container.search);
@@ -345,28 +347,28 @@ fn put_container(w: &mut Writer, container: &Container) {
     }
 }
 
-fn take_container(r: &mut Reader<'_>) -> Result<Container, CodecError> {
+fn read_container(r: &mut Reader<'_>) -> Result<DnsClient, CodecError> {
     let id = r.text()?;
     let netns = PathBuf::from(std::ffi::OsString::from_vec(r.blob()?.to_vec()));
     let networks: Vec<NetworkId> = r.list(network_id)?;
     let forwards = r.flag()?;
-    let upstreams = r.list(take_upstream)?;
-    let forward = if forwards { Forward::Servers(upstreams) } else { Forward::None };
+    let upstreams = r.list(read_upstream)?;
+    let forward = if forwards { Forwarding::Servers(upstreams) } else { Forwarding::None };
     // Who has none, or an earlier daemon, says nothing of it.
     let search = if r.is_empty() { Vec::new() } else { r.texts()?.map(str::to_owned).collect() };
     let links = if r.is_empty() { Vec::new() } else { r.list(|r| Ok((r.text()?, r.text()?)))? };
-    Ok(Container { id, netns, networks, forward, search, links })
+    Ok(DnsClient { id, netns, networks, forward, search, links })
 }
 
-fn take_upstream(r: &mut Reader<'_>) -> Result<Upstream, CodecError> {
+fn read_upstream(r: &mut Reader<'_>) -> Result<UpstreamServer, CodecError> {
     let ip = r.address()?.ok_or(CodecError::Value("a server"))?;
     let (port, scope) = (r.u16()?, r.u32()?);
-    let from = if r.flag()? { Origin::Host } else { Origin::Container };
+    let from = if r.flag()? { QueryOrigin::Host } else { QueryOrigin::Container };
     let address = match ip {
         std::net::IpAddr::V4(_) => SocketAddr::new(ip, port),
         std::net::IpAddr::V6(v6) => SocketAddrV6::new(v6, port, 0, scope).into(),
     };
-    Ok(Upstream { address, from })
+    Ok(UpstreamServer { address, from })
 }
 
 fn put_bindings(w: &mut Writer, bindings: &[PortBinding]) {
@@ -377,7 +379,7 @@ fn put_bindings(w: &mut Writer, bindings: &[PortBinding]) {
     });
 }
 
-fn take_bindings(r: &mut Reader<'_>) -> Result<Vec<PortBinding>, CodecError> {
+fn read_bindings(r: &mut Reader<'_>) -> Result<Vec<PortBinding>, CodecError> {
     r.list(|r| {
         let protocol = PortProtocol::from_number(i32::from(r.u8()?));
         let protocol = protocol.ok_or(CodecError::Value("a protocol"))?;
@@ -389,9 +391,9 @@ fn take_bindings(r: &mut Reader<'_>) -> Result<Vec<PortBinding>, CodecError> {
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 
 /// Version, kind and tag.
-const HEAD_BYTES: usize = 6;
+const HEADER_BYTES: usize = 6;
 
-const DIRECTORY: u8 = 1;
+const NETWORK_MAP: u8 = 1;
 const SERVE: u8 = 2;
 const RELEASE: u8 = 3;
 const RESERVE: u8 = 4;
@@ -400,7 +402,7 @@ const STATUS: u8 = 6;
 const STOP: u8 = 7;
 const YIELD: u8 = 8;
 const TUNNELS: u8 = 9;
-const TUNNELS_SEEN: u8 = 10;
+const TUNNEL_STATUS: u8 = 10;
 
 const HELLO: u8 = 128;
 const DONE: u8 = 129;

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use crate::names::NAME_BYTES_MAX;
+use crate::zones::NAME_BYTES_MAX;
 
 pub(crate) const HEADER_BYTES: usize = 12;
 /// The largest UDP response for a client without EDNS (RFC 1035, 4.2.1).
@@ -27,7 +27,7 @@ const CLASS_ANY: u16 = 255;
 
 /// The codes of RFC 1035, 4.1.1, and RFC 6891.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
+pub(crate) enum ResponseCode {
     NoError = 0,
     FormErr = 1,
     ServFail = 2,
@@ -65,39 +65,41 @@ pub(crate) struct Edns {
 
 /// How a malformed message is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedQuery {
     /// It gets no response, because it has no header or is a response itself.
     Silent,
     /// It gets a response code without a question section.
-    Refused { id: u16, flags: u16, code: Code },
+    Refused { id: u16, flags: u16, code: ResponseCode },
 }
 
 impl<'a> Query<'a> {
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, MalformedQuery> {
         let Some((header, body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
-            return Err(Malformed::Silent);
+            return Err(MalformedQuery::Silent);
         };
         let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
         let (id, flags) = (word(0), word(2));
         if flags & FLAG_RESPONSE != 0 {
-            return Err(Malformed::Silent);
+            return Err(MalformedQuery::Silent);
         }
-        let refuse = |code| Malformed::Refused { id, flags, code };
+        let refuse = |code| MalformedQuery::Refused { id, flags, code };
         if flags & OPCODE_MASK != 0 {
-            return Err(refuse(Code::NotImp));
+            return Err(refuse(ResponseCode::NotImp));
         }
         let counts = (word(4), word(6), word(8), word(10));
         let (1, 0, 0, additional @ 0..=ADDITIONAL_MAX) = counts else {
-            return Err(refuse(Code::FormErr));
+            return Err(refuse(ResponseCode::FormErr));
         };
         let mut key = [0; NAME_BYTES_MAX];
-        let Some((key_bytes, rest)) = take_name(body, &mut key) else {
-            return Err(refuse(Code::FormErr));
+        let Some((key_bytes, rest)) = read_name(body, &mut key) else {
+            return Err(refuse(ResponseCode::FormErr));
         };
         let Some((fixed, rest)) = rest.split_first_chunk::<4>() else {
-            return Err(refuse(Code::FormErr));
+            return Err(refuse(ResponseCode::FormErr));
         };
-        let Ok(edns) = take_edns(rest, additional) else { return Err(refuse(Code::FormErr)) };
+        let Ok(edns) = read_edns(rest, additional) else {
+            return Err(refuse(ResponseCode::FormErr));
+        };
         Ok(Self {
             bytes,
             id,
@@ -112,7 +114,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// The name in the form of [`crate::names::key_of`]; empty for the root.
+    /// The name in the form of [`crate::zones::key_of`]; empty for the root.
     pub(crate) fn key(&self) -> &[u8] {
         &self.key[..self.key_bytes]
     }
@@ -149,7 +151,7 @@ impl<'a> Query<'a> {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) {
-        self.begin(Code::NoError, out);
+        self.begin(ResponseCode::NoError, out);
         let end = bytes_max.min(MESSAGE_BYTES_MAX) - self.edns.map_or(0, |_| OPT_BYTES);
         let (before, after) = addresses.split_at(first.min(addresses.len()));
         let mut count: u16 = 0;
@@ -167,32 +169,32 @@ impl<'a> Query<'a> {
             count += 1;
         }
         out[6..8].copy_from_slice(&count.to_be_bytes());
-        self.end(Code::NoError, out);
+        self.end(ResponseCode::NoError, out);
     }
 
     /// Writes a response without records.
-    pub(crate) fn refuse(&self, code: Code, out: &mut Vec<u8>) {
+    pub(crate) fn refuse(&self, code: ResponseCode, out: &mut Vec<u8>) {
         self.begin(code, out);
         self.end(code, out);
     }
 
     /// Writes an empty, truncated response, which makes the client retry over TCP.
     pub(crate) fn truncated(&self, out: &mut Vec<u8>) {
-        self.begin(Code::NoError, out);
+        self.begin(ResponseCode::NoError, out);
         out[2] |= (FLAG_TRUNCATED >> 8) as u8;
-        self.end(Code::NoError, out);
+        self.end(ResponseCode::NoError, out);
     }
 
-    fn begin(&self, code: Code, out: &mut Vec<u8>) {
+    fn begin(&self, code: ResponseCode, out: &mut Vec<u8>) {
         out.clear();
         put_header(self.id, self.flags, code, 1, out);
-        if code == Code::NoError || code == Code::NxDomain {
+        if code == ResponseCode::NoError || code == ResponseCode::NxDomain {
             out[2] |= (FLAG_AUTHORITATIVE >> 8) as u8;
         }
         out.extend_from_slice(self.question);
     }
 
-    fn end(&self, code: Code, out: &mut Vec<u8>) {
+    fn end(&self, code: ResponseCode, out: &mut Vec<u8>) {
         let Some(edns) = self.edns else { return };
         out[11] = 1;
         put_opt((code as u16 >> 4) as u8, edns.dnssec, out);
@@ -209,12 +211,12 @@ pub(crate) fn put_opt(code: u8, dnssec: bool, out: &mut Vec<u8>) {
 }
 
 /// Writes the response to a message whose question cannot be echoed.
-pub(crate) fn refuse_malformed(id: u16, flags: u16, code: Code, out: &mut Vec<u8>) {
+pub(crate) fn refuse_malformed(id: u16, flags: u16, code: ResponseCode, out: &mut Vec<u8>) {
     out.clear();
     put_header(id, flags, code, 0, out);
 }
 
-fn put_header(id: u16, flags: u16, code: Code, questions: u16, out: &mut Vec<u8>) {
+fn put_header(id: u16, flags: u16, code: ResponseCode, questions: u16, out: &mut Vec<u8>) {
     let flags = FLAG_RESPONSE
         | flags & (OPCODE_MASK | FLAG_RECURSION_DESIRED | FLAG_CHECKING_DISABLED)
         | FLAG_RECURSION_AVAILABLE
@@ -240,7 +242,7 @@ fn put_address(address: &IpAddr, ttl: u32, out: &mut Vec<u8>) {
 
 /// Copies the name to `key` in lower case, and returns its length and the remaining bytes. A query
 /// has no use for compression pointers, so they are rejected.
-fn take_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usize, &'a [u8])> {
+fn read_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usize, &'a [u8])> {
     let mut at = 0;
     loop {
         let length = *bytes.get(at)?;
@@ -262,7 +264,7 @@ fn take_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usi
 
 /// Finds the OPT record among the additional records. Fails if they are truncated, or if there are
 /// two.
-fn take_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
+fn read_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
     let (mut edns, mut at) = (None, 0);
     for _ in 0..count {
         let record = record_at(bytes, at).ok_or(())?;
@@ -281,7 +283,7 @@ fn take_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
 
 /// The position of one record in a message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Record {
+pub(crate) struct RecordLayout {
     has_root_name: bool,
     pub(crate) kind: u16,
     class: u16,
@@ -291,12 +293,12 @@ pub(crate) struct Record {
 }
 
 /// Parses the record at `at`, skipping its name.
-pub(crate) fn record_at(bytes: &[u8], at: usize) -> Option<Record> {
+pub(crate) fn record_at(bytes: &[u8], at: usize) -> Option<RecordLayout> {
     let after = skip_name(bytes, at)?;
     let fixed: &[u8; 10] = bytes.get(after..)?.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([fixed[at], fixed[at + 1]]);
     let end = after + fixed.len() + usize::from(word(8));
-    (end <= bytes.len()).then_some(Record {
+    (end <= bytes.len()).then_some(RecordLayout {
         has_root_name: after == at + 1,
         kind: word(0),
         class: word(2),

@@ -17,7 +17,7 @@ use types::{PortBinding, PortProtocol};
 
 use crate::loopback::Forwarder;
 use crate::proto::LOOPBACK6_ADDRESS;
-use crate::site::Shared;
+use crate::resolver::Shared;
 
 /// A protocol and a port number.
 pub(crate) type Port = (PortProtocol, u16);
@@ -28,7 +28,7 @@ pub(crate) struct Reservations {
     wanted: BTreeSet<PortBinding>,
     held: BTreeMap<PortBinding, HeldSockets>,
     wanted_loopback: BTreeSet<Port>,
-    forwarders: BTreeMap<Port, (Source, Forwarder)>,
+    forwarders: BTreeMap<Port, (SocketOwner, Forwarder)>,
 }
 
 /// The sockets of one binding. There is none for a protocol or family that the kernel lacks.
@@ -40,7 +40,7 @@ struct HeldSockets {
 
 /// Who owns the socket that a forwarder listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum SocketOwner {
     Reservation,
     Own,
 }
@@ -67,11 +67,11 @@ impl Reservations {
             let everywhere = binding_of(port);
             let source = self.forwarders.get(&port).map(|(source, _)| *source);
             let stays = match source {
-                Some(Source::Reservation) => wanted.contains(&everywhere),
+                Some(SocketOwner::Reservation) => wanted.contains(&everywhere),
                 _ => !wanted.contains(&everywhere),
             };
             if !stays && let Some((_, forwarder)) = self.forwarders.remove(&port) {
-                forwarder.end().await;
+                forwarder.stop().await;
             }
         }
         self.held.retain(|binding, _| wanted.contains(binding));
@@ -80,35 +80,35 @@ impl Reservations {
             if self.held.contains_key(binding) {
                 continue;
             }
-            match HeldSockets::take(binding) {
+            match HeldSockets::bind(binding) {
                 Ok(held) => drop(self.held.insert(*binding, held)),
                 Err(_) => missing.push(*binding),
             }
         }
-        self.settle(shared).await;
+        self.sync_forwarders(shared).await;
         missing
     }
 
     /// Forwards exactly these ports from ::1.
     pub(crate) async fn forward(&mut self, shared: &Rc<Shared>, wanted: BTreeSet<Port>) {
         self.wanted_loopback = wanted;
-        self.settle(shared).await;
+        self.sync_forwarders(shared).await;
     }
 
     /// Closes all sockets. The state file still lists the ports.
-    pub(crate) async fn give_up(mut self) -> Self {
+    pub(crate) async fn release_all(mut self) -> Self {
         while let Some((_, (_, forwarder))) = self.forwarders.pop_first() {
-            forwarder.end().await;
+            forwarder.stop().await;
         }
         Self::default()
     }
 
     /// Starts the missing forwarders, and stops those that are no longer wanted.
-    async fn settle(&mut self, shared: &Rc<Shared>) {
+    async fn sync_forwarders(&mut self, shared: &Rc<Shared>) {
         let running: Vec<Port> = self.forwarders.keys().copied().collect();
         for port in running.into_iter().filter(|port| !self.wanted_loopback.contains(port)) {
             if let Some((_, forwarder)) = self.forwarders.remove(&port) {
-                forwarder.end().await;
+                forwarder.stop().await;
             }
         }
         for port in &self.wanted_loopback {
@@ -118,13 +118,13 @@ impl Reservations {
             let (source, fd) = match self.held.get(&binding_of(*port)) {
                 Some(held) => {
                     let Some(v6) = &held.v6 else { continue };
-                    (Source::Reservation, v6.try_clone())
+                    (SocketOwner::Reservation, v6.try_clone())
                 }
-                None => (Source::Own, open(port.0, (LOOPBACK6_ADDRESS, port.1).into())),
+                None => (SocketOwner::Own, open(port.0, (LOOPBACK6_ADDRESS, port.1).into())),
             };
             // The host's own program on that port answers for ::1 then.
             let Ok(fd) = fd else { continue };
-            if let Ok(forwarder) = Forwarder::begin(shared, port.0, port.1, fd) {
+            if let Ok(forwarder) = Forwarder::start(shared, port.0, port.1, fd) {
                 self.forwarders.insert(*port, (source, forwarder));
             }
         }
@@ -136,7 +136,7 @@ fn binding_of((protocol, port): Port) -> PortBinding {
 }
 
 impl HeldSockets {
-    fn take(binding: &PortBinding) -> io::Result<Self> {
+    fn bind(binding: &PortBinding) -> io::Result<Self> {
         let open = |ip: IpAddr| match open(binding.protocol, SocketAddr::new(ip, binding.port)) {
             Ok(fd) => Ok(Some(fd)),
             // Without the protocol or the family nobody on this host can take the port either.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use nix::net::if_::if_nametoindex;
 use types::DnsConfig;
 
-use crate::{Forward, Origin, Upstream};
+use crate::{Forwarding, QueryOrigin, UpstreamServer};
 
 /// The address that containers send their queries to.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -26,7 +26,7 @@ pub fn resolv_conf(host: &str, dns: &DnsConfig) -> String {
         text.push_str(&format!("search {}\n", search.join(" ")));
     }
     let mut options: Vec<&str> = dns.options.iter().map(String::as_str).collect();
-    if !says_dots(dns) {
+    if !sets_ndots(dns) {
         options.push("ndots:0");
     }
     text.push_str(&format!("options {}\n", options.join(" ")));
@@ -52,12 +52,12 @@ pub fn direct_resolv_conf(host: &str, dns: &DnsConfig) -> String {
 /// Returns the domains in which the resolver itself looks for single-label names. That is the whole
 /// search list if the container's C library may skip it.
 #[must_use]
-pub fn searched(host: &str, dns: &DnsConfig) -> Vec<String> {
-    let search = if says_dots(dns) { Vec::new() } else { search_list(host, dns) };
+pub fn search_domains(host: &str, dns: &DnsConfig) -> Vec<String> {
+    let search = if sets_ndots(dns) { Vec::new() } else { search_list(host, dns) };
     search.into_iter().take(DOMAINS_MAX).map(str::to_owned).collect()
 }
 
-fn says_dots(dns: &DnsConfig) -> bool {
+fn sets_ndots(dns: &DnsConfig) -> bool {
     dns.options.iter().any(|option| option.starts_with("ndots:"))
 }
 
@@ -77,22 +77,24 @@ fn search_list<'a>(host: &'a str, dns: &'a DnsConfig) -> Vec<&'a str> {
     search
 }
 
-impl Forward {
+impl Forwarding {
     /// Uses the servers of `--dns`, or else those of the host's `resolv.conf`. If that lists none,
     /// the server is on the host itself (resolv.conf(5)).
     #[must_use]
     pub fn choose(host: &str, dns: &DnsConfig) -> Self {
-        let asked = dns.nameservers.iter().filter_map(|text| server(text));
-        let mut upstreams: Vec<Upstream> =
-            asked.map(|address| Upstream { address, from: Origin::Container }).collect();
+        let requested = dns.nameservers.iter().filter_map(|text| parse_server(text));
+        let mut upstreams: Vec<UpstreamServer> = requested
+            .map(|address| UpstreamServer { address, from: QueryOrigin::Container })
+            .collect();
         if upstreams.is_empty() {
             let words = directives(host).filter(|(word, _)| *word == "nameserver");
-            let servers = words.filter_map(|(_, rest)| server(rest.first()?));
-            upstreams.extend(servers.map(|address| Upstream { address, from: origin(address) }));
+            let servers = words.filter_map(|(_, rest)| parse_server(rest.first()?));
+            upstreams
+                .extend(servers.map(|address| UpstreamServer { address, from: origin(address) }));
         }
         if upstreams.is_empty() {
             let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT);
-            upstreams.push(Upstream { address, from: Origin::Host });
+            upstreams.push(UpstreamServer { address, from: QueryOrigin::Host });
         }
         upstreams.truncate(SERVERS_MAX);
         Self::Servers(upstreams)
@@ -100,12 +102,12 @@ impl Forward {
 }
 
 /// A server on the host's loopback interface cannot be reached from a container.
-fn origin(address: SocketAddr) -> Origin {
+fn origin(address: SocketAddr) -> QueryOrigin {
     let is_near = match address.ip() {
         IpAddr::V4(v4) => v4.is_loopback(),
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
     };
-    if is_near { Origin::Host } else { Origin::Container }
+    if is_near { QueryOrigin::Host } else { QueryOrigin::Container }
 }
 
 /// Splits each line into words, without comments.
@@ -117,7 +119,7 @@ fn directives(text: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
 }
 
 /// Parses an address, with its zone if it is link-local.
-fn server(text: &str) -> Option<SocketAddr> {
+fn parse_server(text: &str) -> Option<SocketAddr> {
     if let Some((address, zone)) = text.split_once('%') {
         let address: Ipv6Addr = address.parse().ok()?;
         let index = zone.parse().ok().or_else(|| if_nametoindex(zone).ok())?;
@@ -165,30 +167,30 @@ mod tests {
     }
 
     #[test]
-    fn a_server_on_the_hosts_loopback_is_asked_from_the_host() {
-        let upstream = |text: &str, from| Upstream { address: text.parse().unwrap(), from };
+    fn a_server_on_the_hosts_loopback_is_queried_from_the_host() {
+        let upstream = |text: &str, from| UpstreamServer { address: text.parse().unwrap(), from };
         assert_eq!(
-            Forward::choose(HOST, &dns(&[], &[], &[])),
-            Forward::Servers(vec![
-                upstream("127.0.0.53:53", Origin::Host),
-                upstream("192.0.2.7:53", Origin::Container),
+            Forwarding::choose(HOST, &dns(&[], &[], &[])),
+            Forwarding::Servers(vec![
+                upstream("127.0.0.53:53", QueryOrigin::Host),
+                upstream("192.0.2.7:53", QueryOrigin::Container),
             ])
         );
         assert_eq!(
-            Forward::choose(HOST, &dns(&["2001:db8::1", "127.0.0.1", "nonsense"], &[], &[])),
-            Forward::Servers(vec![
-                upstream("[2001:db8::1]:53", Origin::Container),
-                upstream("127.0.0.1:53", Origin::Container),
+            Forwarding::choose(HOST, &dns(&["2001:db8::1", "127.0.0.1", "nonsense"], &[], &[])),
+            Forwarding::Servers(vec![
+                upstream("[2001:db8::1]:53", QueryOrigin::Container),
+                upstream("127.0.0.1:53", QueryOrigin::Container),
             ])
         );
         for host in ["", "search a.example\n", "nameserver nonsense\n"] {
-            let local = Forward::Servers(vec![upstream("127.0.0.1:53", Origin::Host)]);
-            assert_eq!(Forward::choose(host, &dns(&[], &[], &[])), local, "{host}");
+            let local = Forwarding::Servers(vec![upstream("127.0.0.1:53", QueryOrigin::Host)]);
+            assert_eq!(Forwarding::choose(host, &dns(&[], &[], &[])), local, "{host}");
         }
     }
 
     #[test]
-    fn the_last_line_about_domains_counts() {
+    fn the_last_search_or_domain_line_wins() {
         let none = dns(&[], &[], &[]);
         for (host, domains) in [
             ("domain a.example\n", vec!["a.example"]),
@@ -196,11 +198,11 @@ mod tests {
             ("domain c.example\nsearch a.example b.example\n", vec!["a.example", "b.example"]),
             ("domain\n", vec![]),
         ] {
-            assert_eq!(searched(host, &none), domains);
+            assert_eq!(search_domains(host, &none), domains);
             let line = format!("search {}\n", domains.join(" "));
             assert_eq!(resolv_conf(host, &none).contains(&line), !domains.is_empty(), "{host}");
         }
         // Who says how many dots there are to be has the search done as it says.
-        assert_eq!(searched(HOST, &dns(&[], &[], &["ndots:1"])), Vec::<String>::new());
+        assert_eq!(search_domains(HOST, &dns(&[], &[], &["ndots:1"])), Vec::<String>::new());
     }
 }

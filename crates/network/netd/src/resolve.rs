@@ -9,9 +9,9 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record};
 use types::NetworkId;
 
-use crate::Container;
-use crate::names::{Location, NameMatch, NetworkMap, Reverse, is_named, key_of};
-use crate::query::{Code, Query, TYPE_PTR, TYPE_SRV};
+use crate::DnsClient;
+use crate::query::{Query, ResponseCode, TYPE_PTR, TYPE_SRV};
+use crate::zones::{NameMatch, NetworkMap, ReverseLookup, SrvTarget, is_named, key_of};
 
 /// The DNS records of the cluster's networks and of the node's local networks.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Records {
 
 /// The result of resolving a query from the known records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Resolution {
     /// The answer is in the buffer.
     Answered,
     /// The query has to be forwarded.
@@ -40,11 +40,11 @@ impl Records {
     pub(crate) fn resolve_for(
         &self,
         query: &Query<'_>,
-        container: &Container,
+        container: &DnsClient,
         bytes_max: usize,
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
-    ) -> Verdict {
+    ) -> Resolution {
         let is_plain = query.is_internet() && query.edns.is_none_or(|edns| edns.version == 0);
         let links =
             container.links.iter().filter(|(_, alias)| is_plain && is_named(alias, query.key()));
@@ -64,13 +64,13 @@ impl Records {
         bytes_max: usize,
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
-    ) -> Verdict {
+    ) -> Resolution {
         if query.edns.is_some_and(|edns| edns.version != 0) {
-            query.refuse(Code::BadVers, out);
-            return Verdict::Answered;
+            query.refuse(ResponseCode::BadVers, out);
+            return Resolution::Answered;
         }
         if !query.is_internet() {
-            return Verdict::Foreign;
+            return Resolution::Foreign;
         }
         if let Some(found) = self.find(networks, query.key()) {
             return scratch.answer(query, &found, bytes_max, out);
@@ -78,7 +78,7 @@ impl Records {
         match query.kind {
             TYPE_PTR => self.reverse(query, networks, bytes_max, out),
             TYPE_SRV => self.service(query, networks, bytes_max, out),
-            _ => Verdict::Foreign,
+            _ => Resolution::Foreign,
         }
     }
 
@@ -99,10 +99,10 @@ impl Records {
         networks: &[NetworkId],
         bytes_max: usize,
         out: &mut Vec<u8>,
-    ) -> Verdict {
-        let Ok(asked) = Message::from_vec(query.bytes) else { return malformed(query, out) };
-        let Some(address) = asked.queries.first().and_then(|q| address_of(q.name())) else {
-            return Verdict::Foreign;
+    ) -> Resolution {
+        let Ok(requested) = Message::from_vec(query.bytes) else { return malformed(query, out) };
+        let Some(address) = requested.queries.first().and_then(|q| address_of(q.name())) else {
+            return Resolution::Foreign;
         };
         let mut is_ours = false;
         for id in networks {
@@ -110,20 +110,20 @@ impl Records {
                 continue;
             };
             match names.reverse(address) {
-                Reverse::Named { name, ttl } => {
+                ReverseLookup::Named { name, ttl } => {
                     let Ok(target) = absolute(&name) else { return malformed(query, out) };
                     let records = vec![(ttl, RData::PTR(PTR(target)))];
-                    return answer(query, &asked, records, Vec::new(), bytes_max, out);
+                    return write_response(query, &requested, records, Vec::new(), bytes_max, out);
                 }
-                Reverse::Unused => is_ours = true,
-                Reverse::Foreign => {}
+                ReverseLookup::Unused => is_ours = true,
+                ReverseLookup::Foreign => {}
             }
         }
         if is_ours {
-            query.refuse(Code::NxDomain, out);
-            return Verdict::Answered;
+            query.refuse(ResponseCode::NxDomain, out);
+            return Resolution::Answered;
         }
-        Verdict::Foreign
+        Resolution::Foreign
     }
 
     /// Answers an SRV query for `_port._protocol.name`, or for Docker's form without the
@@ -134,26 +134,27 @@ impl Records {
         networks: &[NetworkId],
         bytes_max: usize,
         out: &mut Vec<u8>,
-    ) -> Verdict {
+    ) -> Resolution {
         let labels = query.labels();
-        let [port, protocol, name @ ..] = labels.as_slice() else { return Verdict::Foreign };
-        let (Some(port), Some(protocol)) = (plain(port), plain(protocol)) else {
-            return Verdict::Foreign;
+        let [port, protocol, name @ ..] = labels.as_slice() else { return Resolution::Foreign };
+        let (Some(port), Some(protocol)) = (strip_underscore(port), strip_underscore(protocol))
+        else {
+            return Resolution::Foreign;
         };
         let skip = query.key().len() - name.iter().map(|label| label.len() + 1).sum::<usize>();
         let Some(found) = self.find(networks, &query.key()[skip..]) else {
-            return Verdict::Foreign;
+            return Resolution::Foreign;
         };
-        let locations = found.locations(port, protocol);
+        let locations = found.srv_targets(port, protocol);
         if locations.is_empty() {
-            query.refuse(Code::NxDomain, out);
-            return Verdict::Answered;
+            query.refuse(ResponseCode::NxDomain, out);
+            return Resolution::Answered;
         }
-        let Ok(asked) = Message::from_vec(query.bytes) else { return malformed(query, out) };
-        let own = asked.queries.first().map(|q| q.name().trim_to(name.len()));
+        let Ok(requested) = Message::from_vec(query.bytes) else { return malformed(query, out) };
+        let own = requested.queries.first().map(|q| q.name().trim_to(name.len()));
         let Some(own) = own else { return malformed(query, out) };
         let (mut records, mut additional) = (Vec::new(), Vec::new());
-        for Location { port, host, addresses, ttl } in locations {
+        for SrvTarget { port, host, addresses, ttl } in locations {
             let target = if host.is_empty() { Ok(own.clone()) } else { absolute(&host) };
             let Ok(target) = target else { continue };
             additional.extend(addresses.into_iter().map(|address| {
@@ -165,7 +166,7 @@ impl Records {
             }));
             records.push((ttl, RData::SRV(SRV::new(0, 0, port, target))));
         }
-        answer(query, &asked, records, additional, bytes_max, out)
+        write_response(query, &requested, records, additional, bytes_max, out)
     }
 }
 
@@ -176,12 +177,12 @@ impl Scratch {
         found: &NameMatch<'_>,
         bytes_max: usize,
         out: &mut Vec<u8>,
-    ) -> Verdict {
+    ) -> Resolution {
         self.addresses.clear();
         let ttl = found.addresses(&mut self.addresses);
         let first = self.next_first();
         query.answer(&self.addresses, first, ttl, bytes_max, out);
-        Verdict::Answered
+        Resolution::Answered
     }
 
     /// Rotates the addresses, so that a different one comes first in each response.
@@ -194,20 +195,20 @@ impl Scratch {
 }
 
 /// Writes as many records as fit, and drops the additional records first.
-fn answer(
+fn write_response(
     query: &Query<'_>,
-    asked: &Message,
+    requested: &Message,
     records: Vec<(u32, RData)>,
     additional: Vec<Record>,
     bytes_max: usize,
     out: &mut Vec<u8>,
-) -> Verdict {
-    let Some(question) = asked.queries.first() else { return malformed(query, out) };
+) -> Resolution {
+    let Some(question) = requested.queries.first() else { return malformed(query, out) };
     let mut message = Message::response(query.id, OpCode::Query);
     message.metadata.authoritative = true;
     message.metadata.recursion_available = true;
-    message.metadata.recursion_desired = asked.metadata.recursion_desired;
-    message.metadata.checking_disabled = asked.metadata.checking_disabled;
+    message.metadata.recursion_desired = requested.metadata.recursion_desired;
+    message.metadata.checking_disabled = requested.metadata.checking_disabled;
     message.add_query(question.clone());
     let owner = question.name();
     message.add_answers(
@@ -228,18 +229,18 @@ fn answer(
             Ok(bytes) if bytes.len() <= bytes_max => {
                 out.clear();
                 out.extend_from_slice(&bytes);
-                return Verdict::Answered;
+                return Resolution::Answered;
             }
             Ok(_) | Err(_) => {}
         }
     }
     query.truncated(out);
-    Verdict::Answered
+    Resolution::Answered
 }
 
-fn malformed(query: &Query<'_>, out: &mut Vec<u8>) -> Verdict {
-    query.refuse(Code::FormErr, out);
-    Verdict::Answered
+fn malformed(query: &Query<'_>, out: &mut Vec<u8>) -> Resolution {
+    query.refuse(ResponseCode::FormErr, out);
+    Resolution::Answered
 }
 
 /// Parses a name below `in-addr.arpa` or `ip6.arpa` into its address.
@@ -256,7 +257,7 @@ fn absolute(name: &str) -> Result<Name, hickory_proto::ProtoError> {
 }
 
 /// Returns a label as text, without a leading underscore.
-fn plain(label: &[u8]) -> Option<&str> {
+fn strip_underscore(label: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(label).ok()?;
     Some(text.strip_prefix('_').unwrap_or(text))
 }

@@ -20,36 +20,36 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{Instant, timeout};
 
-use crate::cache::{self, Cache};
-use crate::counters::{Counting, count};
-use crate::datagrams::{Batch, Outcome, QUESTION_BYTES_MAX};
+use crate::cache::{self, DnsCache};
+use crate::counters::{Counting, increment};
+use crate::datagrams::{DatagramBatch, Outcome, QUERY_BYTES_MAX};
 use crate::edns;
 use crate::forward;
-use crate::query::{Code, Malformed, Query, refuse_malformed};
-use crate::resolv::RESOLVER_PORT;
-use crate::resolve::{Records, Scratch, Verdict};
-use crate::spaces::{SpaceId, Spaces, space_id};
-use crate::{Container, Forward, Origin};
+use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
+use crate::query::{MalformedQuery, Query, ResponseCode, refuse_malformed};
+use crate::resolv_conf::RESOLVER_PORT;
+use crate::resolve::{Records, Resolution, Scratch};
+use crate::{DnsClient, Forwarding, QueryOrigin};
 
 /// State that the resolvers of all containers share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) records: RefCell<Records>,
     pub(crate) counting: Counting,
-    pub(crate) cache: RefCell<Cache>,
-    pub(crate) spaces: Spaces,
+    pub(crate) cache: RefCell<DnsCache>,
+    pub(crate) namespaces: NamespaceRunner,
     pub(crate) random: RandomState,
     /// The queries that are waiting for upstream servers.
     pub(crate) forwards: Cell<usize>,
     connections: Cell<usize>,
     scratch: RefCell<Scratch>,
-    batch: RefCell<Batch>,
+    batch: RefCell<DatagramBatch>,
 }
 
 /// The state that one container's resolver tasks share.
 #[derive(Debug)]
-pub(crate) struct Site {
-    pub(crate) container: RefCell<Container>,
+pub(crate) struct ContainerResolver {
+    pub(crate) container: RefCell<DnsClient>,
     /// Identifies its upstream servers in the cache.
     pub(crate) servers: Cell<u64>,
     pub(crate) forwards: Cell<usize>,
@@ -59,8 +59,8 @@ pub(crate) struct Site {
 /// A running resolver, which stops when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ServedContainer {
-    site: Rc<Site>,
-    space: SpaceId,
+    resolver: Rc<ContainerResolver>,
+    namespace: NamespaceId,
     port: u16,
     loops: [JoinHandle<()>; 2],
 }
@@ -84,51 +84,58 @@ impl Drop for Permit<'_> {
 }
 
 impl Shared {
-    pub(crate) fn new(spaces: Spaces) -> Self {
+    pub(crate) fn new(namespaces: NamespaceRunner) -> Self {
         Self {
             records: RefCell::default(),
             counting: Counting::default(),
             cache: RefCell::default(),
-            spaces,
+            namespaces,
             random: RandomState::new(),
             forwards: Cell::new(0),
             connections: Cell::new(0),
             scratch: RefCell::default(),
-            batch: RefCell::new(Batch::new()),
+            batch: RefCell::new(DatagramBatch::new()),
         }
     }
 
     /// Answers a query that needs no waiting. Returns `None` if it has to be forwarded.
-    fn answer(&self, site: &Site, question: &[u8], via: Via, out: &mut Vec<u8>) -> Option<Reply> {
-        count(&self.counting.questions);
+    fn answer(
+        &self,
+        resolver: &ContainerResolver,
+        question: &[u8],
+        transport: Transport,
+        out: &mut Vec<u8>,
+    ) -> Option<Reply> {
+        increment(&self.counting.questions);
         let query = match Query::parse(question) {
             Ok(query) => query,
             Err(malformed) => {
-                count(&self.counting.malformed);
-                let Malformed::Refused { id, flags, code } = malformed else {
+                increment(&self.counting.malformed);
+                let MalformedQuery::Refused { id, flags, code } = malformed else {
                     return Some(Reply::Silence);
                 };
                 refuse_malformed(id, flags, code, out);
                 return Some(Reply::Answer);
             }
         };
-        let bytes_max = via.bytes_max(&query);
-        let container = site.container.borrow();
+        let bytes_max = transport.bytes_max(&query);
+        let container = resolver.container.borrow();
         let scratch = &mut self.scratch.borrow_mut();
         let records = self.records.borrow();
-        if records.resolve_for(&query, &container, bytes_max, scratch, out) == Verdict::Answered {
-            count(&self.counting.answered);
+        if records.resolve_for(&query, &container, bytes_max, scratch, out) == Resolution::Answered
+        {
+            increment(&self.counting.answered);
             return Some(Reply::Answer);
         }
-        if container.forward == Forward::None {
-            count(&self.counting.answered);
-            query.refuse(Code::NxDomain, out);
+        if container.forward == Forwarding::None {
+            increment(&self.counting.answered);
+            query.refuse(ResponseCode::NxDomain, out);
             return Some(Reply::Answer);
         }
-        let key = cache::key(site.servers.get(), &query);
+        let key = cache::key(resolver.servers.get(), &query);
         if self.cache.borrow().find(&key, &query, Instant::now(), out) {
-            count(&self.counting.cached);
-            edns::say(&query, out);
+            increment(&self.counting.cached);
+            edns::append_opt(&query, out);
             if out.len() > bytes_max {
                 query.truncated(out);
             }
@@ -140,12 +147,12 @@ impl Shared {
 
 /// How a query arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Via {
+pub(crate) enum Transport {
     Datagram,
     Stream,
 }
 
-impl Via {
+impl Transport {
     /// Returns the size limit of the response.
     pub(crate) fn bytes_max(self, query: &Query<'_>) -> usize {
         match self {
@@ -162,35 +169,35 @@ enum Reply {
 
 impl ServedContainer {
     /// Opens the sockets and starts answering.
-    pub(crate) fn begin(shared: &Rc<Shared>, container: Container) -> io::Result<Self> {
-        let space = space_id(&container.netns)?;
-        let (udp, tcp, port) = shared.spaces.visit(&container.netns, open_pair)?;
+    pub(crate) fn start(shared: &Rc<Shared>, container: DnsClient) -> io::Result<Self> {
+        let namespace = namespace_id(&container.netns)?;
+        let (udp, tcp, port) = shared.namespaces.run_inline(&container.netns, open_pair)?;
         let udp = UdpSocket::from_std(udp.into())?;
         let tcp = TcpListener::from_std(tcp.into())?;
-        let site = Rc::new(Site {
+        let resolver = Rc::new(ContainerResolver {
             servers: Cell::new(servers_of(shared, &container)),
             container: RefCell::new(container),
             forwards: Cell::new(0),
             connections: Cell::new(0),
         });
         let loops = [
-            spawn_local(answer_datagrams(shared.clone(), site.clone(), udp.into())),
-            spawn_local(answer_streams(shared.clone(), site.clone(), tcp)),
+            spawn_local(answer_datagrams(shared.clone(), resolver.clone(), udp.into())),
+            spawn_local(answer_streams(shared.clone(), resolver.clone(), tcp)),
         ];
-        Ok(Self { site, space, port, loops })
+        Ok(Self { resolver, namespace, port, loops })
     }
 
     /// Applies new settings, if the namespace is still the one that has the sockets.
-    pub(crate) fn renew(
+    pub(crate) fn reconfigure(
         &self,
         shared: &Shared,
-        container: Container,
-    ) -> Result<(), Box<Container>> {
-        if space_id(&container.netns).ok() != Some(self.space) {
+        container: DnsClient,
+    ) -> Result<(), Box<DnsClient>> {
+        if namespace_id(&container.netns).ok() != Some(self.namespace) {
             return Err(Box::new(container));
         }
-        self.site.servers.set(servers_of(shared, &container));
-        *self.site.container.borrow_mut() = container;
+        self.resolver.servers.set(servers_of(shared, &container));
+        *self.resolver.container.borrow_mut() = container;
         Ok(())
     }
 
@@ -199,35 +206,35 @@ impl ServedContainer {
     }
 
     /// Returns once the port is free. After a plain drop, the tasks hold it slightly longer.
-    pub(crate) async fn end(mut self) {
-        for one in &self.loops {
-            one.abort();
+    pub(crate) async fn stop(mut self) {
+        for item in &self.loops {
+            item.abort();
         }
-        for one in &mut self.loops {
-            let _ = one.await;
+        for item in &mut self.loops {
+            let _ = item.await;
         }
     }
 
-    pub(crate) fn container(&self) -> Container {
-        self.site.container.borrow().clone()
+    pub(crate) fn container(&self) -> DnsClient {
+        self.resolver.container.borrow().clone()
     }
 }
 
 impl Drop for ServedContainer {
     fn drop(&mut self) {
         // The sockets close with the loops.
-        for one in &self.loops {
-            one.abort();
+        for item in &self.loops {
+            item.abort();
         }
     }
 }
 
 /// Containers that query the same servers from the same namespace share cache entries.
-fn servers_of(shared: &Shared, container: &Container) -> u64 {
+fn servers_of(shared: &Shared, container: &DnsClient) -> u64 {
     let mut hasher = shared.random.build_hasher();
-    let Forward::Servers(upstreams) = &container.forward else { return 0 };
+    let Forwarding::Servers(upstreams) = &container.forward else { return 0 };
     (upstreams, &container.search).hash(&mut hasher);
-    if upstreams.iter().any(|upstream| upstream.from == Origin::Container) {
+    if upstreams.iter().any(|upstream| upstream.from == QueryOrigin::Container) {
         container.id.hash(&mut hasher);
     }
     hasher.finish()
@@ -259,26 +266,32 @@ fn open(kind: SockType, port: u16) -> io::Result<OwnedFd> {
     let fd = socket(AddressFamily::Inet, kind, flags, None)?;
     // The loopback interface need not be up yet.
     setsockopt(&fd, sockopt::IpFreebind, &true)?;
-    let address = SockaddrIn::from(SocketAddrV4::new(crate::resolv::RESOLVER, port));
+    let address = SockaddrIn::from(SocketAddrV4::new(crate::resolv_conf::RESOLVER, port));
     bind(fd.as_raw_fd(), &address)?;
     Ok(fd)
 }
 
-async fn answer_datagrams(shared: Rc<Shared>, site: Rc<Site>, socket: Rc<UdpSocket>) {
+async fn answer_datagrams(
+    shared: Rc<Shared>,
+    resolver: Rc<ContainerResolver>,
+    socket: Rc<UdpSocket>,
+) {
     let mut forwards = JoinSet::new();
     loop {
         if socket.readable().await.is_err() {
             return;
         }
         while forwards.try_join_next().is_some() {}
-        answer_batch(&shared, &site, &socket, |question, peer| {
+        answer_batch(&shared, &resolver, &socket, |question, peer| {
             // The port is to be free when the loop has ended, whoever still waits for a server.
-            let (shared, site, socket) = (shared.clone(), site.clone(), Rc::downgrade(&socket));
+            let (shared, resolver, socket) =
+                (shared.clone(), resolver.clone(), Rc::downgrade(&socket));
             forwards.spawn_local(async move {
-                let answer = forward::ask(&shared, &site, question, Via::Datagram).await;
+                let answer =
+                    forward::forward(&shared, &resolver, question, Transport::Datagram).await;
                 let sent = socket.upgrade().map(|socket| socket.try_send_to(&answer, peer));
                 if sent.is_none_or(|sent| sent.is_err()) {
-                    count(&shared.counting.undelivered);
+                    increment(&shared.counting.undelivered);
                 }
             });
         });
@@ -289,7 +302,7 @@ async fn answer_datagrams(shared: Rc<Shared>, site: Rc<Site>, socket: Rc<UdpSock
 /// Answers the waiting queries, and passes on those that have to be forwarded.
 fn answer_batch(
     shared: &Shared,
-    site: &Site,
+    resolver: &ContainerResolver,
     socket: &UdpSocket,
     mut pass_on: impl FnMut(Vec<u8>, SocketAddr),
 ) {
@@ -305,12 +318,12 @@ fn answer_batch(
     if !has_some {
         if received.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
             // The error of an answer that could not be delivered.
-            count(&shared.counting.undelivered);
+            increment(&shared.counting.undelivered);
         }
         return;
     }
-    let undelivered = batch.answer(fd, |question, peer, out| {
-        match shared.answer(site, question, Via::Datagram, out) {
+    let undelivered = batch.respond(fd, |question, peer, out| {
+        match shared.answer(resolver, question, Transport::Datagram, out) {
             Some(Reply::Answer) => Outcome::Answer,
             Some(Reply::Silence) => Outcome::Nothing,
             None => {
@@ -323,7 +336,11 @@ fn answer_batch(
     counter.set(counter.get().wrapping_add(undelivered));
 }
 
-async fn answer_streams(shared: Rc<Shared>, site: Rc<Site>, listener: TcpListener) {
+async fn answer_streams(
+    shared: Rc<Shared>,
+    resolver: Rc<ContainerResolver>,
+    listener: TcpListener,
+) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
@@ -333,15 +350,15 @@ async fn answer_streams(shared: Rc<Shared>, site: Rc<Site>, listener: TcpListene
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (shared, site) = (shared.clone(), site.clone());
+        let (shared, resolver) = (shared.clone(), resolver.clone());
         connections.spawn_local(async move {
             let all = Permit::take(&shared.connections, CONNECTIONS_MAX);
-            let own = Permit::take(&site.connections, CONNECTIONS_OF_ONE_MAX);
+            let own = Permit::take(&resolver.connections, CONNECTIONS_PER_CONTAINER_MAX);
             if all.is_none() || own.is_none() {
-                return count(&shared.counting.connections_refused);
+                return increment(&shared.counting.connections_refused);
             }
-            if answer_stream(&shared, &site, stream).await.is_err() {
-                count(&shared.counting.connections_slow);
+            if answer_stream(&shared, &resolver, stream).await.is_err() {
+                increment(&shared.counting.connections_slow);
             }
         });
     }
@@ -350,31 +367,31 @@ async fn answer_streams(shared: Rc<Shared>, site: Rc<Site>, listener: TcpListene
 /// Answers queries one after the other, and fails if the client is too slow.
 async fn answer_stream(
     shared: &Rc<Shared>,
-    site: &Rc<Site>,
+    resolver: &Rc<ContainerResolver>,
     mut stream: TcpStream,
 ) -> Result<(), tokio::time::error::Elapsed> {
     loop {
-        let Ok(question) = timeout(QUESTION_TIME, read_question(&mut stream)).await? else {
+        let Ok(question) = timeout(QUERY_TIMEOUT, read_query(&mut stream)).await? else {
             return Ok(());
         };
         let mut answer = Vec::new();
-        match shared.answer(site, &question, Via::Stream, &mut answer) {
+        match shared.answer(resolver, &question, Transport::Stream, &mut answer) {
             Some(Reply::Answer) => {}
             Some(Reply::Silence) => return Ok(()),
-            None => answer = forward::ask(shared, site, question, Via::Stream).await,
+            None => answer = forward::forward(shared, resolver, question, Transport::Stream).await,
         }
         let mut framed = Vec::with_capacity(answer.len() + 2);
         framed.extend((answer.len() as u16).to_be_bytes());
         framed.append(&mut answer);
-        if timeout(QUESTION_TIME, stream.write_all(&framed)).await?.is_err() {
+        if timeout(QUERY_TIMEOUT, stream.write_all(&framed)).await?.is_err() {
             return Ok(());
         }
     }
 }
 
-async fn read_question(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_query(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
-    if length > QUESTION_BYTES_MAX {
+    if length > QUERY_BYTES_MAX {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut question = vec![0; length];
@@ -386,7 +403,7 @@ const BACKLOG: i32 = 128;
 /// The kernel picks from 28,000 ports at random.
 const PAIR_ATTEMPTS: usize = 16;
 const CONNECTIONS_MAX: usize = 1_000;
-const CONNECTIONS_OF_ONE_MAX: usize = 100;
+const CONNECTIONS_PER_CONTAINER_MAX: usize = 100;
 /// How long to wait for a query's first byte, and then for the rest (RFC 7766, 6.2.3).
-const QUESTION_TIME: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

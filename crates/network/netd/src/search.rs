@@ -12,7 +12,7 @@ use hickory_proto::rr::{Name, RData, Record};
 use crate::query::{HEADER_BYTES, Query};
 
 /// Returns the same query for the name inside `domain`, or `None` if the name is not searched for.
-pub(crate) fn within(query: &Query<'_>, domain: &str) -> Option<Vec<u8>> {
+pub(crate) fn with_domain(query: &Query<'_>, domain: &str) -> Option<Vec<u8>> {
     let (label, fixed) = query.question.split_at(query.question.len().checked_sub(5)?);
     let is_one = label.first().is_some_and(|length| usize::from(*length) + 1 == label.len());
     if !is_one || query.is_signed {
@@ -36,12 +36,12 @@ pub(crate) fn as_alias(query: &Query<'_>, found: &[u8]) -> Option<Vec<u8>> {
     if message.metadata.response_code != ResponseCode::NoError {
         return None;
     }
-    let asked = Message::from_vec(query.bytes).ok()?.queries.into_iter().next()?;
+    let requested = Message::from_vec(query.bytes).ok()?.queries.into_iter().next()?;
     let target: Name = message.queries.first()?.name().clone();
     let ttl = message.answers.iter().map(|record| record.ttl).min()?;
-    let alias = Record::from_rdata(asked.name().clone(), ttl, RData::CNAME(CNAME(target)));
+    let alias = Record::from_rdata(requested.name().clone(), ttl, RData::CNAME(CNAME(target)));
     message.answers.insert(0, alias);
-    message.queries = vec![asked];
+    message.queries = vec![requested];
     // Nobody has signed the alias.
     message.metadata.authentic_data = false;
     message.to_vec().ok()

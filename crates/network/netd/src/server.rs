@@ -22,34 +22,34 @@ use types::PortBinding;
 
 use crate::journal::Journal;
 use crate::launch::{READY, SOCKET};
-use crate::names::NetworkMap;
-use crate::part::Change;
-use crate::proto::{BINDINGS_MAX, Decoder, PIECE_BYTES_MAX, READ_BYTES, Reply, Request};
+use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
+use crate::part::MapChange;
+use crate::proto::{BINDINGS_MAX, CHUNK_BYTES_MAX, Decoder, READ_BYTES, Reply, Request};
 use crate::reserve::Reservations;
-use crate::site::{ServedContainer, Shared};
-use crate::spaces::{SpaceId, Spaces, space_id};
-use crate::tunnels::{self, Tunnels, tunnel_replies, tunnel_requests};
-use crate::{Container, Scope, Tunnel};
+use crate::resolver::{ServedContainer, Shared};
+use crate::tunnels::{self, TunnelSet, tunnel_replies, tunnel_requests};
+use crate::zones::NetworkMap;
+use crate::{DnsClient, MapSource, TunnelConfig};
 
 /// Why netd could not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     /// The directory is missing or belongs to another user.
     #[error("the directory {dir} cannot be used")]
-    NetworkMap {
+    Directory {
         dir: PathBuf,
         #[source]
         source: io::Error,
     },
     /// The system is out of threads, sockets or descriptors.
     #[error("cannot begin")]
-    Begin(#[source] io::Error),
+    Start(#[source] io::Error),
 }
 
 /// Runs until it is told to stop, or until no daemon can reach it any more.
 pub(crate) fn run(dir: PathBuf, build: String) -> Result<(), RunError> {
     let absolute = dir.canonicalize();
-    let dir = absolute.map_err(|source| RunError::NetworkMap { dir, source })?;
+    let dir = absolute.map_err(|source| RunError::Directory { dir, source })?;
     // Fails only for one that leads its session already.
     let _ = setsid();
     // The daemon's directory may be on something that is to be unmounted.
@@ -62,15 +62,15 @@ pub(crate) fn run(dir: PathBuf, build: String) -> Result<(), RunError> {
         .enable_all()
         .max_blocking_threads(1)
         .build()
-        .map_err(RunError::Begin)?;
-    let result = LocalSet::new().block_on(&runtime, serve(&dir, build)).map_err(RunError::Begin);
+        .map_err(RunError::Start)?;
+    let result = LocalSet::new().block_on(&runtime, serve(&dir, build)).map_err(RunError::Start);
     runtime.shutdown_background();
     result
 }
 
 async fn serve(dir: &Path, build: String) -> io::Result<()> {
     let netd = Rc::new(Netd {
-        shared: Rc::new(Shared::new(Spaces::start()?)),
+        shared: Rc::new(Shared::new(NamespaceRunner::start()?)),
         build,
         state: Mutex::new(State::new(dir)),
         stopped: Notify::new(),
@@ -89,15 +89,15 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
                 while connections.try_join_next().is_some() {}
                 let Ok((stream, _)) = accepted else { continue };
                 if connections.len() < CONNECTIONS_MAX {
-                    connections.spawn_local(netd.clone().converse(stream));
+                    connections.spawn_local(netd.clone().serve_connection(stream));
                 }
             }
             now = tick.tick() => {
                 while connections.try_join_next().is_some() {}
-                let is_reachable = space_id(&dir.join(SOCKET)).is_ok_and(|id| id == own);
+                let is_reachable = namespace_id(&dir.join(SOCKET)).is_ok_and(|id| id == own);
                 if is_reachable || !connections.is_empty() {
                     alone_since = None;
-                } else if now - *alone_since.get_or_insert(now) >= ALONE_TIME {
+                } else if now - *alone_since.get_or_insert(now) >= ORPHAN_TIMEOUT {
                     return Ok(());
                 }
                 netd.state.lock().await.retry(&netd.shared, is_reachable).await;
@@ -107,7 +107,7 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
 }
 
 /// Listens on the directory's socket, replacing any previous one.
-fn listen(dir: &Path) -> io::Result<(UnixListener, SpaceId)> {
+fn listen(dir: &Path) -> io::Result<(UnixListener, NamespaceId)> {
     let fresh = dir.join(format!("{SOCKET}.{}", std::process::id()));
     // One of a process with the same number that died at this very point.
     let _ = std::fs::remove_file(&fresh);
@@ -115,7 +115,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, SpaceId)> {
     let listener = UnixListener::bind(&fresh);
     umask(mask);
     let listener = listener?;
-    let id = space_id(&fresh)?;
+    let id = namespace_id(&fresh)?;
     std::fs::rename(&fresh, dir.join(SOCKET))?;
     Ok((listener, id))
 }
@@ -143,7 +143,7 @@ struct State {
     served: BTreeMap<String, ServedContainer>,
     reserved: Reservations,
     missing: Vec<PortBinding>,
-    tunnels: Tunnels,
+    tunnels: TunnelSet,
     index: [u64; 2],
     journal: Journal,
 }
@@ -153,10 +153,10 @@ struct State {
 struct PartialMessage {
     /// A network map that is being built next to the one in use.
     network_map: Option<NetworkMap>,
-    change: Change,
+    change: MapChange,
     frames: Vec<u8>,
     bindings: Vec<PortBinding>,
-    tunnels: Vec<Tunnel>,
+    tunnels: Vec<TunnelConfig>,
 }
 
 impl Netd {
@@ -170,17 +170,19 @@ impl Netd {
             .replay(async |frame| {
                 if let Ok(Some(request)) = Request::decode(&frame) {
                     // What could be done then and cannot be now is asked for again by a daemon.
-                    let _ = state.carry_out(&self.shared, &mut staged, request, Origin::File).await;
+                    let _ = state
+                        .handle_request(&self.shared, &mut staged, request, RequestOrigin::File)
+                        .await;
                 }
                 // Tunnels, which stand first, begin before all names are read.
                 tokio::task::yield_now().await;
             })
             .await?;
-        state.write_all(&self.shared);
+        state.rewrite_journal(&self.shared);
         Ok(())
     }
 
-    async fn converse(self: Rc<Self>, mut stream: UnixStream) {
+    async fn serve_connection(self: Rc<Self>, mut stream: UnixStream) {
         let hello = Reply::Hello { build: self.build.clone(), pid: std::process::id() };
         if stream.write_all(&hello.encode(0)).await.is_err() {
             return;
@@ -205,8 +207,9 @@ impl Netd {
                 };
                 let stop = matches!(request, Request::Stop { .. });
                 let mut state = self.state.lock().await;
-                let Some(replies) =
-                    state.carry_out(&self.shared, &mut staged, request, Origin::Daemon).await
+                let Some(replies) = state
+                    .handle_request(&self.shared, &mut staged, request, RequestOrigin::Daemon)
+                    .await
                 else {
                     return;
                 };
@@ -228,7 +231,7 @@ impl Netd {
 
 /// Where a request comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum RequestOrigin {
     Daemon,
     File,
 }
@@ -240,39 +243,39 @@ impl State {
             served: BTreeMap::new(),
             reserved: Reservations::default(),
             missing: Vec::new(),
-            tunnels: Tunnels::default(),
+            tunnels: TunnelSet::default(),
             index: [0; 2],
             journal: Journal::new(dir),
         }
     }
 
     /// Returns `None` if the request exceeds a limit.
-    async fn carry_out(
+    async fn handle_request(
         &mut self,
         shared: &Rc<Shared>,
         staged: &mut PartialMessage,
         request: Request,
-        origin: Origin,
+        origin: RequestOrigin,
     ) -> Option<Vec<Reply>> {
-        let is_kept = origin == Origin::Daemon;
-        let frame = if is_kept { request.frame_to_keep() } else { Vec::new() };
+        let persist = origin == RequestOrigin::Daemon;
+        let frame = if persist { request.frame_to_persist() } else { Vec::new() };
         let reply = match request {
-            Request::NetworkMap { scope, full, more, index, piece } => {
-                if let Some(change) = staged.take(shared, full, more, &piece, &frame)? {
+            Request::NetworkMap { scope, full, more, index, piece: chunk } => {
+                if let Some(change) = staged.add_chunk(shared, full, more, &chunk, &frame)? {
                     self.apply(shared, scope, index, change);
                     let frames = std::mem::take(&mut staged.frames);
-                    self.keep(shared, is_kept, full, &frames);
+                    self.persist(shared, persist, full, &frames);
                 }
                 Reply::Done
             }
             Request::Serve(container) => {
                 let reply = self.serve(shared, container).await;
-                self.keep(shared, is_kept, false, &frame);
+                self.persist(shared, persist, false, &frame);
                 reply
             }
             Request::Release(id) => {
                 let was_served = self.release(&id).await;
-                self.keep(shared, is_kept && was_served, false, &frame);
+                self.persist(shared, persist && was_served, false, &frame);
                 Reply::Done
             }
             Request::Reserve { more, bindings } => {
@@ -284,27 +287,27 @@ impl State {
                     return Some(Vec::new());
                 }
                 let wanted = staged.bindings.drain(..).collect();
-                return Some(self.reserve(shared, wanted, is_kept).await);
+                return Some(self.reserve(shared, wanted, persist).await);
             }
             Request::Loopback6(ports) => {
                 self.reserved.forward(shared, ports.into_iter().collect()).await;
-                self.keep(shared, is_kept, false, &frame);
+                self.persist(shared, persist, false, &frame);
                 Reply::Done
             }
             Request::Tunnels { more, tunnels } => {
-                tunnels::join(&mut staged.tunnels, tunnels);
-                if tunnels::are_too_many(&staged.tunnels) {
+                tunnels::append_chunk(&mut staged.tunnels, tunnels);
+                if tunnels::exceeds_limits(&staged.tunnels) {
                     return None;
                 }
                 if more {
                     return Some(Vec::new());
                 }
-                self.set_tunnels(shared, std::mem::take(&mut staged.tunnels), is_kept).await;
+                self.set_tunnels(shared, std::mem::take(&mut staged.tunnels), persist).await;
                 Reply::Done
             }
-            Request::TunnelsSeen => return Some(tunnel_replies(self.tunnels.statuses())),
+            Request::TunnelStatus => return Some(tunnel_replies(self.tunnels.statuses())),
             Request::Yield => {
-                self.give_up().await;
+                self.yield_to_successor().await;
                 Reply::Done
             }
             Request::Status => return Some(self.status(shared)),
@@ -318,35 +321,35 @@ impl State {
         Some(vec![reply])
     }
 
-    fn apply(&mut self, shared: &Shared, scope: Scope, index: u64, change: Whole) {
+    fn apply(&mut self, shared: &Shared, scope: MapSource, index: u64, change: CompleteUpdate) {
         self.index[scope as usize] = index;
         let mut records = shared.records.borrow_mut();
         let slot = &mut records.scopes[scope as usize];
         match change {
-            Whole::NetworkMap(network_map) => {
+            CompleteUpdate::NetworkMap(network_map) => {
                 let old = std::mem::replace(slot, network_map);
                 // A large one takes a while to take apart.
                 tokio::task::spawn_blocking(move || drop(old));
             }
-            Whole::Change(change) => {
+            CompleteUpdate::Change(change) => {
                 let unreadable = &shared.counting.unreadable;
                 unreadable.set(unreadable.get() + slot.apply(change) as u64);
             }
         }
     }
 
-    async fn serve(&mut self, shared: &Rc<Shared>, container: Container) -> Reply {
+    async fn serve(&mut self, shared: &Rc<Shared>, container: DnsClient) -> Reply {
         let id = container.id.clone();
         let container = match self.served.get(&id) {
             None => container,
-            Some(served) => match served.renew(shared, container) {
+            Some(served) => match served.reconfigure(shared, container) {
                 Ok(()) => return Reply::Served { port: served.port(), error: String::new() },
                 // Its namespace is another one now.
                 Err(container) => *container,
             },
         };
         self.release(&id).await;
-        match ServedContainer::begin(shared, container) {
+        match ServedContainer::start(shared, container) {
             Ok(served) => {
                 let port = served.port();
                 self.served.insert(id, served);
@@ -359,21 +362,21 @@ impl State {
     /// Stops a container's resolver, which frees its port. Returns `true` if it had one.
     async fn release(&mut self, id: &str) -> bool {
         let Some(served) = self.served.remove(id) else { return false };
-        served.end().await;
+        served.stop().await;
         true
     }
 
     /// Releases the ports and devices that only one process can hold.
-    async fn give_up(&mut self) {
-        self.tunnels.give_up().await;
-        self.reserved = std::mem::take(&mut self.reserved).give_up().await;
+    async fn yield_to_successor(&mut self) {
+        self.tunnels.yield_to_successor().await;
+        self.reserved = std::mem::take(&mut self.reserved).release_all().await;
         self.missing.clear();
     }
 
     /// Removes all state.
     async fn forget(&mut self) {
         self.tunnels.remove().await;
-        self.journal.forget();
+        self.journal.remove();
         let _ = std::fs::remove_file(self.dir.join(SOCKET));
     }
 
@@ -381,7 +384,7 @@ impl State {
         &mut self,
         shared: &Rc<Shared>,
         wanted: BTreeSet<PortBinding>,
-        is_kept: bool,
+        persist: bool,
     ) -> Vec<Reply> {
         let is_new = !self.reserved.wanted().eq(wanted.iter());
         self.missing = self.reserved.reserve(shared, wanted).await;
@@ -389,19 +392,19 @@ impl State {
             let bindings: Vec<PortBinding> = self.reserved.wanted().copied().collect();
             let frames: Vec<Vec<u8>> =
                 reserve_requests(&bindings).map(|request| request.encode(0)).collect();
-            self.keep(shared, is_kept, false, &frames.concat());
+            self.persist(shared, persist, false, &frames.concat());
         }
-        in_pieces(&self.missing)
+        reserved_replies(&self.missing)
     }
 
-    async fn set_tunnels(&mut self, shared: &Rc<Shared>, wanted: Vec<Tunnel>, is_kept: bool) {
-        let is_new = self.tunnels.wanted() != wanted;
+    async fn set_tunnels(&mut self, shared: &Rc<Shared>, wanted: Vec<TunnelConfig>, persist: bool) {
+        let is_new = self.tunnels.desired() != wanted;
         // Even if not: there may be a reason why it is said now.
         self.tunnels.set(shared, wanted).await;
-        if is_kept && is_new {
-            let requests = tunnel_requests(self.tunnels.wanted());
+        if persist && is_new {
+            let requests = tunnel_requests(self.tunnels.desired());
             let frames: Vec<Vec<u8>> = requests.map(|request| request.encode(0)).collect();
-            self.keep(shared, is_kept, false, &frames.concat());
+            self.persist(shared, persist, false, &frames.concat());
         }
     }
 
@@ -422,10 +425,10 @@ impl State {
             self.served.iter().map(|(id, served)| (id.clone(), served.port())).collect();
         let mut replies = Vec::new();
         loop {
-            let rest = containers.split_off(containers.len().min(CONTAINERS_IN_PIECE));
+            let rest = containers.split_off(containers.len().min(CONTAINERS_PER_CHUNK));
             let more = !rest.is_empty();
             let counters = shared.counting.list();
-            let index = self.index[Scope::Cluster as usize];
+            let index = self.index[MapSource::Cluster as usize];
             replies.push(Reply::Status { more, index, counters, containers });
             if !more {
                 return replies;
@@ -435,31 +438,31 @@ impl State {
     }
 
     /// Saves a request for a successor.
-    fn keep(&mut self, shared: &Shared, is_kept: bool, anew: bool, frames: &[u8]) {
-        if !is_kept {
+    fn persist(&mut self, shared: &Shared, persist: bool, anew: bool, frames: &[u8]) {
+        if !persist {
             return;
         }
-        if anew || self.journal.wants_all() {
-            self.write_all(shared);
+        if anew || self.journal.needs_rewrite() {
+            self.rewrite_journal(shared);
         } else {
             self.journal.append(frames);
         }
     }
 
-    fn write_all(&mut self, shared: &Shared) {
+    fn rewrite_journal(&mut self, shared: &Shared) {
         let records = shared.records.borrow();
-        let network_maps = Scope::ALL.into_iter().flat_map(|scope| {
-            let pieces = records.scopes[scope as usize].pieces(PIECE_BYTES_MAX);
+        let network_maps = MapSource::ALL.into_iter().flat_map(|scope| {
+            let pieces = records.scopes[scope as usize].chunks(CHUNK_BYTES_MAX);
             map_requests(scope, pieces, self.index[scope as usize])
         });
         let served = self.served.values().map(|served| Request::Serve(served.container()));
         let bindings: Vec<PortBinding> = self.reserved.wanted().copied().collect();
         let ports = reserve_requests(&bindings)
             .chain([Request::Loopback6(self.reserved.wanted_loopback())]);
-        let tunnels = tunnel_requests(self.tunnels.wanted());
+        let tunnels = tunnel_requests(self.tunnels.desired());
         let requests = tunnels.chain(network_maps).chain(served).chain(ports);
         let requests = requests.map(|request| request.encode(0));
-        if let Err(error) = self.journal.write_all(requests) {
+        if let Err(error) = self.journal.rewrite(requests) {
             eprintln!("shoal netd: the state cannot be kept: {error}");
         }
     }
@@ -468,7 +471,7 @@ impl State {
 impl Request {
     /// A full network map is not saved as it arrived, but rewritten. Tunnels are saved once they
     /// are complete.
-    fn frame_to_keep(&self) -> Vec<u8> {
+    fn frame_to_persist(&self) -> Vec<u8> {
         match self {
             Self::NetworkMap { full: true, .. } | Self::Tunnels { .. } => Vec::new(),
             _ => self.encode(0),
@@ -477,34 +480,35 @@ impl Request {
 }
 
 /// A complete network map, or a complete change to one.
-enum Whole {
+enum CompleteUpdate {
     NetworkMap(NetworkMap),
-    Change(Change),
+    Change(MapChange),
 }
 
 impl PartialMessage {
     /// Adds a chunk, and returns the whole update with the last one. Returns `None` if it is too
     /// large or unreadable.
     #[allow(clippy::option_option)]
-    fn take(
+    fn add_chunk(
         &mut self,
         shared: &Shared,
         full: bool,
         more: bool,
-        piece: &[u8],
+        chunk: &[u8],
         frame: &[u8],
-    ) -> Option<Option<Whole>> {
+    ) -> Option<Option<CompleteUpdate>> {
         if full {
             let network_map = self.network_map.get_or_insert_default();
             let unreadable = &shared.counting.unreadable;
-            unreadable.set(unreadable.get() + network_map.take_piece(piece).ok()? as u64);
+            unreadable.set(unreadable.get() + network_map.apply_chunk(chunk).ok()? as u64);
             if network_map.len() > PARTS_MAX {
                 return None;
             }
-            let whole = if more { None } else { self.network_map.take().map(Whole::NetworkMap) };
+            let whole =
+                if more { None } else { self.network_map.take().map(CompleteUpdate::NetworkMap) };
             return Some(whole);
         }
-        self.change.take_piece(piece).ok()?;
+        self.change.add_chunk(chunk).ok()?;
         self.frames.extend_from_slice(frame);
         if self.frames.len() > CHANGE_BYTES_MAX {
             return None;
@@ -512,18 +516,18 @@ impl PartialMessage {
         if more {
             return Some(None);
         }
-        Some(Some(Whole::Change(std::mem::take(&mut self.change))))
+        Some(Some(CompleteUpdate::Change(std::mem::take(&mut self.change))))
     }
 }
 
-fn in_pieces(missing: &[PortBinding]) -> Vec<Reply> {
-    reserve_pieces(missing)
-        .map(|(more, piece)| Reply::Reserved { more, missing: piece.to_vec() })
+fn reserved_replies(missing: &[PortBinding]) -> Vec<Reply> {
+    reserve_chunks(missing)
+        .map(|(more, chunk)| Reply::Reserved { more, missing: chunk.to_vec() })
         .collect()
 }
 
 /// Returns at least one chunk, each with whether more follow.
-fn reserve_pieces(bindings: &[PortBinding]) -> impl Iterator<Item = (bool, &[PortBinding])> {
+fn reserve_chunks(bindings: &[PortBinding]) -> impl Iterator<Item = (bool, &[PortBinding])> {
     let count = bindings.len().div_ceil(BINDINGS_MAX).max(1);
     (0..count).map(move |index| {
         let end = bindings.len().min((index + 1) * BINDINGS_MAX);
@@ -532,30 +536,30 @@ fn reserve_pieces(bindings: &[PortBinding]) -> impl Iterator<Item = (bool, &[Por
 }
 
 pub(crate) fn reserve_requests(bindings: &[PortBinding]) -> impl Iterator<Item = Request> {
-    reserve_pieces(bindings)
-        .map(|(more, piece)| Request::Reserve { more, bindings: piece.to_vec() })
+    reserve_chunks(bindings)
+        .map(|(more, chunk)| Request::Reserve { more, bindings: chunk.to_vec() })
 }
 
 /// Encodes the whole network map as requests.
 pub(crate) fn map_requests(
-    scope: Scope,
+    scope: MapSource,
     pieces: impl Iterator<Item = Vec<u8>>,
     index: u64,
 ) -> impl Iterator<Item = Request> {
     let mut pieces = pieces.peekable();
     std::iter::from_fn(move || {
-        let piece = pieces.next()?;
+        let chunk = pieces.next()?;
         let more = pieces.peek().is_some();
-        Some(Request::NetworkMap { scope, full: true, more, index, piece })
+        Some(Request::NetworkMap { scope, full: true, more, index, piece: chunk })
     })
 }
 
 /// How often netd checks that it is still reachable, and retries ports.
 const TICK: Duration = Duration::from_secs(1);
 /// netd exits if it has neither a socket nor a connection for this long.
-const ALONE_TIME: Duration = Duration::from_secs(60);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECTIONS_MAX: usize = 16;
-const CONTAINERS_IN_PIECE: usize = 4_096;
+const CONTAINERS_PER_CHUNK: usize = 4_096;
 /// Ten times what a node is designed for: 10,000 services with 10 endpoints each.
 const PARTS_MAX: usize = 2_000_000;
 const CHANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -577,16 +581,16 @@ mod tests {
 
     /// Waits until the tunnel has started this many times.
     async fn await_start(state: &State, starts: u64) {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let seen = state.tunnels.statuses();
-            if let [one] = &*seen
-                && one.key.is_some()
+            if let [item] = &*seen
+                && item.key.is_some()
             {
-                assert_eq!(one.starts, starts);
+                assert_eq!(item.starts, starts);
                 return;
             }
-            assert!(begun.elapsed() < Duration::from_secs(20), "{seen:?}");
+            assert!(started.elapsed() < Duration::from_secs(20), "{seen:?}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -602,7 +606,7 @@ mod tests {
         let mut options = File::options();
         let mut file = options.write(true).create_new(true).mode(0o600).open(&key_file).unwrap();
         file.write_all(key.to_text().as_bytes()).unwrap();
-        let wanted = Tunnel {
+        let wanted = TunnelConfig {
             generation: 1,
             netns: format!("/proc/self/fd/{}", inside.as_raw_fd()).into(),
             device: "enc1".into(),
@@ -613,22 +617,25 @@ mod tests {
             peers: Vec::new(),
         };
         let is_free = || UdpSocket::bind(("0.0.0.0", wanted.port)).is_ok();
-        let shared = Rc::new(Shared::new(Spaces::start().unwrap()));
+        let shared = Rc::new(Shared::new(NamespaceRunner::start().unwrap()));
         let (mut state, mut staged) = (State::new(dir), PartialMessage::default());
         let request = Request::Tunnels { more: false, tunnels: vec![wanted.clone()] };
-        state.carry_out(&shared, &mut staged, request, Origin::File).await.unwrap();
+        state.handle_request(&shared, &mut staged, request, RequestOrigin::File).await.unwrap();
         await_start(&state, 1).await;
         assert!(!is_free());
 
         // A successor has its time, and is told what it is to serve by the file.
-        state.carry_out(&shared, &mut staged, Request::Yield, Origin::Daemon).await.unwrap();
+        state
+            .handle_request(&shared, &mut staged, Request::Yield, RequestOrigin::Daemon)
+            .await
+            .unwrap();
         let second = Duration::from_secs(1);
-        state.tunnels.let_successor_time_pass(second);
+        state.tunnels.skip_successor_wait(second);
         state.retry(&shared, true).await;
         assert!(state.tunnels.statuses().is_empty() && is_free());
-        assert_eq!(state.tunnels.wanted(), std::slice::from_ref(&wanted));
+        assert_eq!(state.tunnels.desired(), std::slice::from_ref(&wanted));
         // One that has the directory's socket is there, however long it takes.
-        state.tunnels.let_successor_time_pass(Duration::ZERO);
+        state.tunnels.skip_successor_wait(Duration::ZERO);
         state.retry(&shared, false).await;
         assert!(state.tunnels.statuses().is_empty() && is_free());
         // None came: they are served again, once.
@@ -637,13 +644,16 @@ mod tests {
         state.retry(&shared, true).await;
         await_start(&state, 1).await;
         assert!(!is_free());
-        assert_eq!(state.tunnels.wanted(), std::slice::from_ref(&wanted));
+        assert_eq!(state.tunnels.desired(), std::slice::from_ref(&wanted));
 
         // What a daemon says after a hand-over is what counts.
-        state.carry_out(&shared, &mut staged, Request::Yield, Origin::Daemon).await.unwrap();
+        state
+            .handle_request(&shared, &mut staged, Request::Yield, RequestOrigin::Daemon)
+            .await
+            .unwrap();
         let request = Request::Tunnels { more: false, tunnels: Vec::new() };
-        state.carry_out(&shared, &mut staged, request, Origin::File).await.unwrap();
-        state.tunnels.let_successor_time_pass(Duration::ZERO);
+        state.handle_request(&shared, &mut staged, request, RequestOrigin::File).await.unwrap();
+        state.tunnels.skip_successor_wait(Duration::ZERO);
         state.retry(&shared, true).await;
         assert!(state.tunnels.statuses().is_empty() && is_free());
     }

@@ -13,15 +13,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use types::{PortBinding, PortProtocol};
 
-use crate::client::{ClientError, Options, Ports, Status};
+use crate::client::{NetdError, NetdOptions, NetdStatus, ResolverPorts};
+use crate::connection::{NetdConnection, REPLY_TIMEOUT};
 use crate::counters::Counters;
 use crate::launch;
-use crate::link::{ANSWER_TIME, Link};
-use crate::part::{Change, Mirror};
-use crate::proto::{PIECE_BYTES_MAX, Reply, Request};
+use crate::part::{MapChange, MapMirror};
+use crate::proto::{CHUNK_BYTES_MAX, Reply, Request};
 use crate::server::{map_requests, reserve_requests};
 use crate::tunnels::{self, tunnel_requests};
-use crate::{Container, Scope, Tunnel, TunnelStatus};
+use crate::{DnsClient, MapSource, TunnelConfig, TunnelStatus};
 
 #[derive(Debug)]
 pub(crate) struct Command {
@@ -29,16 +29,16 @@ pub(crate) struct Command {
     pub(crate) done: Option<ReplySender>,
 }
 
-pub(crate) type ReplySender = oneshot::Sender<Result<Answer, ClientError>>;
+pub(crate) type ReplySender = oneshot::Sender<Result<CallResult, NetdError>>;
 
 #[derive(Debug)]
 pub(crate) enum Call {
-    Update { scope: Scope, full: bool, index: u64, change: Change },
-    Serve(Box<Container>),
+    Update { scope: MapSource, full: bool, index: u64, change: MapChange },
+    Serve(Box<DnsClient>),
     Release(String),
     Reserve(BTreeSet<PortBinding>),
     Loopback6(BTreeSet<(PortProtocol, u16)>),
-    Tunnels(Vec<Tunnel>),
+    Tunnels(Vec<TunnelConfig>),
     TunnelsSeen,
     Settled(u64),
     Status,
@@ -46,68 +46,68 @@ pub(crate) enum Call {
 }
 
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum CallResult {
     Done,
     Port(u16),
     Missing(Vec<PortBinding>),
     Tunnels(Vec<TunnelStatus>),
-    Status(Box<Status>),
+    Status(Box<NetdStatus>),
 }
 
 /// Everything that netd has been asked to do.
 #[derive(Debug, Default)]
 struct DesiredState {
-    mirrors: [Mirror; 2],
+    mirrors: [MapMirror; 2],
     /// A full network map has arrived. Until then, netd keeps the one from an earlier daemon.
-    is_whole: [bool; 2],
+    has_full_map: [bool; 2],
     index: [u64; 2],
-    containers: BTreeMap<String, Container>,
+    containers: BTreeMap<String, DnsClient>,
     /// `None` until asked for, as above.
     bindings: Option<BTreeSet<PortBinding>>,
     loopback: Option<BTreeSet<(PortProtocol, u16)>>,
-    tunnels: Option<Vec<Tunnel>>,
+    tunnels: Option<Vec<TunnelConfig>>,
 }
 
 /// A request that netd has not responded to yet.
 #[derive(Debug)]
-struct Waiting {
-    what: What,
+struct PendingRequest {
+    kind: RequestKind,
     done: Option<ReplySender>,
     /// The request is part of sending the whole state to a new netd.
-    is_refeed: bool,
+    is_resync: bool,
 }
 
 #[derive(Debug)]
-enum What {
+enum RequestKind {
     /// Any response completes it.
     Plain,
     Serve(String),
     Reserve(Vec<PortBinding>),
     Tunnels(Vec<TunnelStatus>),
-    Status(Box<Status>),
+    Status(Box<NetdStatus>),
     Stop,
 }
 
 /// The only task that talks to netd.
-pub(crate) struct Keeper {
-    options: Options,
+pub(crate) struct NetdSupervisor {
+    options: NetdOptions,
     commands: mpsc::Receiver<Command>,
-    wanted: DesiredState,
+    desired: DesiredState,
     /// The resolver ports of the current netd.
     known: BTreeMap<String, u16>,
     /// The containers that were released since the current netd was asked what it serves.
     released: BTreeSet<String>,
     epoch: u64,
     pid: u32,
-    ports: watch::Sender<Ports>,
-    waiting: HashMap<u32, Waiting>,
+    ports: watch::Sender<ResolverPorts>,
+    waiting: HashMap<u32, PendingRequest>,
     next_tag: u32,
     /// The frames that are waiting to be written. The first may be partly written.
     outbox: VecDeque<Vec<u8>>,
     /// How many responses are missing until a new netd has the whole state.
-    refeeding: usize,
+    resync_pending: usize,
     /// A netd of another build, which keeps running until the containers use the new one.
-    old: Option<(Link, Instant)>,
+    old: Option<(NetdConnection, Instant)>,
     progress: Instant,
 }
 
@@ -117,21 +117,21 @@ enum Event {
     Written(usize),
     Lost,
     Abandoned,
-    OldIsOver,
-    Hangs,
+    HandoverExpired,
+    Unresponsive,
 }
 
-impl Keeper {
+impl NetdSupervisor {
     /// Finds or starts netd, and supervises it until all clients are dropped.
-    pub(crate) async fn begin(
-        options: Options,
+    pub(crate) async fn start(
+        options: NetdOptions,
         commands: mpsc::Receiver<Command>,
-        ports: watch::Sender<Ports>,
-    ) -> Result<(), ClientError> {
-        let mut keeper = Self {
+        ports: watch::Sender<ResolverPorts>,
+    ) -> Result<(), NetdError> {
+        let mut supervisor = Self {
             options,
             commands,
-            wanted: DesiredState::default(),
+            desired: DesiredState::default(),
             known: BTreeMap::new(),
             released: BTreeSet::new(),
             epoch: 0,
@@ -140,26 +140,26 @@ impl Keeper {
             waiting: HashMap::new(),
             next_tag: 0,
             outbox: VecDeque::new(),
-            refeeding: 0,
+            resync_pending: 0,
             old: None,
             progress: Instant::now(),
         };
-        let link = keeper.connect().await.map_err(|error| unreachable(&error))?;
-        tokio::spawn(keeper.run(link));
+        let connection = supervisor.connect().await.map_err(|error| unreachable(&error))?;
+        tokio::spawn(supervisor.run(connection));
         Ok(())
     }
 
-    async fn run(mut self, mut link: Link) {
+    async fn run(mut self, mut connection: NetdConnection) {
         let mut written = 0;
         loop {
-            match self.next_event(&mut link, written).await {
+            match self.next_event(&mut connection, written).await {
                 Event::Reply(tag, reply) => {
                     self.progress = Instant::now();
-                    if self.take_reply(tag, reply) {
+                    if self.handle_reply(tag, reply) {
                         return;
                     }
                 }
-                Event::Command(command) => self.take_command(command),
+                Event::Command(command) => self.handle_command(command),
                 Event::Written(count) => {
                     written += count;
                     if self.outbox.front().is_some_and(|frame| frame.len() == written) {
@@ -167,43 +167,43 @@ impl Keeper {
                         written = 0;
                     }
                 }
-                Event::OldIsOver => self.end_old().await,
-                Event::Hangs => {
+                Event::HandoverExpired => self.stop_old().await,
+                Event::Unresponsive => {
                     tracing::warn!("netd does not answer and is ended");
-                    link.kill();
+                    connection.kill();
                     // Its end is seen as any other.
                     self.progress = Instant::now();
                 }
                 Event::Lost => {
                     written = 0;
                     let Some(fresh) = self.reconnect().await else { return };
-                    link = fresh;
+                    connection = fresh;
                 }
                 Event::Abandoned => return,
             }
         }
     }
 
-    async fn next_event(&mut self, link: &mut Link, written: usize) -> Event {
+    async fn next_event(&mut self, connection: &mut NetdConnection, written: usize) -> Event {
         let old_until = self.old.as_ref().map(|(_, until)| *until);
-        let hangs_at = (!self.waiting.is_empty()).then(|| self.progress + ANSWER_TIME);
+        let hangs_at = (!self.waiting.is_empty()).then(|| self.progress + REPLY_TIMEOUT);
         let rest = self.outbox.front().map_or(&[][..], |frame| &frame[written..]);
         let takes = self.outbox.len() < OUTBOX_MAX && self.waiting.len() < WAITING_MAX;
         tokio::select! {
             biased;
-            reply = link.replies.recv() => match reply {
+            reply = connection.replies.recv() => match reply {
                 Some((tag, reply)) => Event::Reply(tag, reply),
                 None => Event::Lost,
             },
-            count = link.writer.write(rest), if !rest.is_empty() => match count {
+            count = connection.writer.write(rest), if !rest.is_empty() => match count {
                 Ok(count @ 1..) => Event::Written(count),
                 _ => Event::Lost,
             },
             () = sleep_until(old_until.unwrap_or_else(Instant::now)), if old_until.is_some() => {
-                Event::OldIsOver
+                Event::HandoverExpired
             }
             () = sleep_until(hangs_at.unwrap_or_else(Instant::now)), if hangs_at.is_some() => {
-                Event::Hangs
+                Event::Unresponsive
             }
             command = self.commands.recv(), if takes => match command {
                 Some(command) => Event::Command(command),
@@ -212,10 +212,16 @@ impl Keeper {
         }
     }
 
-    fn send(&mut self, request: &Request, what: What, done: Option<ReplySender>, is_refeed: bool) {
+    fn send(
+        &mut self,
+        request: &Request,
+        kind: RequestKind,
+        done: Option<ReplySender>,
+        is_resync: bool,
+    ) {
         let tag = self.tag();
         self.outbox.push_back(request.encode(tag));
-        self.wait(tag, what, done, is_refeed);
+        self.wait(tag, kind, done, is_resync);
     }
 
     fn tag(&mut self) -> u32 {
@@ -223,134 +229,138 @@ impl Keeper {
         self.next_tag
     }
 
-    fn wait(&mut self, tag: u32, what: What, done: Option<ReplySender>, is_refeed: bool) {
+    fn wait(&mut self, tag: u32, kind: RequestKind, done: Option<ReplySender>, is_resync: bool) {
         if self.waiting.is_empty() {
             self.progress = Instant::now();
         }
-        self.refeeding += usize::from(is_refeed);
-        self.waiting.insert(tag, Waiting { what, done, is_refeed });
+        self.resync_pending += usize::from(is_resync);
+        self.waiting.insert(tag, PendingRequest { kind, done, is_resync });
     }
 
-    fn take_command(&mut self, Command { call, done }: Command) {
+    fn handle_command(&mut self, Command { call, done }: Command) {
         match call {
             Call::Update { scope, full, index, change } => {
                 self.update(scope, full, index, change, done);
             }
             Call::Serve(container) => {
                 let id = container.id.clone();
-                self.wanted.containers.insert(id.clone(), (*container).clone());
-                self.send(&Request::Serve(*container), What::Serve(id), done, false);
+                self.desired.containers.insert(id.clone(), (*container).clone());
+                self.send(&Request::Serve(*container), RequestKind::Serve(id), done, false);
             }
             Call::Release(id) => {
-                self.wanted.containers.remove(&id);
-                if self.refeeding > 0 {
+                self.desired.containers.remove(&id);
+                if self.resync_pending > 0 {
                     self.released.insert(id.clone());
                 }
                 if self.known.remove(&id).is_some() {
                     self.publish();
                 }
-                self.send(&Request::Release(id), What::Plain, done, false);
+                self.send(&Request::Release(id), RequestKind::Plain, done, false);
             }
             Call::Reserve(bindings) => {
-                self.wanted.bindings = Some(bindings);
+                self.desired.bindings = Some(bindings);
                 self.send_bindings(done, false);
             }
             Call::Loopback6(ports) => {
                 let request = Request::Loopback6(ports.iter().copied().collect());
-                self.wanted.loopback = Some(ports);
-                self.send(&request, What::Plain, done, false);
+                self.desired.loopback = Some(ports);
+                self.send(&request, RequestKind::Plain, done, false);
             }
             Call::Tunnels(tunnels) => {
-                self.wanted.tunnels = Some(tunnels);
+                self.desired.tunnels = Some(tunnels);
                 self.send_tunnels(done, false);
             }
             Call::TunnelsSeen => {
-                self.send(&Request::TunnelsSeen, What::Tunnels(Vec::new()), done, false);
+                self.send(&Request::TunnelStatus, RequestKind::Tunnels(Vec::new()), done, false);
             }
             Call::Settled(epoch) => {
                 if let Some((_, until)) = self.old.as_mut().filter(|_| epoch == self.epoch) {
                     *until = Instant::now();
                 }
-                answer(done, Ok(Answer::Done));
+                respond(done, Ok(CallResult::Done));
             }
-            Call::Status => self.send(&Request::Status, What::Status(Box::default()), done, false),
-            Call::Stop => self.send(&Request::Stop { forget: true }, What::Stop, done, false),
+            Call::Status => {
+                self.send(&Request::Status, RequestKind::Status(Box::default()), done, false)
+            }
+            Call::Stop => {
+                self.send(&Request::Stop { forget: true }, RequestKind::Stop, done, false)
+            }
         }
     }
 
     fn update(
         &mut self,
-        scope: Scope,
+        scope: MapSource,
         full: bool,
         index: u64,
-        change: Change,
+        change: MapChange,
         done: Option<ReplySender>,
     ) {
         let slot = scope as usize;
         if full {
-            self.wanted.mirrors[slot] = Mirror::default();
-            self.wanted.is_whole[slot] = true;
+            self.desired.mirrors[slot] = MapMirror::default();
+            self.desired.has_full_map[slot] = true;
         }
-        self.wanted.index[slot] = index;
-        let pieces: Vec<Vec<u8>> = change.pieces(PIECE_BYTES_MAX).collect();
-        self.wanted.mirrors[slot].apply(change);
+        self.desired.index[slot] = index;
+        let pieces: Vec<Vec<u8>> = change.chunks(CHUNK_BYTES_MAX).collect();
+        self.desired.mirrors[slot].apply(change);
         let last = pieces.len() - 1;
         let mut done = done;
         for (at, piece) in pieces.into_iter().enumerate() {
             let more = at < last;
             let done = if more { None } else { done.take() };
             let request = Request::NetworkMap { scope, full, more, index, piece };
-            self.send(&request, What::Plain, done, false);
+            self.send(&request, RequestKind::Plain, done, false);
         }
     }
 
-    fn send_bindings(&mut self, done: Option<ReplySender>, is_refeed: bool) {
-        let bindings = self.wanted.bindings.iter().flatten().copied().collect::<Vec<_>>();
+    fn send_bindings(&mut self, done: Option<ReplySender>, is_resync: bool) {
+        let bindings = self.desired.bindings.iter().flatten().copied().collect::<Vec<_>>();
         let tag = self.tag();
         let frames = reserve_requests(&bindings).map(|request| request.encode(tag));
         self.outbox.extend(frames);
-        self.wait(tag, What::Reserve(Vec::new()), done, is_refeed);
+        self.wait(tag, RequestKind::Reserve(Vec::new()), done, is_resync);
     }
 
-    fn send_tunnels(&mut self, done: Option<ReplySender>, is_refeed: bool) {
-        let tunnels = self.wanted.tunnels.clone().unwrap_or_default();
+    fn send_tunnels(&mut self, done: Option<ReplySender>, is_resync: bool) {
+        let tunnels = self.desired.tunnels.clone().unwrap_or_default();
         let tag = self.tag();
         self.outbox.extend(tunnel_requests(tunnels).map(|request| request.encode(tag)));
-        self.wait(tag, What::Plain, done, is_refeed);
+        self.wait(tag, RequestKind::Plain, done, is_resync);
     }
 
     /// Returns `true` if netd has been stopped.
-    fn take_reply(&mut self, tag: u32, reply: Reply) -> bool {
+    fn handle_reply(&mut self, tag: u32, reply: Reply) -> bool {
         let Some(mut waiting) = self.waiting.remove(&tag) else { return false };
-        let result = match (&mut waiting.what, reply) {
-            (What::Serve(id), Reply::Served { port, error }) if error.is_empty() => {
+        let result = match (&mut waiting.kind, reply) {
+            (RequestKind::Serve(id), Reply::Served { port, error }) if error.is_empty() => {
                 // It may have been released meanwhile.
-                if self.wanted.containers.contains_key(id) {
+                if self.desired.containers.contains_key(id) {
                     self.known.insert(id.clone(), port);
                 }
-                Ok(Answer::Port(port))
+                Ok(CallResult::Port(port))
             }
-            (What::Serve(id), Reply::Served { error, .. }) => {
+            (RequestKind::Serve(id), Reply::Served { error, .. }) => {
                 self.known.remove(id);
-                Err(ClientError::Container { id: id.clone(), reason: error })
+                Err(NetdError::Container { id: id.clone(), reason: error })
             }
-            (What::Reserve(all), Reply::Reserved { more, missing }) => {
+            (RequestKind::Reserve(all), Reply::Reserved { more, missing }) => {
                 all.extend(missing);
                 if more {
                     self.waiting.insert(tag, waiting);
                     return false;
                 }
-                Ok(Answer::Missing(std::mem::take(all)))
+                Ok(CallResult::Missing(std::mem::take(all)))
             }
-            (What::Tunnels(all), Reply::Tunnels { more, tunnels }) => {
-                tunnels::join(all, tunnels);
+            (RequestKind::Tunnels(all), Reply::Tunnels { more, tunnels }) => {
+                tunnels::append_chunk(all, tunnels);
                 if more {
                     self.waiting.insert(tag, waiting);
                     return false;
                 }
-                Ok(Answer::Tunnels(std::mem::take(all)))
+                Ok(CallResult::Tunnels(std::mem::take(all)))
             }
-            (What::Status(all), Reply::Status { more, index, counters, containers }) => {
+            (RequestKind::Status(all), Reply::Status { more, index, counters, containers }) => {
                 all.containers.extend(containers);
                 (all.index, all.counters) = (index, Counters::from_list(&counters));
                 all.pid = self.pid;
@@ -358,173 +368,175 @@ impl Keeper {
                     self.waiting.insert(tag, waiting);
                     return false;
                 }
-                if waiting.is_refeed {
+                if waiting.is_resync {
                     // What an earlier daemon asked for, too.
                     let still = all.containers.iter().filter(|(id, _)| !self.released.contains(id));
                     self.known.extend(still.cloned());
                 }
-                Ok(Answer::Status(std::mem::take(all)))
+                Ok(CallResult::Status(std::mem::take(all)))
             }
-            (What::Stop, _) => {
-                answer(waiting.done, Ok(Answer::Done));
+            (RequestKind::Stop, _) => {
+                respond(waiting.done, Ok(CallResult::Done));
                 return true;
             }
-            _ => Ok(Answer::Done),
+            _ => Ok(CallResult::Done),
         };
-        self.refeeding -= usize::from(waiting.is_refeed);
-        if self.refeeding == 0 {
+        self.resync_pending -= usize::from(waiting.is_resync);
+        if self.resync_pending == 0 {
             self.released.clear();
         }
         self.publish();
-        answer(waiting.done, result);
+        respond(waiting.done, result);
         false
     }
 
     /// Publishes the resolver ports, once all ports of a new netd are known.
     fn publish(&self) {
-        if self.refeeding > 0 {
+        if self.resync_pending > 0 {
             return;
         }
         self.ports.send_if_modified(|ports| {
             if ports.epoch == self.epoch && ports.by_container == self.known {
                 return false;
             }
-            *ports = Ports { epoch: self.epoch, by_container: self.known.clone() };
+            *ports = ResolverPorts { epoch: self.epoch, by_container: self.known.clone() };
             true
         });
     }
 
     /// Restarts netd until that works, and sends it the whole state. Returns `None` if no client is
     /// left.
-    async fn reconnect(&mut self) -> Option<Link> {
+    async fn reconnect(&mut self) -> Option<NetdConnection> {
         tracing::warn!("netd is gone and is started again");
         let unanswered = std::mem::take(&mut self.waiting);
         self.outbox.clear();
-        self.refeeding = 0;
-        let mut pause = PAUSE_MIN;
-        let link = loop {
+        self.resync_pending = 0;
+        let mut pause = BACKOFF_MIN;
+        let connection = loop {
             match self.connect().await {
-                Ok(link) => break link,
+                Ok(connection) => break connection,
                 Err(error) => tracing::error!(%error, "netd cannot be started"),
             }
             if self.commands.is_closed() {
                 return None;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = (pause * 2).min(BACKOFF_MAX);
         };
         // Nothing that was asked for is lost: it is part of what was just told again.
-        let mut unanswered: Vec<(u32, Waiting)> = unanswered.into_iter().collect();
+        let mut unanswered: Vec<(u32, PendingRequest)> = unanswered.into_iter().collect();
         unanswered.sort_by_key(|(tag, _)| *tag);
-        for (_, Waiting { what, done, .. }) in unanswered {
+        for (_, PendingRequest { kind, done, .. }) in unanswered {
             let Some(done) = done else { continue };
-            self.ask_again(what, done);
+            self.retry_request(kind, done);
         }
-        Some(link)
+        Some(connection)
     }
 
-    fn ask_again(&mut self, what: What, done: ReplySender) {
+    fn retry_request(&mut self, kind: RequestKind, done: ReplySender) {
         let done = Some(done);
-        match what {
-            What::Plain => self.send(&Request::Status, What::Plain, done, false),
-            What::Serve(id) => match self.wanted.containers.get(&id).cloned() {
+        match kind {
+            RequestKind::Plain => self.send(&Request::Status, RequestKind::Plain, done, false),
+            RequestKind::Serve(id) => match self.desired.containers.get(&id).cloned() {
                 Some(container) => {
-                    self.send(&Request::Serve(container), What::Serve(id), done, false);
+                    self.send(&Request::Serve(container), RequestKind::Serve(id), done, false);
                 }
-                None => answer(done, Ok(Answer::Port(0))),
+                None => respond(done, Ok(CallResult::Port(0))),
             },
-            What::Reserve(_) => self.send_bindings(done, false),
-            What::Status(_) => {
-                self.send(&Request::Status, What::Status(Box::default()), done, false);
+            RequestKind::Reserve(_) => self.send_bindings(done, false),
+            RequestKind::Status(_) => {
+                self.send(&Request::Status, RequestKind::Status(Box::default()), done, false);
             }
-            What::Tunnels(_) => {
-                self.send(&Request::TunnelsSeen, What::Tunnels(Vec::new()), done, false);
+            RequestKind::Tunnels(_) => {
+                self.send(&Request::TunnelStatus, RequestKind::Tunnels(Vec::new()), done, false);
             }
-            What::Stop => self.send(&Request::Stop { forget: true }, What::Stop, done, false),
+            RequestKind::Stop => {
+                self.send(&Request::Stop { forget: true }, RequestKind::Stop, done, false)
+            }
         }
     }
 
     /// Connects to the run directory's netd, replacing one of another build or starting one if
     /// necessary. The whole desired state is then in the outbox.
-    async fn connect(&mut self) -> io::Result<Link> {
-        let Options { dir, executable, build, handover } = self.options.clone();
-        let found = Link::open(&dir).await;
-        let link = match found {
-            Ok((link, found)) if found == build => link,
+    async fn connect(&mut self) -> io::Result<NetdConnection> {
+        let NetdOptions { dir, executable, build, handover } = self.options.clone();
+        let found = NetdConnection::open(&dir).await;
+        let connection = match found {
+            Ok((connection, found)) if found == build => connection,
             found => {
                 if let Ok((mut old, found)) = found {
                     tracing::info!(found, build, "netd of another build is replaced");
-                    old.ask(&Request::Yield).await;
+                    old.request(&Request::Yield).await;
                     self.old = Some((old, Instant::now() + handover));
                 }
                 launch::start(&executable, &dir, &build).await?;
-                let (link, started) = Link::open(&dir).await?;
+                let (connection, started) = NetdConnection::open(&dir).await?;
                 if started != build {
                     return Err(io::Error::other(format!("a netd of build {started} is there")));
                 }
-                link
+                connection
             }
         };
         self.epoch += 1;
-        self.pid = link.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+        self.pid = connection.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
         self.known.clear();
         self.released.clear();
-        self.send(&Request::Status, What::Status(Box::default()), None, true);
-        self.refeed();
-        Ok(link)
+        self.send(&Request::Status, RequestKind::Status(Box::default()), None, true);
+        self.resync();
+        Ok(connection)
     }
 
-    fn refeed(&mut self) {
-        if self.wanted.tunnels.is_some() {
+    fn resync(&mut self) {
+        if self.desired.tunnels.is_some() {
             self.send_tunnels(None, true);
         }
-        for scope in Scope::ALL {
+        for scope in MapSource::ALL {
             let slot = scope as usize;
-            if !self.wanted.is_whole[slot] {
+            if !self.desired.has_full_map[slot] {
                 continue;
             }
-            let pieces = self.wanted.mirrors[slot].pieces(PIECE_BYTES_MAX);
+            let pieces = self.desired.mirrors[slot].chunks(CHUNK_BYTES_MAX);
             let requests: Vec<Request> =
-                map_requests(scope, pieces, self.wanted.index[slot]).collect();
+                map_requests(scope, pieces, self.desired.index[slot]).collect();
             for request in requests {
-                self.send(&request, What::Plain, None, true);
+                self.send(&request, RequestKind::Plain, None, true);
             }
         }
-        let containers: Vec<Container> = self.wanted.containers.values().cloned().collect();
+        let containers: Vec<DnsClient> = self.desired.containers.values().cloned().collect();
         for container in containers {
             let id = container.id.clone();
-            self.send(&Request::Serve(container), What::Serve(id), None, true);
+            self.send(&Request::Serve(container), RequestKind::Serve(id), None, true);
         }
-        if self.wanted.bindings.is_some() {
+        if self.desired.bindings.is_some() {
             self.send_bindings(None, true);
         }
-        if let Some(ports) = &self.wanted.loopback {
+        if let Some(ports) = &self.desired.loopback {
             let request = Request::Loopback6(ports.iter().copied().collect());
-            self.send(&request, What::Plain, None, true);
+            self.send(&request, RequestKind::Plain, None, true);
         }
     }
 
-    async fn end_old(&mut self) {
+    async fn stop_old(&mut self) {
         if let Some((mut old, _)) = self.old.take() {
-            old.ask(&Request::Stop { forget: false }).await;
+            old.request(&Request::Stop { forget: false }).await;
         }
     }
 }
 
 /// The caller may have stopped waiting.
-fn answer(done: Option<ReplySender>, result: Result<Answer, ClientError>) {
+fn respond(done: Option<ReplySender>, result: Result<CallResult, NetdError>) {
     if let Some(done) = done {
         let _ = done.send(result);
     }
 }
 
-fn unreachable(error: &io::Error) -> ClientError {
-    ClientError::Unreachable(base::chain(error).to_string())
+fn unreachable(error: &io::Error) -> NetdError {
+    NetdError::Unreachable(base::chain(error).to_string())
 }
 
 /// Each frame has at most 256 KiB. A full network map may exceed this limit, because it is queued
 /// at once.
 const OUTBOX_MAX: usize = 64;
 const WAITING_MAX: usize = 256;
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);

@@ -4,8 +4,8 @@
 //! Neither ever contains a private key, only the path of its file.
 
 mod device;
-mod hosted;
-mod serving;
+mod running;
+mod supervisor;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use types::NetworkKey;
 
-pub(crate) use hosted::Tunnels;
+pub(crate) use supervisor::TunnelSet;
 
 use crate::codec::{CodecError, Reader, Writer};
 use crate::proto::{Reply, Request};
 
 /// A tunnel for netd to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tunnel {
+pub struct TunnelConfig {
     /// The generation of this node's key. There is one tunnel per generation.
     pub generation: u32,
     /// The namespace where its device is, or is made. The socket is in netd's own.
@@ -96,13 +96,13 @@ pub struct TunnelTraffic {
 }
 
 /// A message with a list that is sent in chunks.
-pub(crate) trait InPieces: Clone {
+pub(crate) trait Chunked: Clone {
     type Item: Clone;
     fn items(&mut self) -> &mut Vec<Self::Item>;
     fn generation(&self) -> u32;
 }
 
-impl InPieces for Tunnel {
+impl Chunked for TunnelConfig {
     type Item = TunnelPeer;
 
     fn items(&mut self) -> &mut Vec<TunnelPeer> {
@@ -114,7 +114,7 @@ impl InPieces for Tunnel {
     }
 }
 
-impl InPieces for TunnelStatus {
+impl Chunked for TunnelStatus {
     type Item = TunnelPeerStatus;
 
     fn items(&mut self) -> &mut Vec<TunnelPeerStatus> {
@@ -128,15 +128,15 @@ impl InPieces for TunnelStatus {
 
 /// Returns at least one chunk, each with whether more follow. A chunk is one tunnel, or some of its
 /// peers.
-fn pieces<T: InPieces>(all: Vec<T>) -> Vec<(bool, Vec<T>)> {
+fn chunks<T: Chunked>(all: Vec<T>) -> Vec<(bool, Vec<T>)> {
     let mut pieces = Vec::new();
     for mut tunnel in all {
         let mut rest = std::mem::take(tunnel.items());
         loop {
-            let later = rest.split_off(rest.len().min(PEERS_IN_PIECE));
-            let mut piece = tunnel.clone();
-            *piece.items() = rest;
-            pieces.push((true, vec![piece]));
+            let later = rest.split_off(rest.len().min(PEERS_PER_CHUNK));
+            let mut chunk = tunnel.clone();
+            *chunk.items() = rest;
+            pieces.push((true, vec![chunk]));
             if later.is_empty() {
                 break;
             }
@@ -151,9 +151,9 @@ fn pieces<T: InPieces>(all: Vec<T>) -> Vec<(bool, Vec<T>)> {
 }
 
 /// Appends a chunk to those before it.
-pub(crate) fn join<T: InPieces>(all: &mut Vec<T>, piece: Vec<T>) {
-    for mut tunnel in piece {
-        match all.iter_mut().find(|one| one.generation() == tunnel.generation()) {
+pub(crate) fn append_chunk<T: Chunked>(all: &mut Vec<T>, chunk: Vec<T>) {
+    for mut tunnel in chunk {
+        match all.iter_mut().find(|item| item.generation() == tunnel.generation()) {
             Some(known) => known.items().append(tunnel.items()),
             None => all.push(tunnel),
         }
@@ -161,20 +161,20 @@ pub(crate) fn join<T: InPieces>(all: &mut Vec<T>, piece: Vec<T>) {
 }
 
 /// Returns `true` if there are more tunnels, or more peers in one, than a daemon may ask for.
-pub(crate) fn are_too_many(all: &[Tunnel]) -> bool {
+pub(crate) fn exceeds_limits(all: &[TunnelConfig]) -> bool {
     all.len() > TUNNELS_MAX || all.iter().any(|tunnel| tunnel.peers.len() > PEERS_MAX)
 }
 
 /// Encodes the desired tunnels as requests.
-pub(crate) fn tunnel_requests(all: Vec<Tunnel>) -> impl Iterator<Item = Request> {
-    pieces(all).into_iter().map(|(more, tunnels)| Request::Tunnels { more, tunnels })
+pub(crate) fn tunnel_requests(all: Vec<TunnelConfig>) -> impl Iterator<Item = Request> {
+    chunks(all).into_iter().map(|(more, tunnels)| Request::Tunnels { more, tunnels })
 }
 
 pub(crate) fn tunnel_replies(all: Vec<TunnelStatus>) -> Vec<Reply> {
-    pieces(all).into_iter().map(|(more, tunnels)| Reply::Tunnels { more, tunnels }).collect()
+    chunks(all).into_iter().map(|(more, tunnels)| Reply::Tunnels { more, tunnels }).collect()
 }
 
-pub(crate) fn put_tunnels(w: &mut Writer, tunnels: &[Tunnel]) {
+pub(crate) fn put_tunnels(w: &mut Writer, tunnels: &[TunnelConfig]) {
     w.list(tunnels, |w, tunnel| {
         w.u32(tunnel.generation);
         w.blob(tunnel.netns.as_os_str().as_bytes());
@@ -193,9 +193,9 @@ pub(crate) fn put_tunnels(w: &mut Writer, tunnels: &[Tunnel]) {
     });
 }
 
-pub(crate) fn take_tunnels(r: &mut Reader<'_>) -> Result<Vec<Tunnel>, CodecError> {
+pub(crate) fn read_tunnels(r: &mut Reader<'_>) -> Result<Vec<TunnelConfig>, CodecError> {
     r.list(|r| {
-        Ok(Tunnel {
+        Ok(TunnelConfig {
             generation: r.u32()?,
             netns: path(r)?,
             device: r.text()?,
@@ -207,7 +207,7 @@ pub(crate) fn take_tunnels(r: &mut Reader<'_>) -> Result<Vec<Tunnel>, CodecError
                 Ok(TunnelPeer {
                     number: r.u32()?,
                     key: NetworkKey(r.array()?),
-                    endpoint: take_endpoint(r)?,
+                    endpoint: read_endpoint(r)?,
                     address: r.array::<4>()?.into(),
                     keepalive: r.flag()?,
                 })
@@ -240,7 +240,7 @@ pub(crate) fn put_statuses(w: &mut Writer, tunnels: &[TunnelStatus]) {
     });
 }
 
-pub(crate) fn take_statuses(r: &mut Reader<'_>) -> Result<Vec<TunnelStatus>, CodecError> {
+pub(crate) fn read_statuses(r: &mut Reader<'_>) -> Result<Vec<TunnelStatus>, CodecError> {
     r.list(|r| {
         let generation = r.u32()?;
         let key = if r.flag()? { Some(NetworkKey(r.array()?)) } else { None };
@@ -253,21 +253,21 @@ pub(crate) fn take_statuses(r: &mut Reader<'_>) -> Result<Vec<TunnelStatus>, Cod
             offload,
             failure,
             starts: r.u64()?,
-            traffic: take_traffic(r)?,
-            drops: take_drops(r)?,
-            peers: r.list(take_peer_status)?,
+            traffic: read_traffic(r)?,
+            drops: read_drops(r)?,
+            peers: r.list(read_peer_status)?,
         })
     })
 }
 
-fn take_peer_status(r: &mut Reader<'_>) -> Result<TunnelPeerStatus, CodecError> {
+fn read_peer_status(r: &mut Reader<'_>) -> Result<TunnelPeerStatus, CodecError> {
     Ok(TunnelPeerStatus {
         key: NetworkKey(r.array()?),
-        endpoint: take_endpoint(r)?,
+        endpoint: read_endpoint(r)?,
         handshake_age: Some(r.u64()?).filter(|age| *age != NEVER).map(Duration::from_millis),
         has_session: r.flag()?,
-        traffic: take_traffic(r)?,
-        drops: take_drops(r)?,
+        traffic: read_traffic(r)?,
+        drops: read_drops(r)?,
     })
 }
 
@@ -278,7 +278,7 @@ fn put_traffic(w: &mut Writer, traffic: TunnelTraffic) {
     }
 }
 
-fn take_traffic(r: &mut Reader<'_>) -> Result<TunnelTraffic, CodecError> {
+fn read_traffic(r: &mut Reader<'_>) -> Result<TunnelTraffic, CodecError> {
     Ok(TunnelTraffic {
         sent_bytes: r.u64()?,
         sent_packets: r.u64()?,
@@ -295,7 +295,7 @@ fn put_drops(w: &mut Writer, drops: &BTreeMap<String, u64>) {
     }
 }
 
-fn take_drops(r: &mut Reader<'_>) -> Result<BTreeMap<String, u64>, CodecError> {
+fn read_drops(r: &mut Reader<'_>) -> Result<BTreeMap<String, u64>, CodecError> {
     Ok(r.list(|r| Ok((r.text()?, r.u64()?)))?.into_iter().collect())
 }
 
@@ -309,7 +309,7 @@ fn put_endpoint(w: &mut Writer, endpoint: Option<SocketAddr>) {
     }
 }
 
-fn take_endpoint(r: &mut Reader<'_>) -> Result<Option<SocketAddr>, CodecError> {
+fn read_endpoint(r: &mut Reader<'_>) -> Result<Option<SocketAddr>, CodecError> {
     let Some(ip) = r.address()? else { return Ok(None) };
     let port = r.u16()?;
     Ok(Some(match ip {
@@ -327,7 +327,7 @@ fn millis(age: Duration) -> u64 {
 }
 
 /// This fills half a frame, even if every peer has drops of every cause.
-const PEERS_IN_PIECE: usize = 1_024;
+const PEERS_PER_CHUNK: usize = 1_024;
 /// Two during a key rotation, and two more from a previous rotation that has not finished.
 const TUNNELS_MAX: usize = 4;
 /// More than the nodes of the largest cluster.

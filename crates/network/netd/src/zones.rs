@@ -11,10 +11,10 @@ use ipnet::IpNet;
 use types::{EndpointMode, NetworkId, ServiceId};
 
 use crate::codec::CodecError;
-use crate::index::Index;
+use crate::index::HashIndex;
 use crate::part::{
-    Change, Endpoint, Item, ObjectKey, Part, PartKey, Service, both, endpoint_addresses, items,
-    pieces,
+    EndpointEntry, Item, MapChange, ObjectKey, Part, PartKey, ServiceEntry, both, chunks,
+    endpoint_addresses, items,
 };
 
 /// The TTL of a response with virtual IPs.
@@ -25,26 +25,26 @@ pub(crate) const TASK_TTL_SECS: u32 = 1;
 /// All networks of one network map.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkMap {
-    networks: HashMap<NetworkId, Names>,
+    networks: HashMap<NetworkId, NetworkZone>,
 }
 
 /// The DNS names of one network.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
-    own: Option<Own>,
+pub(crate) struct NetworkZone {
+    own: Option<NetworkRecord>,
     /// The parts by number. An empty one marks a free number.
     parts: Vec<Box<[u8]>>,
     free: Vec<u32>,
     hashing: RandomState,
-    by_key: Index,
-    by_name: Index,
-    by_address: Index,
+    by_key: HashIndex,
+    by_name: HashIndex,
+    by_address: HashIndex,
     services: HashMap<ServiceId, BalancedService>,
 }
 
 /// The network's own name and subnets.
 #[derive(Debug)]
-struct Own {
+struct NetworkRecord {
     part: Box<[u8]>,
     name: String,
     /// The name in key form.
@@ -71,7 +71,7 @@ enum Target {
 /// A name that was found.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NameMatch<'a> {
-    network: &'a Names,
+    network: &'a NetworkZone,
     name: NameLookup<'a>,
     /// The rest of the name after the prefix `tasks.`.
     tasks_of: Option<NameLookup<'a>>,
@@ -86,7 +86,7 @@ struct NameLookup<'a> {
 
 /// One endpoint or service behind a named port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Location {
+pub(crate) struct SrvTarget {
     pub(crate) port: u16,
     /// Without a trailing dot. If it is empty, the queried name is meant.
     pub(crate) host: String,
@@ -96,7 +96,7 @@ pub(crate) struct Location {
 
 /// The result of looking up an address on a container's networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reverse {
+pub(crate) enum ReverseLookup {
     Named {
         name: String,
         ttl: u32,
@@ -108,7 +108,7 @@ pub(crate) enum Reverse {
 
 impl NetworkMap {
     /// Applies a change. An unreadable part is skipped and counted.
-    pub(crate) fn apply(&mut self, change: Change) -> usize {
+    pub(crate) fn apply(&mut self, change: MapChange) -> usize {
         for key in &change.removed {
             self.remove(key);
         }
@@ -116,9 +116,9 @@ impl NetworkMap {
     }
 
     /// Applies one chunk of a change.
-    pub(crate) fn take_piece(&mut self, piece: &[u8]) -> Result<usize, CodecError> {
+    pub(crate) fn apply_chunk(&mut self, chunk: &[u8]) -> Result<usize, CodecError> {
         let mut unreadable = 0;
-        for item in items(piece) {
+        for item in items(chunk) {
             match item? {
                 Item::Removed(key) => self.remove(&key),
                 Item::Part(network, part) => unreadable += self.put(network, part.into()),
@@ -129,21 +129,21 @@ impl NetworkMap {
 
     /// Returns the number of parts in all networks.
     pub(crate) fn len(&self) -> usize {
-        self.networks.values().map(Names::len).sum()
+        self.networks.values().map(NetworkZone::len).sum()
     }
 
     /// Encodes the whole map in at least one chunk.
-    pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
+    pub(crate) fn chunks(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
         let parts = self.networks.iter().flat_map(|(id, names)| {
             let own = names.own.iter().map(|own| &own.part);
             let others = names.parts.iter().filter(|part| !part.is_empty());
             own.chain(others).map(|part| Item::Part(*id, part))
         });
-        pieces(parts, bytes_max)
+        chunks(parts, bytes_max)
     }
 
     /// Returns `None` for a network that has no parts.
-    pub(crate) fn network(&self, id: NetworkId) -> Option<&Names> {
+    pub(crate) fn network(&self, id: NetworkId) -> Option<&NetworkZone> {
         self.networks.get(&id)
     }
 
@@ -165,7 +165,7 @@ impl NetworkMap {
         }
         let Some(names) = self.networks.get_mut(&key.network) else { return };
         if let Some(number) = names.number_of(&key.object) {
-            names.take_out(number);
+            names.remove(number);
         }
         if names.len() == 0 {
             self.networks.remove(&key.network);
@@ -173,7 +173,7 @@ impl NetworkMap {
     }
 }
 
-impl Names {
+impl NetworkZone {
     fn len(&self) -> usize {
         self.parts.len() - self.free.len() + usize::from(self.own.is_some())
     }
@@ -184,12 +184,12 @@ impl Names {
         if let Part::Network(part) = part {
             let suffix = key_of(part.name).unwrap_or_default();
             let (name, subnets) = (part.name.to_owned(), part.subnets);
-            self.own = Some(Own { part: bytes, name, suffix, subnets });
+            self.own = Some(NetworkRecord { part: bytes, name, suffix, subnets });
             return;
         }
         let Some(PartKey { object, .. }) = PartKey::of(NetworkId::MIN, &bytes) else { return };
         if let Some(old) = self.number_of(&object) {
-            self.take_out(old);
+            self.remove(old);
         }
         let number = self.free.pop().unwrap_or_else(|| {
             self.parts.push(Box::default());
@@ -204,7 +204,7 @@ impl Names {
         self.parts[number as usize] = bytes;
     }
 
-    fn take_out(&mut self, number: u32) {
+    fn remove(&mut self, number: u32) {
         let bytes = std::mem::take(&mut self.parts[number as usize]);
         self.free.push(number);
         let Some(PartKey { object, .. }) = PartKey::of(NetworkId::MIN, &bytes) else { return };
@@ -217,7 +217,7 @@ impl Names {
         }
     }
 
-    fn add_service(&mut self, number: u32, object: &ObjectKey, part: &Service<'_>) {
+    fn add_service(&mut self, number: u32, object: &ObjectKey, part: &ServiceEntry<'_>) {
         for name in part.names.clone() {
             self.add_name(name, number);
         }
@@ -229,7 +229,7 @@ impl Names {
         self.services.entry(id).or_default().part = Some(number);
     }
 
-    fn remove_service(&mut self, number: u32, object: &ObjectKey, part: &Service<'_>) {
+    fn remove_service(&mut self, number: u32, object: &ObjectKey, part: &ServiceEntry<'_>) {
         for name in part.names.clone() {
             self.remove_name(name, number);
         }
@@ -244,7 +244,7 @@ impl Names {
         }
     }
 
-    fn add_endpoint(&mut self, number: u32, part: &Endpoint<'_>) {
+    fn add_endpoint(&mut self, number: u32, part: &EndpointEntry<'_>) {
         for name in part.names.clone() {
             self.add_name(name, number);
         }
@@ -257,7 +257,7 @@ impl Names {
         }
     }
 
-    fn remove_endpoint(&mut self, number: u32, part: &Endpoint<'_>) {
+    fn remove_endpoint(&mut self, number: u32, part: &EndpointEntry<'_>) {
         for name in part.names.clone() {
             self.remove_name(name, number);
         }
@@ -285,7 +285,7 @@ impl Names {
     }
 }
 
-impl Names {
+impl NetworkZone {
     pub(crate) fn find<'a>(&'a self, key: &'a [u8]) -> Option<NameMatch<'a>> {
         let looked = |key: &'a [u8]| NameLookup { key, hash: self.hash(key) };
         let tasks_of = key.strip_prefix(TASKS).filter(|rest| !rest.is_empty()).map(looked);
@@ -309,7 +309,7 @@ impl Names {
     }
 
     /// Looks up the name of the service or task that has an address on this network.
-    pub(crate) fn reverse(&self, address: IpAddr) -> Reverse {
+    pub(crate) fn reverse(&self, address: IpAddr) -> ReverseLookup {
         let owners = self.by_address.find(self.hash_address(address));
         let named = owners.filter_map(|number| match self.part(number)? {
             Part::Service(part) if both(part.v4, part.v6).any(|own| own == address) => {
@@ -327,10 +327,14 @@ impl Names {
                 Some(own) => format!("{name}.{}", own.name),
                 None => name.to_owned(),
             };
-            return Reverse::Named { name, ttl };
+            return ReverseLookup::Named { name, ttl };
         }
         let mut subnets = own.iter().flat_map(|own| &own.subnets);
-        if subnets.any(|net| net.contains(&address)) { Reverse::Unused } else { Reverse::Foreign }
+        if subnets.any(|net| net.contains(&address)) {
+            ReverseLookup::Unused
+        } else {
+            ReverseLookup::Foreign
+        }
     }
 
     /// Returns the parts with this name, in the order in which they were added.
@@ -398,7 +402,7 @@ impl<'a> NameMatch<'a> {
                 Target::Endpoint(_) => continue,
             };
             is_service = true;
-            ttl = ttl.min(self.network.virtual_or_serving(number, of_tasks, into));
+            ttl = ttl.min(self.network.service_addresses(number, of_tasks, into));
         }
         // The name of a service goes before the same name of a container.
         if is_service {
@@ -421,7 +425,7 @@ impl<'a> NameMatch<'a> {
     }
 
     /// Returns where each service with this name serves the port with this name and protocol.
-    pub(crate) fn locations(&self, port: &str, protocol: &str) -> Vec<Location> {
+    pub(crate) fn srv_targets(&self, port: &str, protocol: &str) -> Vec<SrvTarget> {
         let mut all = Vec::new();
         for target in self.targets() {
             let (Target::Service(number) | Target::Tasks(number)) = target else { continue };
@@ -434,24 +438,24 @@ impl<'a> NameMatch<'a> {
             if matches!(target, Target::Service(_)) && service.mode == EndpointMode::Vip {
                 let addresses = both(service.v4, service.v6).collect();
                 let (host, ttl) = (String::new(), VIRTUAL_TTL_SECS);
-                all.push(Location { port, host, addresses, ttl });
+                all.push(SrvTarget { port, host, addresses, ttl });
                 continue;
             }
             for number in self.network.serving(number) {
                 let Some(Part::Endpoint(part)) = self.network.part(*number) else { continue };
                 let addresses = both(part.v4, part.v6).collect();
                 let host = part.name().to_owned();
-                all.push(Location { port, host, addresses, ttl: TASK_TTL_SECS });
+                all.push(SrvTarget { port, host, addresses, ttl: TASK_TTL_SECS });
             }
         }
         all
     }
 }
 
-impl Names {
+impl NetworkZone {
     /// Adds a service's virtual IPs or the addresses of its tasks, and returns their TTL in
     /// seconds.
-    fn virtual_or_serving(&self, number: u32, of_tasks: bool, into: &mut Vec<IpAddr>) -> u32 {
+    fn service_addresses(&self, number: u32, of_tasks: bool, into: &mut Vec<IpAddr>) -> u32 {
         let Some(Part::Service(service)) = self.part(number) else { return VIRTUAL_TTL_SECS };
         if of_tasks || service.mode == EndpointMode::Dnsrr {
             for number in self.serving(number) {

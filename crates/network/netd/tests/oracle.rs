@@ -114,7 +114,7 @@ prop_compose! {
 }
 
 /// Generates names to query: cluster names in all their forms, addresses and unrelated names.
-fn asked() -> impl Strategy<Value = String> {
+fn query_names() -> impl Strategy<Value = String> {
     let plain = || {
         prop_oneof![
             select(&NAMES[..]).prop_map(str::to_owned),
@@ -246,7 +246,7 @@ impl<'a> Model<'a> {
         (all, 1)
     }
 
-    fn tell(&self, networks: &[NetworkId], name: &str, kind: RecordType) -> Reply {
+    fn answer(&self, networks: &[NetworkId], name: &str, kind: RecordType) -> Reply {
         let owner = name.to_ascii_lowercase();
         if let Some(targets) = self.find(networks, name) {
             let (all, ttl) = self.addresses(&targets);
@@ -361,13 +361,13 @@ fn lines(records: &[Record]) -> Vec<Line> {
     sorted(records.iter().map(line).collect())
 }
 
-fn told(said: &Outcome) -> (Reply, Option<Message>) {
-    let answer = match said {
+fn parse_outcome(output: &Outcome) -> (Reply, Option<Message>) {
+    let answer = match output {
         Outcome::Foreign => return (Reply::Foreign, None),
         Outcome::Nothing => panic!("a question was not answered"),
         Outcome::Answer(bytes) => Message::from_vec(bytes).unwrap(),
     };
-    let told = match answer.metadata.response_code {
+    let reported = match answer.metadata.response_code {
         ResponseCode::NXDomain => Reply::NoName,
         ResponseCode::NoError => {
             let (answers, additional) = (lines(&answer.answers), lines(&answer.additionals));
@@ -375,11 +375,11 @@ fn told(said: &Outcome) -> (Reply, Option<Message>) {
         }
         other => panic!("{other:?}"),
     };
-    (told, Some(answer))
+    (reported, Some(answer))
 }
 
 /// Flips the case of some letters.
-fn mixed(name: &str, seed: u64) -> String {
+fn mixed_case(name: &str, seed: u64) -> String {
     let mix = |(at, letter): (usize, char)| {
         let is_upper = seed >> (at % 64) & 1 != 0;
         if is_upper { letter.to_ascii_uppercase() } else { letter.to_ascii_lowercase() }
@@ -423,7 +423,7 @@ proptest! {
         endpoints in endpoints(),
         networks in select(vec![vec![0], vec![1], vec![0, 1], vec![1, 0], vec![]]),
         questions in prop::collection::vec(
-            (asked(), select(&KINDS[..]), any::<u64>(), any::<u16>(),
+            (query_names(), select(&KINDS[..]), any::<u64>(), any::<u16>(),
              select(&[None, Some(0), Some(512), Some(600), Some(1_232), Some(4_096)][..])),
             20..60,
         ),
@@ -459,19 +459,19 @@ proptest! {
         let model = Model { services: &services, endpoints: &left };
         let networks: Vec<NetworkId> = networks.into_iter().map(network_id).collect();
         for (name, kind, seed, id, size) in questions {
-            let name = mixed(name.trim_end_matches('.'), seed);
+            let name = mixed_case(name.trim_end_matches('.'), seed);
             let question = question(&name, kind, size, id);
             let bytes = question.to_vec().unwrap();
             let whole = resolver.ask(&networks, &bytes, true);
-            let (said, answer) = told(&whole);
-            prop_assert_eq!(&said, &model.tell(&networks, &name, kind), "{} {}", name, kind);
+            let (output, answer) = parse_outcome(&whole);
+            prop_assert_eq!(&output, &model.answer(&networks, &name, kind), "{} {}", name, kind);
             let Some(answer) = answer else { continue };
             check_form(&question, &answer);
             let Outcome::Answer(cut) = resolver.ask(&networks, &bytes, false) else {
                 panic!("by datagram it is another's matter");
             };
             let Outcome::Answer(whole) = whole else { unreachable!() };
-            check_cut(&question, usize::from(size.unwrap_or(0).max(512)), &whole, &cut);
+            check_truncated(&question, usize::from(size.unwrap_or(0).max(512)), &whole, &cut);
         }
     }
 }
@@ -489,7 +489,7 @@ fn check_form(question: &Message, answer: &Message) {
 }
 
 /// A UDP response is either the same, or is marked as truncated and holds only correct records.
-fn check_cut(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8]) {
+fn check_truncated(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8]) {
     assert!(cut.len() <= bytes_max);
     let (of_whole, of_cut) = (Message::from_vec(whole).unwrap(), Message::from_vec(cut).unwrap());
     let fits = whole.len() <= bytes_max;

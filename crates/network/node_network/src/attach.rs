@@ -13,14 +13,17 @@ use futures::future::BoxFuture;
 use interfaces::SharedIds;
 use interfaces::membership::{MembershipView, NoCluster, not_a_member};
 use tokio::sync::Mutex;
-use types::{Attachment, Fault, Guest, NetworkId, TaskId};
+use types::{Attachment, ExternalEndpoint, Fault, NetworkId, TaskId};
 
-use crate::{NodeNetwork, Target};
+use crate::{NodeNetwork, TargetNetwork};
 
 /// The calls to the leader that networking needs. Each one fails outside a cluster.
 pub trait NetworkManagers: MembershipView {
     /// Finds a cluster network by name, ID or ID prefix.
-    fn find_network<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Target, Fault>>;
+    fn find_network<'a>(
+        &'a self,
+        reference: &'a str,
+    ) -> BoxFuture<'a, Result<TargetNetwork, Fault>>;
 
     /// Allocates addresses for a task of this node. `wanted` has any that the user asked for.
     fn connect_task<'a>(
@@ -35,11 +38,14 @@ pub trait NetworkManagers: MembershipView {
     -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Puts a standalone container on exactly the given networks, and returns its addresses.
-    fn set_guest(&self, guest: Guest) -> BoxFuture<'_, Result<Guest, Fault>>;
+    fn set_external_endpoint(
+        &self,
+        guest: ExternalEndpoint,
+    ) -> BoxFuture<'_, Result<ExternalEndpoint, Fault>>;
 }
 
 impl NetworkManagers for NoCluster {
-    fn find_network<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Target, Fault>> {
+    fn find_network<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<TargetNetwork, Fault>> {
         Box::pin(std::future::ready(Err(not_a_member())))
     }
 
@@ -57,7 +63,10 @@ impl NetworkManagers for NoCluster {
         Box::pin(std::future::ready(Err(not_a_member())))
     }
 
-    fn set_guest(&self, _: Guest) -> BoxFuture<'_, Result<Guest, Fault>> {
+    fn set_external_endpoint(
+        &self,
+        _: ExternalEndpoint,
+    ) -> BoxFuture<'_, Result<ExternalEndpoint, Fault>> {
         Box::pin(std::future::ready(Err(not_a_member())))
     }
 }
@@ -67,16 +76,16 @@ pub struct NetworkAttacher {
     network: NodeNetwork,
     managers: Arc<dyn NetworkManagers>,
     ids: SharedIds,
-    turns: standalone::Turns,
+    locks: standalone::ContainerLocks,
     /// Allows one address request at a time. Concurrent ones would be offered the same address.
-    admitting: Mutex<()>,
+    allocation_lock: Mutex<()>,
 }
 
 impl NetworkAttacher {
     #[must_use]
     pub fn new(network: NodeNetwork, managers: Arc<dyn NetworkManagers>, ids: SharedIds) -> Self {
-        let turns = standalone::Turns::default();
-        Self { network, managers, ids, turns, admitting: Mutex::default() }
+        let locks = standalone::ContainerLocks::default();
+        Self { network, managers, ids, locks, allocation_lock: Mutex::default() }
     }
 
     #[must_use]
@@ -87,6 +96,6 @@ impl NetworkAttacher {
     /// Returns `true` if no standalone container is being attached or detached right now.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.turns.is_idle()
+        self.locks.is_idle()
     }
 }

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base::chain;
-use datapath::{AskedBy, Joining, LocalContainer};
-use interfaces::runtime::{ContainerState, Runtime, RuntimeError};
+use datapath::{AttachedBy, ConnectOptions, LocalContainer};
+use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
 use tokio::sync::watch;
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
 
@@ -17,16 +17,16 @@ use super::NodeNetwork;
 
 /// The addresses and aliases in a request to connect a container to a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wishes {
+pub struct ConnectSettings {
     pub v4: Option<std::net::Ipv4Addr>,
     pub v6: Option<std::net::Ipv6Addr>,
     pub aliases: Vec<String>,
 }
 
-impl Wishes {
+impl ConnectSettings {
     /// Fails if an address or an alias is invalid.
     pub fn parse(ip: &str, ip6: &str, aliases: Vec<String>) -> Result<Self, Fault> {
-        types::check_aliases("--alias", &aliases)?;
+        types::validate_aliases("--alias", &aliases)?;
         Ok(Self { v4: parse("--ip", ip)?, v6: parse("--ip6", ip6)?, aliases })
     }
 }
@@ -41,13 +41,13 @@ fn parse<T: FromStr>(flag: &str, text: &str) -> Result<Option<T>, Fault> {
 
 /// The result of each container's last attempt to attach. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attempts {
+pub(super) struct AttachResults {
     failed: Arc<Mutex<BTreeMap<String, String>>>,
     count: watch::Sender<u64>,
 }
 
-impl Attempts {
-    pub(super) fn note(&self, id: &str, error: Option<&RuntimeError>) {
+impl AttachResults {
+    pub(super) fn record(&self, id: &str, error: Option<&RuntimeError>) {
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         match error {
             Some(error) => drop(failed.insert(id.to_owned(), chain(error).to_string())),
@@ -58,10 +58,10 @@ impl Attempts {
     }
 
     pub(super) fn forget(&self, id: &str) {
-        self.note(id, None);
+        self.record(id, None);
     }
 
-    fn why(&self, id: &str) -> Option<String> {
+    fn last_error(&self, id: &str) -> Option<String> {
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
     }
 }
@@ -69,23 +69,23 @@ impl Attempts {
 impl NodeNetwork {
     /// Waits until a container has been connected to a network, or disconnected from it. On
     /// timeout, it returns the reason of the last failure.
-    pub async fn until_connected(
+    pub async fn wait_until_connected(
         &self,
         id: &str,
         network: NetworkId,
         connected: bool,
         deadline: tokio::time::Instant,
     ) -> Result<(), String> {
-        let mut attempts = self.attempts.count.subscribe();
+        let mut attempts = self.attach_results.count.subscribe();
         loop {
             attempts.borrow_and_update();
-            let why = self.attempts.why(id);
-            if why.is_none() && self.is_connected(id, network) == connected {
+            let reason = self.attach_results.last_error(id);
+            if reason.is_none() && self.is_connected(id, network) == connected {
                 return Ok(());
             }
             let changed = tokio::time::timeout_at(deadline, attempts.changed()).await;
             if changed.is_err() {
-                return Err(why.unwrap_or_else(|| "context deadline exceeded".to_owned()));
+                return Err(reason.unwrap_or_else(|| "context deadline exceeded".to_owned()));
             }
         }
     }
@@ -94,21 +94,21 @@ impl NodeNetwork {
     fn is_connected(&self, id: &str, network: NetworkId) -> bool {
         let links = self.path.container(id).map(|container| container.links).unwrap_or_default();
         let connected = |end: &datapath::LocalLink| {
-            end.network == Some(network) && end.asked_by == AskedBy::Managers
+            end.network == Some(network) && end.asked_by == AttachedBy::Managers
         };
         links.iter().any(connected)
     }
 
     /// Finds a container by reference, and fails unless it is running.
-    pub async fn running(
+    pub async fn find_running(
         &self,
-        runtime: &impl Runtime,
+        runtime: &impl ContainerBackend,
         text: &str,
     ) -> Result<(String, LocalContainer), Fault> {
         let (id, container) = self.find_container(text)?;
         let all = runtime.observe().await.map_err(|error| internal(&error))?;
-        let is_running = |one: &&interfaces::runtime::ContainerObservation| {
-            one.id == id && matches!(one.state, ContainerState::Running { .. })
+        let is_running = |item: &&interfaces::runtime::ContainerObservation| {
+            item.id == id && matches!(item.state, ContainerState::Running { .. })
         };
         match all.iter().find(is_running) {
             Some(_) => Ok((id, container)),
@@ -121,11 +121,11 @@ impl NodeNetwork {
     }
 
     /// Connects a container to a local network.
-    pub async fn connect_own(
+    pub async fn connect_local(
         &self,
         id: &str,
         network: &LocalNetwork,
-        wishes: Wishes,
+        options: ConnectSettings,
     ) -> Result<(), Fault> {
         match network.id {
             NetworkId::HOST => {
@@ -139,7 +139,7 @@ impl NodeNetwork {
                 return Err(Fault::new(ErrorCode::FailedPrecondition, message));
             }
             NetworkId::BRIDGE => {
-                if !wishes.aliases.is_empty() {
+                if !options.aliases.is_empty() {
                     let message =
                         "network-scoped aliases are only supported for user-defined networks";
                     return Err(Fault::invalid("--alias", message));
@@ -157,20 +157,22 @@ impl NodeNetwork {
             }
             _ => {}
         }
-        let attachment = Attachment { network: network.id, v4: wishes.v4, v6: wishes.v6 };
-        self.path.join(id, Joining { attachment, aliases: wishes.aliases }).await?;
-        if let Err(error) = self.serve_again(id).await {
-            self.path.part(id, network.id).await?;
+        let attachment = Attachment { network: network.id, v4: options.v4, v6: options.v6 };
+        self.path
+            .connect_container(id, ConnectOptions { attachment, aliases: options.aliases })
+            .await?;
+        if let Err(error) = self.update_resolver(id).await {
+            self.path.disconnect_container(id, network.id).await?;
             return Err(internal(&error));
         }
-        self.tell_names().await;
+        self.sync_dns().await;
         Ok(())
     }
 
-    pub async fn disconnect_own(&self, id: &str, network: &LocalNetwork) -> Result<(), Fault> {
-        self.path.part(id, network.id).await?;
-        self.tell_names().await;
-        self.serve_again(id).await.map_err(|error| internal(&error))
+    pub async fn disconnect_local(&self, id: &str, network: &LocalNetwork) -> Result<(), Fault> {
+        self.path.disconnect_container(id, network.id).await?;
+        self.sync_dns().await;
+        self.update_resolver(id).await.map_err(|error| internal(&error))
     }
 }
 
@@ -183,18 +185,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_that_make_no_sense_are_refused_with_their_flag() {
-        let wishes = |ip, ip6, alias: &str| Wishes::parse(ip, ip6, vec![alias.to_owned()]);
-        let good = wishes("10.0.0.7", "fd00::7", "db").unwrap();
+    fn invalid_settings_are_rejected_with_their_flag() {
+        let options =
+            |ip, ip6, alias: &str| ConnectSettings::parse(ip, ip6, vec![alias.to_owned()]);
+        let good = options("10.0.0.7", "fd00::7", "db").unwrap();
         assert!(good.v4.is_some() && good.v6.is_some());
-        for (wishes, field) in [
-            (wishes("10.0.0", "", "db"), "--ip"),
-            (wishes("fd00::7", "", "db"), "--ip"),
-            (wishes("", "10.0.0.7", "db"), "--ip6"),
-            (wishes("", "", "a b"), "--alias"),
-            (wishes("", "", ""), "--alias"),
+        for (options, field) in [
+            (options("10.0.0", "", "db"), "--ip"),
+            (options("fd00::7", "", "db"), "--ip"),
+            (options("", "10.0.0.7", "db"), "--ip6"),
+            (options("", "", "a b"), "--alias"),
+            (options("", "", ""), "--alias"),
         ] {
-            assert_eq!(wishes.unwrap_err().field, field);
+            assert_eq!(options.unwrap_err().field, field);
         }
     }
 }

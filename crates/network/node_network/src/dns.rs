@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::chain;
-use netd::Scope;
+use netd::MapSource;
 use types::{EndpointPart, LocalNetwork, NetworkId, NetworkMapUpdate, NetworkPart, NodeId, TaskId};
 
 use super::NodeNetwork;
@@ -16,15 +16,15 @@ use super::NodeNetwork;
 impl NodeNetwork {
     /// Sends netd the local names if they have changed. After a failure they are sent with the next
     /// change, and addresses work meanwhile.
-    pub(super) async fn tell_names(&self) {
-        let mut told = self.told.lock().await;
-        let now = network_map(&self.own.recorded(), &self.path.containers());
-        if told.as_ref() == Some(&now) {
+    pub(super) async fn sync_dns(&self) {
+        let mut reported = self.local_dns.lock().await;
+        let now = network_map(&self.local_networks.recorded(), &self.path.containers());
+        if reported.as_ref() == Some(&now) {
             return;
         }
-        let change = told.take().and_then(|told| difference(&told, &now));
-        match self.names.update_scope(Scope::Node, change.as_ref().unwrap_or(&now)).await {
-            Ok(()) => *told = Some(now),
+        let change = reported.take().and_then(|reported| difference(&reported, &now));
+        match self.netd.update_scope(MapSource::Node, change.as_ref().unwrap_or(&now)).await {
+            Ok(()) => *reported = Some(now),
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "names of the node's networks are not told");
             }
@@ -34,22 +34,22 @@ impl NodeNetwork {
 
 impl NodeNetwork {
     /// Returns `true` if the container is on a local network.
-    pub(super) fn is_on_own(&self, id: &str) -> bool {
+    pub(super) fn is_on_local_network(&self, id: &str) -> bool {
         let container = self.path.container(id).unwrap_or_default();
-        super::networks_of(&container).any(|network| self.own.get(network).is_some())
+        super::networks_of(&container).any(|network| self.local_networks.get(network).is_some())
     }
 
     /// Call this after a container has been added or changed.
-    pub(super) async fn tell_names_of(&self, id: &str) {
-        if self.is_on_own(id) {
-            self.tell_names().await;
+    pub(super) async fn sync_dns_for(&self, id: &str) {
+        if self.is_on_local_network(id) {
+            self.sync_dns().await;
         }
     }
 }
 
 /// Extracts the endpoints that an update removes rather than replaces. Returns `None` if there are
 /// none, or for a full update.
-pub(super) fn departures(update: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
+pub(super) fn removed_endpoints(update: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
     if update.full {
         return None;
     }
@@ -68,23 +68,24 @@ pub(super) fn departures(update: &NetworkMapUpdate) -> Option<NetworkMapUpdate> 
 
 /// Leaves out the networks that this node creates locally, because it knows their members itself.
 pub(super) fn of_overlays(update: &NetworkMapUpdate) -> Cow<'_, NetworkMapUpdate> {
-    if !update.networks.iter().any(|part| part.driver.is_of_nodes()) {
+    if !update.networks.iter().any(|part| part.driver.is_per_node()) {
         return Cow::Borrowed(update);
     }
     let mut update = update.clone();
-    update.networks.retain(|part| !part.driver.is_of_nodes());
+    update.networks.retain(|part| !part.driver.is_per_node());
     Cow::Owned(update)
 }
 
 /// Returns the update from one full map to the next, or `None` if their networks differ.
-fn difference(told: &NetworkMapUpdate, now: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
+fn difference(reported: &NetworkMapUpdate, now: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
     let key = |part: &EndpointPart| (part.network, part.task);
-    let mut gone: BTreeMap<_, _> = told.endpoints.iter().map(|part| (key(part), part)).collect();
+    let mut gone: BTreeMap<_, _> =
+        reported.endpoints.iter().map(|part| (key(part), part)).collect();
     let changed = now.endpoints.iter().filter(|part| gone.remove(&key(part)) != Some(part));
     let endpoints = changed.cloned().collect();
     let removed_endpoints = gone.into_keys().collect();
     let change = NetworkMapUpdate { endpoints, removed_endpoints, ..NetworkMapUpdate::default() };
-    (told.networks == now.networks).then_some(change)
+    (reported.networks == now.networks).then_some(change)
 }
 
 /// Builds the full map of the local networks, which is small.
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leaves_is_told_ahead_and_what_comes_is_not() {
+    fn only_removals_are_sent_ahead_of_the_data_path() {
         let endpoint = |task, serving| EndpointPart {
             network: NetworkId::MAX,
             task,
@@ -168,15 +169,15 @@ mod tests {
             removed_endpoints: vec![(NetworkId::MAX, id(4))],
             ..NetworkMapUpdate::default()
         };
-        assert_eq!(departures(&update), Some(expected));
+        assert_eq!(removed_endpoints(&update), Some(expected));
         let full = NetworkMapUpdate { full: true, ..update.clone() };
         let comes = NetworkMapUpdate { endpoints: vec![endpoint(id(1), true)], ..full.clone() };
         let comes = NetworkMapUpdate { full: false, removed_endpoints: vec![], ..comes };
-        assert_eq!((departures(&full), departures(&comes)), (None, None));
+        assert_eq!((removed_endpoints(&full), removed_endpoints(&comes)), (None, None));
     }
 
     #[test]
-    fn containers_are_known_by_names_and_aliases_on_the_nodes_own_networks_only() {
+    fn names_and_aliases_are_served_for_local_networks_only() {
         let own = LocalNetwork::predefined_bridge();
         let task = TaskId::MAX;
         let link = |network, alias: &str| LocalLink {

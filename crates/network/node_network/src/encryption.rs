@@ -20,21 +20,21 @@ use crate::keys::{DesiredKeys, Keys, NetworkKeys};
 
 /// The node's key state. Clones share the same state.
 #[derive(Clone, Debug)]
-pub(super) struct Encryption {
+pub(super) struct EncryptionKeys {
     files: NetworkKeys,
     wanted: Arc<Mutex<DesiredKeys>>,
     /// Keys that the data path was told; the lock allows one change at a time.
-    told: Arc<tokio::sync::Mutex<Option<Keys>>>,
+    applied: Arc<tokio::sync::Mutex<Option<Keys>>>,
     /// An update has been applied since this daemon started.
-    informed: watch::Sender<bool>,
+    has_update: watch::Sender<bool>,
     /// The node's description has changed.
-    news: Arc<Notify>,
+    changed: Arc<Notify>,
     /// The keys are not as desired yet.
     unsettled: Arc<Notify>,
 }
 
 /// Why the loop woke up.
-enum Cause {
+enum Wakeup {
     Shutdown,
     Tunnels,
     Rotation,
@@ -49,14 +49,14 @@ struct LastObservation {
     failed: BTreeSet<u32>,
 }
 
-impl Encryption {
+impl EncryptionKeys {
     pub(super) fn new(files: NetworkKeys) -> Self {
         Self {
             files,
             wanted: Arc::default(),
-            told: Arc::default(),
-            informed: watch::Sender::new(false),
-            news: Arc::default(),
+            applied: Arc::default(),
+            has_update: watch::Sender::new(false),
+            changed: Arc::default(),
             unsettled: Arc::default(),
         }
     }
@@ -73,8 +73,8 @@ impl Encryption {
         std::mem::replace(&mut *known, wanted) != wanted
     }
 
-    pub(super) fn carried_out(&self) {
-        self.informed.send_if_modified(|informed| !std::mem::replace(informed, true));
+    pub(super) fn mark_applied(&self) {
+        self.has_update.send_if_modified(|informed| !std::mem::replace(informed, true));
     }
 
     pub(super) fn try_again(&self) {
@@ -88,83 +88,83 @@ impl Encryption {
 
 impl NodeNetwork {
     /// Waits until the description of this node's data path has changed.
-    pub async fn news(&self) {
-        self.encryption.news.notified().await;
+    pub async fn description_changed(&self) {
+        self.encryption.changed.notified().await;
     }
 
     /// Has the node described again at once, because managers reject subnets that overlap its
     /// routes.
     pub(super) fn announce_routes(&self) {
-        self.encryption.news.notify_one();
+        self.encryption.changed.notify_one();
     }
 
     /// Creates and removes keys as desired, and passes them to the data path.
-    pub(super) async fn settle_keys(&self) -> Result<()> {
-        let mut told = self.encryption.told.lock().await;
+    pub(super) async fn sync_keys(&self) -> Result<()> {
+        let mut reported = self.encryption.applied.lock().await;
         let droppable = self.path.rotation().borrow().droppable.clone();
         let (files, wanted) = (self.encryption.files.clone(), self.encryption.wanted());
-        let keys = tokio::task::spawn_blocking(move || files.settle(wanted, &droppable))
+        let keys = tokio::task::spawn_blocking(move || files.sync(wanted, &droppable))
             .await
             .context("keys of encrypted networks")??;
-        if told.as_ref() != Some(&keys) {
+        if reported.as_ref() != Some(&keys) {
             self.path.set_keys(keys.clone()).await?;
-            *told = Some(keys);
-            self.encryption.news.notify_one();
+            *reported = Some(keys);
+            self.encryption.changed.notify_one();
         }
         Ok(())
     }
 
     /// Keeps the keys, the tunnels and their reported state up to date until shutdown.
-    pub async fn keep_encryption(&self, shutdown: impl Future<Output = ()> + Send) {
+    pub async fn run_encryption(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let (mut tunnels, mut rotation) = (self.path.tunnels(), self.path.rotation());
-        let mut informed = self.encryption.informed.subscribe();
+        let mut informed = self.encryption.has_update.subscribe();
         tunnels.mark_changed();
         rotation.mark_changed();
-        let (mut looked, mut busy_until) = (LastObservation::default(), Instant::now());
+        let (mut last, mut busy_until) = (LastObservation::default(), Instant::now());
         let (mut untold, mut unsettled) = (false, false);
         loop {
             let (count, is_busy) = (tunnels.borrow().len(), Instant::now() < busy_until);
             let pause = match count > 1 || is_busy || untold || unsettled {
                 true => BUSY_PERIOD,
-                false => LOOK_PERIOD,
+                false => POLL_PERIOD,
             };
             let cause = tokio::select! {
                 biased;
-                () = &mut shutdown => Cause::Shutdown,
-                Ok(()) = tunnels.changed() => Cause::Tunnels,
-                Ok(()) = informed.changed() => Cause::Tunnels,
-                Ok(()) = rotation.changed() => Cause::Rotation,
-                () = self.encryption.unsettled.notified() => Cause::Rotation,
-                () = tokio::time::sleep(pause), if count > 0 || untold || unsettled => Cause::Time,
+                () = &mut shutdown => Wakeup::Shutdown,
+                Ok(()) = tunnels.changed() => Wakeup::Tunnels,
+                Ok(()) = informed.changed() => Wakeup::Tunnels,
+                Ok(()) = rotation.changed() => Wakeup::Rotation,
+                () = self.encryption.unsettled.notified() => Wakeup::Rotation,
+                () = tokio::time::sleep(pause), if count > 0 || untold || unsettled => Wakeup::Time,
             };
             match cause {
-                Cause::Shutdown => return,
-                Cause::Tunnels => untold = true,
-                Cause::Rotation => {
+                Wakeup::Shutdown => return,
+                Wakeup::Tunnels => untold = true,
+                Wakeup::Rotation => {
                     rotation.borrow_and_update();
-                    self.encryption.news.notify_one();
+                    self.encryption.changed.notify_one();
                     unsettled = true;
                 }
-                Cause::Time => {}
+                Wakeup::Time => {}
             }
             if unsettled {
-                unsettled = self.try_to_settle().await;
+                unsettled = self.try_sync_keys().await;
             }
             if untold {
                 let wanted = tunnels.borrow_and_update().clone();
-                untold = !self.tell_tunnels(wanted).await;
+                untold = !self.send_tunnels(wanted).await;
                 busy_until = Instant::now() + BUSY_TIME;
             }
-            if self.look(&mut looked).await {
+            if self.poll_tunnels(&mut last).await {
                 busy_until = Instant::now() + BUSY_TIME;
             }
         }
     }
 
     /// Returns `true` if it has to be tried again.
-    async fn try_to_settle(&self) -> bool {
-        let settled = self.settle_keys().await;
+    async fn try_sync_keys(&self) -> bool {
+        let settled = self.sync_keys().await;
         if let Err(error) = &settled {
             tracing::warn!(error = format!("{error:#}"), "keys of encrypted networks");
             tokio::time::sleep(RETRY_PERIOD).await;
@@ -173,8 +173,8 @@ impl NodeNetwork {
     }
 
     /// Tells netd which tunnels to run, and returns whether that worked.
-    async fn tell_tunnels(&self, wanted: Vec<datapath::Tunnel>) -> bool {
-        if wanted.is_empty() && !*self.encryption.informed.borrow() {
+    async fn send_tunnels(&self, wanted: Vec<datapath::UserSpaceTunnel>) -> bool {
+        if wanted.is_empty() && !*self.encryption.has_update.borrow() {
             // Those of an earlier daemon are needed until it is known that they are not.
             return true;
         }
@@ -182,7 +182,7 @@ impl NodeNetwork {
             let key_file = self.encryption.files.file(tunnel.generation);
             to_netd(tunnel, key_file)
         });
-        match self.names.set_tunnels(tunnels.collect()).await {
+        match self.netd.set_tunnels(tunnels.collect()).await {
             Ok(()) => true,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "tunnels are not served as they should be");
@@ -193,8 +193,8 @@ impl NodeNetwork {
     }
 
     /// Reports the tunnels' state to the data path, and returns whether it has changed.
-    async fn look(&self, looked: &mut LastObservation) -> bool {
-        let seen = match self.names.tunnels().await {
+    async fn poll_tunnels(&self, last: &mut LastObservation) -> bool {
+        let seen = match self.netd.tunnels().await {
             Ok(seen) => seen,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "tunnels are not seen");
@@ -206,10 +206,10 @@ impl NodeNetwork {
         let mut now = LastObservation::default();
         // One that goes loses its device before netd hears of it.
         for tunnel in seen.iter().filter(|tunnel| wanted.contains(&tunnel.generation)) {
-            let heard = tunnel.peers.iter().filter(|peer| peer.handshake_age.is_some());
-            now.heard.extend(heard.map(|peer| (tunnel.generation, peer.key)));
+            let received = tunnel.peers.iter().filter(|peer| peer.handshake_age.is_some());
+            now.heard.extend(received.map(|peer| (tunnel.generation, peer.key)));
             if let Some(failure) = &tunnel.failure {
-                if !looked.failed.contains(&tunnel.generation) {
+                if !last.failed.contains(&tunnel.generation) {
                     let generation = tunnel.generation;
                     tracing::error!(generation, failure, "a tunnel of encrypted networks fails");
                 }
@@ -217,16 +217,16 @@ impl NodeNetwork {
             }
         }
         let seen = seen.into_iter().map(from_netd).collect();
-        if let Err(error) = self.path.set_tunnels_seen(seen).await {
+        if let Err(error) = self.path.report_tunnels(seen).await {
             tracing::warn!(error = %chain(&error), "what is seen of tunnels is not told");
         }
-        let is_new = (&now.heard, &now.failed) != (&looked.heard, &looked.failed);
-        *looked = now;
+        let is_new = (&now.heard, &now.failed) != (&last.heard, &last.failed);
+        *last = now;
         is_new
     }
 }
 
-fn to_netd(tunnel: datapath::Tunnel, key_file: std::path::PathBuf) -> netd::Tunnel {
+fn to_netd(tunnel: datapath::UserSpaceTunnel, key_file: std::path::PathBuf) -> netd::TunnelConfig {
     let peers = tunnel.peers.into_iter().map(|peer| netd::TunnelPeer {
         number: peer.number,
         key: peer.key,
@@ -234,7 +234,7 @@ fn to_netd(tunnel: datapath::Tunnel, key_file: std::path::PathBuf) -> netd::Tunn
         address: peer.address,
         keepalive: peer.keepalive,
     });
-    netd::Tunnel {
+    netd::TunnelConfig {
         generation: tunnel.generation,
         netns: tunnel.netns,
         device: tunnel.device,
@@ -264,7 +264,7 @@ fn from_netd(tunnel: netd::TunnelStatus) -> TunnelObservation {
 }
 
 /// How often the tunnels are checked.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// How often they are checked during a change, and for `BUSY_TIME` after it.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(5);

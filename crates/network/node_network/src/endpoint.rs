@@ -5,22 +5,22 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use datapath::{AskedBy, LinkOptions, LocalLink};
+use datapath::{AttachedBy, LinkOptions, LocalLink};
 use ipnet::IpNet;
 use types::limits::NAMES_PER_CONTAINER_MAX;
-use types::{ErrorCode, Fault, NetworkId, is_servable_name};
+use types::{ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
-use crate::api::pick;
+use crate::inventory::pick;
 use crate::{KnownNetwork, NodeNetwork};
 
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 /// Options without this prefix are notes for other programs, like labels.
-const DOCKERS_OPTIONS: &str = "com.docker.network.";
+const DOCKER_OPTION_PREFIX: &str = "com.docker.network.";
 
 /// A standalone container's settings on one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct EndpointConfig {
     /// A name or an ID, which is resolved at each attach.
     pub network: String,
     pub v4: Option<Ipv4Addr>,
@@ -36,40 +36,41 @@ pub struct Endpoint {
 
 /// The network that an endpoint names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct TargetNetwork {
     pub id: NetworkId,
     pub name: String,
     /// The managers have to allocate the container's addresses.
-    pub of_cluster: bool,
+    pub is_cluster: bool,
 }
 
 impl NodeNetwork {
     /// Finds a network without the managers. Local networks come first, so that a container stays
     /// on its network when the node joins a cluster that has one with the same name.
-    pub fn find_target(&self, text: &str) -> Result<Target, Fault> {
-        let own = self.own.all().into_iter().filter(|network| !network.swarm);
-        let mut known: Vec<KnownNetwork> = own.map(KnownNetwork::Own).collect();
-        if !known.iter().any(|one| one.name() == text) {
+    pub fn find_target(&self, text: &str) -> Result<TargetNetwork, Fault> {
+        let own = self.local_networks.all().into_iter().filter(|network| !network.swarm);
+        let mut known: Vec<KnownNetwork> = own.map(KnownNetwork::Local).collect();
+        if !known.iter().any(|item| item.name() == text) {
             let parts = self.parts();
             known.extend(
                 parts.iter().flat_map(BTreeMap::values).cloned().map(KnownNetwork::Cluster),
             );
         }
         let found = pick(known, text)?;
-        let of_cluster = matches!(found, KnownNetwork::Cluster(_));
-        Ok(Target { id: found.id(), name: found.name().to_owned(), of_cluster })
+        let is_cluster = matches!(found, KnownNetwork::Cluster(_));
+        Ok(TargetNetwork { id: found.id(), name: found.name().to_owned(), is_cluster })
     }
 
     /// Rejects settings that can never work. `target` is `None` if the network is not known yet.
     pub fn check_endpoint(
         &self,
-        endpoint: &Endpoint,
-        target: Option<&Target>,
+        endpoint: &EndpointConfig,
+        target: Option<&TargetNetwork>,
     ) -> Result<(), Fault> {
         let mut problems = Vec::new();
-        let asked = || endpoint.v4.map(IpAddr::V4).into_iter().chain(endpoint.v6.map(IpAddr::V6));
+        let requested =
+            || endpoint.v4.map(IpAddr::V4).into_iter().chain(endpoint.v6.map(IpAddr::V6));
         let is_predefined = target.is_some_and(|target| target.id.is_predefined());
-        if is_predefined && asked().next().is_some() {
+        if is_predefined && requested().next().is_some() {
             problems.push(
                 "user-specified IP address is supported on user-defined networks only".into(),
             );
@@ -81,30 +82,33 @@ impl NodeNetwork {
             );
         }
         problems.extend(endpoint.problems());
-        if let Some(nets) = target.and_then(|target| self.own_nets(target.id)) {
-            let outside = asked().filter(|address| !nets.iter().any(|net| net.contains(address)));
+        if let Some(nets) = target.and_then(|target| self.local_subnets(target.id)) {
+            let outside =
+                requested().filter(|address| !nets.iter().any(|net| net.contains(address)));
             problems.extend(outside.map(|address| {
                 format!("no configured subnet contains IP address {}", address.to_canonical())
             }));
         }
-        if target.is_some_and(|target| target.of_cluster) && !endpoint.link_local.is_empty() {
+        if target.is_some_and(|target| target.is_cluster) && !endpoint.link_local.is_empty() {
             problems.push("link-local IP addresses are supported on local networks only".into());
         }
-        if target.and_then(|target| self.own.get(target.id)).is_some_and(|own| own.spec.config_only)
+        if target
+            .and_then(|target| self.local_networks.get(target.id))
+            .is_some_and(|own| own.spec.config_only)
         {
             problems.push("cannot create endpoint on configuration-only network".into());
         }
         let list = match problems.as_slice() {
             [] => return Ok(()),
-            [one] => one.clone(),
+            [item] => item.clone(),
             all => format!("* {}", all.join("\n* ")),
         };
         Err(Fault::new(ErrorCode::Invalid, format!("invalid endpoint settings:\n{list}")))
     }
 
     /// Returns the subnets of a network whose addresses this node allocates.
-    fn own_nets(&self, id: NetworkId) -> Option<Vec<IpNet>> {
-        match self.own.get(id) {
+    fn local_subnets(&self, id: NetworkId) -> Option<Vec<IpNet>> {
+        match self.local_networks.get(id) {
             Some(own) => Some(own.nets().collect()),
             // It has no subnet before its first container, and never one of IPv6.
             None if id == NetworkId::BRIDGE => Some(vec![IpNet::default()]),
@@ -113,7 +117,7 @@ impl NodeNetwork {
     }
 }
 
-impl Endpoint {
+impl EndpointConfig {
     /// Returns the problems that it would have on any network.
     fn problems(&self) -> Vec<String> {
         let mut all = Vec::new();
@@ -130,15 +134,15 @@ impl Endpoint {
         }
         all.extend(
             names
-                .filter(|name| !is_servable_name(name))
+                .filter(|name| !is_valid_endpoint_name(name))
                 .map(|name| format!("invalid alias: {name:?}")),
         );
         for (key, value) in &self.driver_options {
             match key.as_str() {
                 IFNAME if is_interface_name(value) => {}
                 IFNAME => all.push(format!("invalid interface name: {value:?}")),
-                SYSCTLS => all.extend(value.split(',').filter_map(|one| parse_sysctl(one).err())),
-                _ if key.starts_with(DOCKERS_OPTIONS) => {
+                SYSCTLS => all.extend(value.split(',').filter_map(|item| parse_sysctl(item).err())),
+                _ if key.starts_with(DOCKER_OPTION_PREFIX) => {
                     all.push(format!("driver option {key} is not supported"))
                 }
                 _ => {}
@@ -148,11 +152,11 @@ impl Endpoint {
     }
 
     /// Returns the link that a validated endpoint asks for.
-    pub(crate) fn link(&self, target: &Target) -> LocalLink {
+    pub(crate) fn link(&self, target: &TargetNetwork) -> LocalLink {
         let sysctls = self.driver_options.get(SYSCTLS).into_iter().flat_map(|all| all.split(','));
         LocalLink {
             network: Some(target.id),
-            asked_by: if target.of_cluster { AskedBy::Managers } else { AskedBy::Node },
+            asked_by: if target.is_cluster { AttachedBy::Managers } else { AttachedBy::Node },
             interface: self.driver_options.get(IFNAME).cloned().unwrap_or_default(),
             link: String::new(),
             v4: self.v4,
@@ -164,7 +168,7 @@ impl Endpoint {
                 gateway_priority: self.gateway_priority,
                 link_local: self.link_local.clone(),
                 peer_aliases: self.links.clone(),
-                sysctls: sysctls.filter_map(|one| parse_sysctl(one).ok()).collect(),
+                sysctls: sysctls.filter_map(|item| parse_sysctl(item).ok()).collect(),
             },
         }
     }
@@ -186,7 +190,7 @@ fn parse_sysctl(text: &str) -> Result<(String, String), String> {
     match name.split('.').collect::<Vec<_>>()[..] {
         // Docker's command turns the whole option into lower case.
         ["net", family @ ("ipv4" | "ipv6" | "mpls"), group, "IFNAME" | "ifname", switch]
-            if is_word(group) && is_word(switch) && is_servable_name(value) =>
+            if is_word(group) && is_word(switch) && is_valid_endpoint_name(value) =>
         {
             Ok((format!("net/{family}/{group}/IFNAME/{switch}"), value.to_owned()))
         }
@@ -201,19 +205,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bent_sysctl_is_refused_or_stays_with_its_interface() {
+    fn a_mutated_sysctl_is_rejected_or_stays_on_its_interface() {
         let good = "net.ipv4.conf.ifname.log_martians=1";
         assert_eq!(
             parse_sysctl(good),
             Ok(("net/ipv4/conf/IFNAME/log_martians".into(), "1".into()))
         );
-        let (mut ids, pieces) = (base::IdSource::new(30), ["/", "..", ".", " ", "\n", "=", "x"]);
+        let (mut ids, pieces) = (base::IdGenerator::new(30), ["/", "..", ".", " ", "\n", "=", "x"]);
         for _ in 0..5_000 {
             let mut text = good.to_owned();
-            for _ in 0..=ids.below(2) {
+            for _ in 0..=ids.random_below(2) {
                 text.insert_str(
-                    ids.below(text.len() as u64 + 1) as usize,
-                    pieces[ids.below(7) as usize],
+                    ids.random_below(text.len() as u64 + 1) as usize,
+                    pieces[ids.random_below(7) as usize],
                 );
             }
             let Ok((path, value)) = parse_sysctl(&text) else { continue };

@@ -6,21 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use datapath::AskedBy;
-use types::{Attachment, EndpointPart, Guest, NetworkId, NetworkMapUpdate, NodeId, TaskId};
+use datapath::AttachedBy;
+use types::{
+    Attachment, EndpointPart, ExternalEndpoint, NetworkId, NetworkMapUpdate, NodeId, TaskId,
+};
 
 use crate::NodeNetwork;
 
 /// This node's endpoints that belong to no service, as of the last applied update.
 #[derive(Debug, Default)]
-pub(crate) struct ToldGuests {
+pub(crate) struct KnownExternalEndpoints {
     /// `None` until the managers have been heard.
     node: Option<NodeId>,
     index: u64,
     endpoints: BTreeMap<(NetworkId, TaskId), EndpointPart>,
 }
 
-impl ToldGuests {
+impl KnownExternalEndpoints {
     /// Applies an update, and returns `true` if someone may be waiting for it.
     pub(crate) fn learn(&mut self, update: &NetworkMapUpdate) -> bool {
         if update.full {
@@ -44,39 +46,42 @@ impl ToldGuests {
 impl NodeNetwork {
     /// Waits until the data path and DNS know this version of an external endpoint. The caller sets
     /// the timeout.
-    pub async fn until_told(&self, guest: &Guest) {
-        let is_told = |told: &ToldGuests| {
-            told.index >= guest.version
-                && guest.held().all(|one| told.endpoints.contains_key(&(one.network, guest.id)))
+    pub async fn wait_for_endpoint(&self, external: &ExternalEndpoint) {
+        let is_told = |reported: &KnownExternalEndpoints| {
+            reported.index >= external.version
+                && external
+                    .attachments()
+                    .all(|item| reported.endpoints.contains_key(&(item.network, external.id)))
         };
-        drop(self.guests.subscribe().wait_for(is_told).await);
+        drop(self.external_endpoints.subscribe().wait_for(is_told).await);
     }
 
     /// Returns the networks on which the managers have this external endpoint.
-    pub fn told_networks(&self, id: TaskId) -> Vec<NetworkId> {
-        let told = self.guests.borrow();
-        told.endpoints
+    pub fn recorded_networks(&self, id: TaskId) -> Vec<NetworkId> {
+        let reported = self.external_endpoints.borrow();
+        reported
+            .endpoints
             .keys()
-            .filter(|(_, guest)| *guest == id)
+            .filter(|(_, external)| *external == id)
             .map(|(network, _)| *network)
             .collect()
     }
 
     /// Returns the external endpoints whose record differs from what is attached here.
-    pub fn stale_guests(&self) -> BTreeSet<TaskId> {
+    pub fn stale_external_endpoints(&self) -> BTreeSet<TaskId> {
         let mut stale = BTreeSet::new();
-        let told = self.guests.borrow();
-        if told.node.is_none() {
+        let reported = self.external_endpoints.borrow();
+        if reported.node.is_none() {
             return stale;
         }
-        let mut left: BTreeMap<_, _> = told.endpoints.iter().collect();
+        let mut left: BTreeMap<_, _> = reported.endpoints.iter().collect();
         for (id, container) in self.path.containers() {
             let Ok(id) = id.parse::<TaskId>() else { continue };
-            for end in container.links.iter().filter(|end| end.asked_by == AskedBy::Managers) {
+            for end in container.links.iter().filter(|end| end.asked_by == AttachedBy::Managers) {
                 let Some(network) = end.network else { continue };
                 let held = Attachment { network, v4: end.v4, v6: end.v6 };
                 let is_same = left.remove(&(network, id)).is_some_and(|part| {
-                    held.grants(&Attachment { network, v4: part.v4, v6: part.v6 })
+                    held.satisfies(&Attachment { network, v4: part.v4, v6: part.v6 })
                         && part.names.iter().eq(container.names.iter().chain(&end.aliases))
                 });
                 stale.extend((container.standalone && !is_same).then_some(id));

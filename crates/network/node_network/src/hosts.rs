@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hosts_names_are_taken_without_comments_and_the_loopbacks() {
+    fn host_entries_are_copied_without_comments_or_loopback() {
         let text =
             "127.0.0.1 localhost box\n::1 ip6-loopback\n# 192.0.2.9 a\nx y\n192.0.2.1\tb c#d";
         let expected =

@@ -7,22 +7,22 @@ use std::path::PathBuf;
 
 use datapath::LocalLink;
 use ipnet::IpNet;
-use types::{Family, HostPort, NetworkId};
+use types::{HostPort, IpFamily, NetworkId};
 
 use crate::NodeNetwork;
 
 /// The network state of a running container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NetworkFacts {
+pub struct ContainerNetworkInfo {
     pub netns: PathBuf,
-    pub endpoints: Vec<EndpointFacts>,
+    pub endpoints: Vec<EndpointInfo>,
     /// An empty `host` stands for all addresses of both families.
     pub ports: Vec<HostPort>,
 }
 
 /// A running container on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EndpointFacts {
+pub struct EndpointInfo {
     pub network: NetworkId,
     pub network_name: String,
     pub endpoint_id: String,
@@ -37,20 +37,20 @@ pub struct EndpointFacts {
 
 impl NodeNetwork {
     /// Returns `None` if the container is not attached.
-    pub fn facts(&self, id: &str) -> Option<NetworkFacts> {
+    pub fn inspect(&self, id: &str) -> Option<ContainerNetworkInfo> {
         let container = self.path.container(id)?;
         let bare = LocalLink { network: container.linkless, ..LocalLink::default() };
         let ends = container.links.iter().chain([&bare]);
-        Some(NetworkFacts {
+        Some(ContainerNetworkInfo {
             netns: self.path.netns(id),
-            endpoints: ends.filter_map(|end| self.endpoint_facts(id, end)).collect(),
+            endpoints: ends.filter_map(|end| self.endpoint_info(id, end)).collect(),
             ports: datapath::chosen_ports(&container),
         })
     }
 
-    fn endpoint_facts(&self, id: &str, end: &LocalLink) -> Option<EndpointFacts> {
+    fn endpoint_info(&self, id: &str, end: &LocalLink) -> Option<EndpointInfo> {
         let network = end.network?;
-        let own = self.own.get(network);
+        let own = self.local_networks.get(network);
         let part = self.parts().as_ref().and_then(|parts| parts.get(&network).cloned());
         let (network_name, nets): (String, Vec<IpNet>) = match (&own, part) {
             (Some(own), _) => (own.spec.name.clone(), own.nets().collect()),
@@ -65,20 +65,20 @@ impl NodeNetwork {
             let net = nets.iter().find(|net| net.contains(&address)).copied();
             (address, net.unwrap_or_else(|| address.into()).prefix_len())
         };
-        Some(EndpointFacts {
+        Some(EndpointInfo {
             network,
             network_name,
             endpoint_id: types::endpoint_id(id, network),
-            mac: mac_text(end.hardware),
+            mac: format_mac(end.hardware),
             v4: end.v4.map(|v4| prefixed(v4.into())),
             v6: end.v6.map(|v6| prefixed(v6.into())),
-            gateway4: own.as_ref().and_then(|own| own.gateway(Family::V4)),
-            gateway6: own.as_ref().and_then(|own| own.gateway(Family::V6)),
+            gateway4: own.as_ref().and_then(|own| own.gateway(IpFamily::V4)),
+            gateway6: own.as_ref().and_then(|own| own.gateway(IpFamily::V6)),
         })
     }
 }
 
-pub(crate) fn mac_text(hardware: [u8; 6]) -> String {
+pub(crate) fn format_mac(hardware: [u8; 6]) -> String {
     match hardware == [0; 6] {
         true => String::new(),
         false => hardware.map(|byte| format!("{byte:02x}")).join(":"),

@@ -4,7 +4,7 @@
 //! local one is still reachable by its ID.
 
 use base::Timestamp;
-use datapath::{AskedBy, LocalContainer, TunnelTo};
+use datapath::{AttachedBy, LocalContainer, TunnelCheckResult};
 use types::{
     ErrorCode, Fault, Labels, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
     PruneFilter, Subnet, has_labels,
@@ -15,7 +15,7 @@ use super::NodeNetwork;
 /// A network as this node knows it.
 #[derive(Clone, Debug)]
 pub enum KnownNetwork {
-    Own(LocalNetwork),
+    Local(LocalNetwork),
     /// A cluster network that this node is on.
     Cluster(NetworkPart),
 }
@@ -45,7 +45,7 @@ pub struct NetworkView {
     pub mtu: u32,
     /// Containers of this node; only when one network is asked for, as are tunnels.
     pub containers: Vec<NetworkContainer>,
-    pub tunnels: Vec<TunnelTo>,
+    pub tunnels: Vec<TunnelCheckResult>,
 }
 
 /// One container of this node on one network.
@@ -53,7 +53,7 @@ pub struct NetworkView {
 pub struct NetworkContainer {
     pub id: String,
     pub name: String,
-    pub hardware: String,
+    pub mac: String,
     /// With prefix lengths.
     pub addresses: Vec<String>,
     /// It was connected by a user, not by its service.
@@ -63,59 +63,59 @@ pub struct NetworkContainer {
 impl KnownNetwork {
     pub fn id(&self) -> NetworkId {
         match self {
-            Self::Own(network) => network.id,
+            Self::Local(network) => network.id,
             Self::Cluster(part) => part.id,
         }
     }
 
     pub fn name(&self) -> &str {
         match self {
-            Self::Own(network) => &network.spec.name,
+            Self::Local(network) => &network.spec.name,
             Self::Cluster(part) => &part.name,
         }
     }
 
     const fn scope(&self) -> &'static str {
         match self {
-            Self::Own(network) if !network.swarm => "local",
-            Self::Own(_) | Self::Cluster(_) => "swarm",
+            Self::Local(network) if !network.swarm => "local",
+            Self::Local(_) | Self::Cluster(_) => "swarm",
         }
     }
 
     fn labels(&self) -> Labels {
         match self {
-            Self::Own(network) => network.spec.labels.clone(),
+            Self::Local(network) => network.spec.labels.clone(),
             Self::Cluster(_) => Labels::new(),
         }
     }
 
     const fn driver(&self) -> NetworkDriver {
         match self {
-            Self::Own(network) => network.spec.driver,
+            Self::Local(network) => network.spec.driver,
             Self::Cluster(part) => part.driver,
         }
     }
 }
 
 impl NodeNetwork {
-    fn known(&self) -> Vec<KnownNetwork> {
-        let own = self.own.all().into_iter().map(KnownNetwork::Own);
+    fn known_networks(&self) -> Vec<KnownNetwork> {
+        let own = self.local_networks.all().into_iter().map(KnownNetwork::Local);
         own.chain(self.path.overlays().into_iter().map(KnownNetwork::Cluster)).collect()
     }
 
     /// Finds a network by ID, name or ID prefix.
     pub fn find(&self, text: &str) -> Result<KnownNetwork, Fault> {
         // Every start and stop asks by id, and the list of overlays waits for the data path.
-        match text.parse().ok().and_then(|id| self.own.get(id)) {
-            Some(own) => Ok(KnownNetwork::Own(own)),
-            None => pick(self.known(), text),
+        match text.parse().ok().and_then(|id| self.local_networks.get(id)) {
+            Some(own) => Ok(KnownNetwork::Local(own)),
+            None => pick(self.known_networks(), text),
         }
     }
 
     pub fn list(&self, filter: &NetworkFilter) -> Vec<NetworkView> {
         let containers = self.path.containers();
         let listed = |known: &KnownNetwork| is_listed(known, filter, is_used(known, &containers));
-        let known = self.known().into_iter().filter(listed);
+        let known = self.known_networks().into_iter().filter(listed);
         known.map(|known| view(&known, &containers)).collect()
     }
 
@@ -137,7 +137,7 @@ impl NodeNetwork {
 
     pub async fn remove(&self, text: &str) -> Result<(), Fault> {
         match self.find(text)? {
-            KnownNetwork::Own(network) if !network.swarm => self.remove_own(&network).await,
+            KnownNetwork::Local(network) if !network.swarm => self.remove_local(&network).await,
             known => {
                 let message = format!("network {} is the cluster's", known.name());
                 Err(Fault::new(ErrorCode::NotAManager, message).hint("ask a manager"))
@@ -149,8 +149,10 @@ impl NodeNetwork {
     /// go.
     pub async fn prune(&self, filter: &PruneFilter) -> Result<Vec<String>, Fault> {
         let mut names = Vec::new();
-        for network in self.own.recorded().iter().filter(|network| is_pruned(network, filter)) {
-            match self.remove_own(network).await {
+        for network in
+            self.local_networks.recorded().iter().filter(|network| is_pruned(network, filter))
+        {
+            match self.remove_local(network).await {
                 Ok(()) => names.push(network.spec.name.clone()),
                 Err(fault) if fault.code == ErrorCode::Conflict => {}
                 Err(fault) => return Err(fault),
@@ -170,7 +172,7 @@ impl NodeNetwork {
         }
         let mut found = all.iter().filter(|(id, _)| !text.is_empty() && id.starts_with(text));
         match (found.next(), found.next()) {
-            (Some(one), None) => Ok(one.clone()),
+            (Some(item), None) => Ok(item.clone()),
             (None, _) => {
                 let message = format!("No such container: {text}");
                 Err(Fault::new(ErrorCode::NotFound, message)
@@ -190,16 +192,16 @@ pub(super) fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork,
     let in_cluster = |known: &KnownNetwork| known.scope() == "swarm";
     let found = known
         .iter()
-        .find(|one| by_id(one))
-        .or_else(|| known.iter().find(|one| by_name(one) && in_cluster(one)))
-        .or_else(|| known.iter().find(|one| by_name(one)));
+        .find(|item| by_id(item))
+        .or_else(|| known.iter().find(|item| by_name(item) && in_cluster(item)))
+        .or_else(|| known.iter().find(|item| by_name(item)));
     if let Some(found) = found {
         return Ok(found.clone());
     }
-    let starts = |one: &&KnownNetwork| !text.is_empty() && one.id().to_string().starts_with(text);
+    let starts = |item: &&KnownNetwork| !text.is_empty() && item.id().to_string().starts_with(text);
     let mut found = known.iter().filter(starts);
     match (found.next(), found.count()) {
-        (Some(one), 0) => Ok(one.clone()),
+        (Some(item), 0) => Ok(item.clone()),
         (None, _) => Err(Fault::new(ErrorCode::NotFound, format!("network {text} not found"))),
         (Some(_), more) => {
             let message = format!("network {text} is ambiguous ({} matches found)", more + 1);
@@ -235,12 +237,14 @@ fn is_pruned(network: &LocalNetwork, filter: &PruneFilter) -> bool {
     !network.id.is_predefined()
         && !network.swarm
         && !network.spec.config_only
-        && filter.takes(&network.spec.labels, network.created)
+        && filter.matches(&network.spec.labels, network.created)
 }
 
 fn view(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> NetworkView {
     let (network, vni, mtu) = match known {
-        KnownNetwork::Own(network) => (network.clone(), 0, network.spec.mtu().unwrap_or_default()),
+        KnownNetwork::Local(network) => {
+            (network.clone(), 0, network.spec.mtu().unwrap_or_default())
+        }
         KnownNetwork::Cluster(part) => (as_network(part), part.vni, part.mtu),
     };
     let in_use = is_used(known, containers);
@@ -270,7 +274,7 @@ fn on_network(
     containers: &[(String, LocalContainer)],
 ) -> Vec<NetworkContainer> {
     let nets: Vec<ipnet::IpNet> = match known {
-        KnownNetwork::Own(network) => network.nets().collect(),
+        KnownNetwork::Local(network) => network.nets().collect(),
         KnownNetwork::Cluster(part) => part.subnets.iter().map(|(net, _)| *net).collect(),
     };
     let prefixed = |address: std::net::IpAddr| {
@@ -285,9 +289,9 @@ fn on_network(
             all.push(NetworkContainer {
                 id: id.clone(),
                 name: container.names.first().unwrap_or(id).clone(),
-                hardware: crate::facts::mac_text(end.hardware),
+                mac: crate::inspect::format_mac(end.hardware),
                 addresses: own.map(prefixed).collect(),
-                connected: end.asked_by != AskedBy::Service,
+                connected: end.asked_by != AttachedBy::Service,
             });
         }
     }
@@ -298,15 +302,15 @@ fn on_network(
 mod tests {
     use super::*;
 
-    fn own(number: u128, name: &str) -> KnownNetwork {
+    fn local(number: u128, name: &str) -> KnownNetwork {
         let mut network = LocalNetwork::predefined_bridge();
         network.id = NetworkId(base::Id::from_u128(number << 64).unwrap());
         network.spec.name = name.into();
-        KnownNetwork::Own(network)
+        KnownNetwork::Local(network)
     }
 
     fn cluster(number: u128, name: &str) -> KnownNetwork {
-        let KnownNetwork::Own(network) = own(number, name) else { unreachable!() };
+        let KnownNetwork::Local(network) = local(number, name) else { unreachable!() };
         KnownNetwork::Cluster(NetworkPart {
             id: network.id,
             name: name.into(),
@@ -323,21 +327,21 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_the_cluster_means_the_clusters_and_the_other_has_its_id() {
-        let all = || vec![own(1, "lan"), own(2, "back"), cluster(3, "Back")];
+    fn a_cluster_network_shadows_a_local_one_with_the_same_name() {
+        let all = || vec![local(1, "lan"), local(2, "back"), cluster(3, "Back")];
         let found = |text: &str| pick(all(), text).map(|known| known.scope());
         assert_eq!(found("lan").unwrap(), "local");
         assert_eq!(found("back").unwrap(), "swarm");
-        assert_eq!(found(&own(2, "").id().to_string()).unwrap(), "local");
+        assert_eq!(found(&local(2, "").id().to_string()).unwrap(), "local");
         assert_eq!(found("x").unwrap_err().code, ErrorCode::NotFound);
         assert_eq!(found("0").unwrap_err().message, "network 0 is ambiguous (3 matches found)");
         assert_eq!(found("").unwrap_err().code, ErrorCode::NotFound);
     }
 
     #[test]
-    fn lists_are_filtered_as_the_clusters_are() {
-        let mut bridge = own(1, "lan");
-        if let KnownNetwork::Own(network) = &mut bridge {
+    fn local_lists_use_the_same_filters_as_cluster_lists() {
+        let mut bridge = local(1, "lan");
+        if let KnownNetwork::Local(network) = &mut bridge {
             network.spec.labels.insert("team".into(), "a".into());
         }
         let base = NetworkFilter::default();

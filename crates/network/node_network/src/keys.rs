@@ -23,7 +23,7 @@ pub(crate) type Keys = BTreeMap<u32, TunnelKey>;
 pub(crate) enum DesiredKeys {
     /// The managers have not been heard yet, so it keeps the keys that it has.
     #[default]
-    Untold,
+    Unknown,
     /// The node is in no cluster.
     None,
     /// This generation's key, and the previous one until it is dropped.
@@ -45,13 +45,14 @@ impl NetworkKeys {
     }
 
     /// Creates and removes keys until the desired ones exist, and returns them.
-    pub(crate) fn settle(&self, wanted: DesiredKeys, droppable: &BTreeSet<u32>) -> Result<Keys> {
+    pub(crate) fn sync(&self, wanted: DesiredKeys, droppable: &BTreeSet<u32>) -> Result<Keys> {
         let generations = self.generations()?;
         let (keep, make) = match wanted {
-            DesiredKeys::Untold => (generations.clone(), None),
+            DesiredKeys::Unknown => (generations.clone(), None),
             DesiredKeys::None => (BTreeSet::new(), None),
             DesiredKeys::Generation(now) => {
-                let stays = |one: &u32| *one == now || one + 1 == now && !droppable.contains(one);
+                let stays =
+                    |item: &u32| *item == now || item + 1 == now && !droppable.contains(item);
                 (generations.iter().copied().filter(stays).collect(), Some(now))
             }
         };
@@ -72,7 +73,7 @@ impl NetworkKeys {
         if let Some(generation) = make
             && !keys.contains_key(&generation)
         {
-            keys.insert(generation, self.make(generation)?);
+            keys.insert(generation, self.generate(generation)?);
         }
         Ok(keys)
     }
@@ -103,8 +104,8 @@ impl NetworkKeys {
         Ok(public_of(&key, path))
     }
 
-    fn make(&self, generation: u32) -> Result<TunnelKey> {
-        pki::private_dir(&self.0)?;
+    fn generate(&self, generation: u32) -> Result<TunnelKey> {
+        pki::create_private_dir(&self.0)?;
         let (key, path) = (PrivateKey::generate()?, self.file(generation));
         let mut text = key.to_text();
         text.push('\n');
@@ -133,50 +134,53 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_made_once_and_kept() {
+    fn a_key_is_generated_once_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let keys = NetworkKeys::new(dir.path().join("keys"));
-        assert_eq!(keys.settle(DesiredKeys::Untold, &none()).unwrap(), Keys::new());
-        let made = keys.settle(DesiredKeys::Generation(1), &none()).unwrap();
-        assert_eq!(made.keys().copied().collect::<Vec<_>>(), [1]);
-        assert_eq!(keys.settle(DesiredKeys::Untold, &none()).unwrap(), made);
-        assert_eq!(keys.settle(DesiredKeys::Generation(1), &BTreeSet::from([1])).unwrap(), made);
-        let meta = fs::metadata(&made[&1].private).unwrap();
+        assert_eq!(keys.sync(DesiredKeys::Unknown, &none()).unwrap(), Keys::new());
+        let created = keys.sync(DesiredKeys::Generation(1), &none()).unwrap();
+        assert_eq!(created.keys().copied().collect::<Vec<_>>(), [1]);
+        assert_eq!(keys.sync(DesiredKeys::Unknown, &none()).unwrap(), created);
+        assert_eq!(keys.sync(DesiredKeys::Generation(1), &BTreeSet::from([1])).unwrap(), created);
+        let meta = fs::metadata(&created[&1].private).unwrap();
         assert_eq!(meta.permissions().mode() & 0o7777, 0o600);
-        let dir = fs::metadata(made[&1].private.parent().unwrap()).unwrap();
+        let dir = fs::metadata(created[&1].private.parent().unwrap()).unwrap();
         assert_eq!(dir.permissions().mode() & 0o777, 0o700);
-        let text = fs::read_to_string(&made[&1].private).unwrap();
-        assert_eq!(PrivateKey::from_text(&text).unwrap().public().as_bytes(), &made[&1].public.0);
+        let text = fs::read_to_string(&created[&1].private).unwrap();
+        assert_eq!(
+            PrivateKey::from_text(&text).unwrap().public().as_bytes(),
+            &created[&1].public.0
+        );
     }
 
     #[test]
     fn two_generations_are_kept_until_the_older_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let keys = NetworkKeys::new(dir.path().to_owned());
-        let first = keys.settle(DesiredKeys::Generation(1), &none()).unwrap();
-        let both = keys.settle(DesiredKeys::Generation(2), &none()).unwrap();
+        let first = keys.sync(DesiredKeys::Generation(1), &none()).unwrap();
+        let both = keys.sync(DesiredKeys::Generation(2), &none()).unwrap();
         assert_eq!((both.len(), &both[&1]), (2, &first[&1]));
         assert_ne!(both[&2].public, first[&1].public);
-        let second = keys.settle(DesiredKeys::Generation(2), &BTreeSet::from([1])).unwrap();
+        let second = keys.sync(DesiredKeys::Generation(2), &BTreeSet::from([1])).unwrap();
         assert_eq!(second, Keys::from([(2, both[&2].clone())]));
         assert!(!keys.file(1).exists());
         // One that was away for longer: the one before the last would have the newest one's port.
-        let later = keys.settle(DesiredKeys::Generation(4), &none()).unwrap();
+        let later = keys.sync(DesiredKeys::Generation(4), &none()).unwrap();
         assert_eq!(later.keys().copied().collect::<Vec<_>>(), [4]);
-        assert_eq!(keys.settle(DesiredKeys::None, &none()).unwrap(), Keys::new());
+        assert_eq!(keys.sync(DesiredKeys::None, &none()).unwrap(), Keys::new());
         assert_eq!(keys.generations().unwrap(), none());
     }
 
     #[test]
-    fn a_damaged_key_is_made_anew() {
+    fn a_damaged_key_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let keys = NetworkKeys::new(dir.path().to_owned());
-        let made = keys.settle(DesiredKeys::Generation(1), &none()).unwrap();
-        fs::write(&made[&1].private, "torn").unwrap();
-        let again = keys.settle(DesiredKeys::Generation(1), &none()).unwrap();
-        assert_ne!(again[&1].public, made[&1].public);
-        assert_eq!(keys.settle(DesiredKeys::Untold, &none()).unwrap(), again);
+        let created = keys.sync(DesiredKeys::Generation(1), &none()).unwrap();
+        fs::write(&created[&1].private, "torn").unwrap();
+        let again = keys.sync(DesiredKeys::Generation(1), &none()).unwrap();
+        assert_ne!(again[&1].public, created[&1].public);
+        assert_eq!(keys.sync(DesiredKeys::Unknown, &none()).unwrap(), again);
         fs::write(dir.path().join("network-key-x"), "other").unwrap();
-        assert_eq!(keys.settle(DesiredKeys::Untold, &none()).unwrap(), again);
+        assert_eq!(keys.sync(DesiredKeys::Unknown, &none()).unwrap(), again);
     }
 }

@@ -5,17 +5,17 @@
 //! reports. A name resolves only once the data path leads to its address, and stops resolving
 //! before its task is removed. A container starts only after its resolver is running.
 
-mod api;
 mod attach;
 mod connect;
+mod dns;
 mod encryption;
 mod endpoint;
-mod facts;
-mod guests;
+mod external_endpoints;
 mod hosts;
+mod inspect;
+mod inventory;
 mod keys;
-mod names;
-mod own;
+mod local_networks;
 mod standalone;
 mod suspicion;
 
@@ -30,27 +30,27 @@ use agent::PathLinks;
 use anyhow::{Context, Result};
 use base::chain;
 use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
-use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
-use netd::Forward;
+use netd::Forwarding;
 use tokio::sync::{oneshot, watch};
 use types::{
-    Condition, ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate,
-    NetworkPart, PortBinding, PortProtocol,
+    ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart,
+    NodeCondition, PortBinding, PortProtocol,
 };
 
-pub use api::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
 pub use attach::{NetworkAttacher, NetworkManagers};
-pub use connect::Wishes;
-pub use datapath::{PortRequest, TunnelTo};
-pub use endpoint::{Endpoint, Target};
-pub use facts::{EndpointFacts, NetworkFacts};
-pub use own::name_taken;
+pub use connect::ConnectSettings;
+pub use datapath::{PortRequest, TunnelCheckResult};
+pub use endpoint::{EndpointConfig, TargetNetwork};
+pub use inspect::{ContainerNetworkInfo, EndpointInfo};
+pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
+pub use local_networks::name_taken;
 pub use standalone::StandaloneNetwork;
 
-use encryption::Encryption;
+use encryption::EncryptionKeys;
 use keys::NetworkKeys;
-use own::OwnNetworks;
+use local_networks::LocalNetworks;
 
 /// How often ports that another process holds are retried.
 const RESERVE_PERIOD: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// The settings for opening a node's network.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct NodeNetworkOptions {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     /// The directory of the keys for encrypted networks.
@@ -73,7 +73,7 @@ pub struct Options {
 }
 
 /// An event from the data path or netd, or the shutdown.
-enum Cause {
+enum Wakeup {
     Shutdown,
     Resolvers,
     Reservations,
@@ -84,7 +84,7 @@ enum Cause {
 #[derive(Clone)]
 pub struct NodeNetwork {
     path: DataPath,
-    names: netd::Client,
+    netd: netd::NetdClient,
     /// Networks of the cluster that this node takes part in; `None` before the managers have been
     /// heard.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
@@ -92,31 +92,31 @@ pub struct NodeNetwork {
     served: Arc<Mutex<BTreeMap<String, bool>>>,
     /// Where this node's data path ends; `None` before it is in a cluster.
     address: watch::Sender<Option<IpAddr>>,
-    own: OwnNetworks,
-    encryption: Encryption,
+    local_networks: LocalNetworks,
+    encryption: EncryptionKeys,
     /// The names on local networks that were last sent to netd.
-    told: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
+    local_dns: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
     /// Results of the containers' last attempts to be on their networks.
-    attempts: connect::Attempts,
+    attach_results: connect::AttachResults,
     /// `true` while the node is in contact with a manager.
     contact: watch::Sender<bool>,
     /// The index of the last update.
     index: Arc<AtomicU64>,
     /// This node's external endpoints, as the managers report them.
-    guests: watch::Sender<guests::ToldGuests>,
+    external_endpoints: watch::Sender<external_endpoints::KnownExternalEndpoints>,
     /// One reservation of ports at a time, so that an earlier set never follows a later one.
     reserving: Arc<tokio::sync::Mutex<()>>,
     /// Serializes changes to the data path and netd.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    change_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl NodeNetwork {
     /// Adopts what an earlier daemon left. Fails if the kernel lacks something that every container
     /// needs, or if netd does not start.
-    pub async fn open(options: Options) -> Result<Self> {
+    pub async fn open(options: NodeNetworkOptions) -> Result<Self> {
         // Side by side with what needs it.
-        let lacking = tokio::task::spawn_blocking(datapath::lacking);
-        let path = DataPath::open(datapath::NetworkOptions {
+        let lacking = tokio::task::spawn_blocking(datapath::missing_features);
+        let path = DataPath::open(datapath::DataPathOptions {
             run_dir: options.run_dir.clone(),
             instance_id: options.instance,
             subnet: None,
@@ -129,28 +129,28 @@ impl NodeNetwork {
             tracing::error!(part, "this kernel lacks what the network needs");
         }
         let path = path.context("network")?;
-        let resolver = netd::Options::new(options.run_dir, build(&options.build)?);
-        let names = netd::Client::connect_or_start(resolver).await.context("names")?;
+        let resolver = netd::NetdOptions::new(options.run_dir, build(&options.build)?);
+        let netd = netd::NetdClient::connect_or_start(resolver).await.context("names")?;
         let db = agent::NetworkDb::open(&options.data_dir.join("networks.db"))?;
         let this = Self {
             path,
-            names,
+            netd,
             parts: Arc::default(),
             served: Arc::default(),
             address: watch::Sender::new(None),
-            own: OwnNetworks::open(db)?,
-            encryption: Encryption::new(NetworkKeys::new(options.keys_dir)),
-            told: Arc::default(),
-            attempts: connect::Attempts::default(),
+            local_networks: LocalNetworks::open(db)?,
+            encryption: EncryptionKeys::new(NetworkKeys::new(options.keys_dir)),
+            local_dns: Arc::default(),
+            attach_results: connect::AttachResults::default(),
             contact: watch::Sender::new(true),
             index: Arc::default(),
-            guests: watch::Sender::default(),
+            external_endpoints: watch::Sender::default(),
             reserving: Arc::default(),
-            turn: Arc::default(),
+            change_lock: Arc::default(),
         };
-        this.recall_own().await.context("the node's own networks")?;
-        this.tell_names().await;
-        this.settle_keys().await.context("keys of encrypted networks")?;
+        this.restore_local().await.context("the node's own networks")?;
+        this.sync_dns().await;
+        this.sync_keys().await.context("keys of encrypted networks")?;
         Ok(this)
     }
 
@@ -187,66 +187,68 @@ impl NodeNetwork {
 
     /// Removes every trace of the node's networking, once no container needs it.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
-        if let Err(error) = self.names.stop().await {
+        if let Err(error) = self.netd.stop().await {
             tracing::warn!(error = %chain(&error), "netd goes on");
         }
         self.path.remove_all().await
     }
 
     /// Passes resolver ports and port reservations between the data path and netd until shutdown.
-    pub async fn keep(
+    pub async fn run(
         self,
-        conditions: watch::Sender<Vec<Condition>>,
+        conditions: watch::Sender<Vec<NodeCondition>>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let (mut ports, mut wanted) = (self.names.ports(), self.path.reservations());
-        let mut trouble = self.path.conditions();
+        let (mut ports, mut wanted) = (self.netd.ports(), self.path.reservations());
+        let mut problem = self.path.conditions();
         // Whether containers of an earlier daemon are led to this very netd is not known yet.
         let (mut missing, mut epoch) = (false, None);
         ports.mark_changed();
         wanted.mark_changed();
-        trouble.mark_changed();
+        problem.mark_changed();
         loop {
             let cause = tokio::select! {
                 biased;
-                _ = shutdown.wait_for(|stop| *stop) => Cause::Shutdown,
-                Ok(()) = ports.changed() => Cause::Resolvers,
-                Ok(()) = wanted.changed() => Cause::Reservations,
-                Ok(()) = trouble.changed() => Cause::Conditions,
-                () = tokio::time::sleep(RESERVE_PERIOD), if missing => Cause::Reservations,
+                _ = shutdown.wait_for(|stop| *stop) => Wakeup::Shutdown,
+                Ok(()) = ports.changed() => Wakeup::Resolvers,
+                Ok(()) = wanted.changed() => Wakeup::Reservations,
+                Ok(()) = problem.changed() => Wakeup::Conditions,
+                () = tokio::time::sleep(RESERVE_PERIOD), if missing => Wakeup::Reservations,
             };
             match cause {
-                Cause::Shutdown => return,
-                Cause::Resolvers => {
+                Wakeup::Shutdown => return,
+                Wakeup::Resolvers => {
                     let now = ports.borrow_and_update().clone();
                     if epoch != Some(now.epoch) {
-                        match self.lead_to(&now).await {
+                        match self.redirect_resolvers(&now).await {
                             true => epoch = Some(now.epoch),
                             false => ports.mark_changed(),
                         }
                     }
                 }
-                Cause::Reservations => {
+                Wakeup::Reservations => {
                     wanted.mark_unchanged();
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
-                Cause::Conditions => {
-                    let found = trouble.borrow_and_update().clone();
-                    conditions.send_if_modified(|known| set_conditions(known, OF_NETWORK, found));
+                Wakeup::Conditions => {
+                    let found = problem.borrow_and_update().clone();
+                    conditions.send_if_modified(|known| {
+                        set_conditions(known, DATA_PATH_CONDITIONS, found)
+                    });
                 }
             }
         }
     }
 
     /// Redirects every container to its new resolver port, after netd has been replaced.
-    async fn lead_to(&self, ports: &netd::Ports) -> bool {
+    async fn redirect_resolvers(&self, ports: &netd::ResolverPorts) -> bool {
         for (id, port) in &ports.by_container {
             if let Err(error) = self.path.set_resolver(id, *port).await {
                 // Gone meanwhile, or the data path is mended by its own loop.
                 tracing::warn!(container.id = id, error = %chain(&error), "resolver not led to");
             }
         }
-        match self.names.settled(ports.epoch).await {
+        match self.netd.settled(ports.epoch).await {
             Ok(()) => true,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "netd was not told");
@@ -261,11 +263,15 @@ impl NodeNetwork {
         let _reserving = self.reserving.lock().await;
         let all = self.path.reservations().borrow().clone();
         // A port on both loopback addresses: the forwarder's socket holds it on ::1.
-        let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) = all.iter().partition(|one| {
-            one.address == Some(Ipv6Addr::LOCALHOST.into())
-                && all.contains(&PortBinding { address: Some(Ipv4Addr::LOCALHOST.into()), ..**one })
-        });
-        let missing = match self.names.reserve(&wanted).await {
+        let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) =
+            all.iter().partition(|item| {
+                item.address == Some(Ipv6Addr::LOCALHOST.into())
+                    && all.contains(&PortBinding {
+                        address: Some(Ipv4Addr::LOCALHOST.into()),
+                        ..**item
+                    })
+            });
+        let missing = match self.netd.reserve(&wanted).await {
             Ok(missing) => missing,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "ports are not reserved");
@@ -282,7 +288,7 @@ impl NodeNetwork {
             .filter(|binding| binding.protocol != PortProtocol::Sctp)
             .map(|binding| (binding.protocol, binding.port))
             .collect();
-        if let Err(error) = self.names.forward_loopback6(&loopback).await {
+        if let Err(error) = self.netd.forward_loopback6(&loopback).await {
             tracing::warn!(error = %chain(&error), "published ports do not answer on ::1");
         }
         if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
@@ -293,11 +299,11 @@ impl NodeNetwork {
     }
 
     /// Returns `true` if the container is only on internal networks and publishes no ports.
-    fn without_a_way_out(&self, container: &LocalContainer) -> bool {
+    fn is_isolated(&self, container: &LocalContainer) -> bool {
         let parts = self.parts();
         let is_internal = |end: &LocalLink| {
             let Some(id) = end.network else { return true };
-            match (self.own.get(id), parts.as_ref()) {
+            match (self.local_networks.get(id), parts.as_ref()) {
                 (Some(own), _) => own.spec.internal,
                 (None, Some(parts)) => parts.get(&id).is_some_and(|part| part.internal),
                 // Not heard yet since the daemon's start: as it was before.
@@ -315,7 +321,7 @@ impl NodeNetwork {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn learn_parts(&self, update: &NetworkMapUpdate) {
+    fn update_cluster_networks(&self, update: &NetworkMapUpdate) {
         let mut known = self.parts();
         if update.full {
             *known = Some(BTreeMap::new());
@@ -329,10 +335,10 @@ impl NodeNetwork {
     }
 
     /// Returns the container's networks that the cluster defines, but each node creates locally.
-    fn of_nodes(&self, networks: &[NetworkId]) -> Vec<NetworkPart> {
+    fn node_scoped(&self, networks: &[NetworkId]) -> Vec<NetworkPart> {
         let parts = self.parts();
         let all = networks.iter().filter_map(|id| parts.as_ref()?.get(id));
-        all.filter(|part| part.driver.is_of_nodes()).cloned().collect()
+        all.filter(|part| part.driver.is_per_node()).cloned().collect()
     }
 
     /// Creates the local networks that the container needs.
@@ -340,8 +346,8 @@ impl NodeNetwork {
         if networks.contains(&NetworkId::BRIDGE) {
             self.ensure_bridge().await?;
         }
-        for part in self.of_nodes(&networks) {
-            self.ensure_of_cluster(&part).await?;
+        for part in self.node_scoped(&networks) {
+            self.ensure_node_scoped(&part).await?;
         }
         Ok(())
     }
@@ -352,60 +358,61 @@ impl NodeNetwork {
         let served = self.served.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (id, is_closed) in served {
             let container = self.path.container(&id);
-            if container.is_some_and(|one| self.without_a_way_out(&one) != is_closed)
-                && let Err(error) = self.serve_again(&id).await
+            if container.is_some_and(|item| self.is_isolated(&item) != is_closed)
+                && let Err(error) = self.update_resolver(&id).await
             {
                 tracing::warn!(container.id = id, error = %chain(&error), "names not as wanted");
             }
         }
     }
 
-    async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<ContainerSetup, RuntimeError> {
-        let networks = wanted.attachments.iter().map(|one| one.network).collect();
+    async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
+        let networks = wanted.attachments.iter().map(|item| item.network).collect();
         self.ensure_local(networks).await.map_err(|fault| RuntimeError::Failed {
             step: "make the node's part of a network",
             problem: fault.message,
         })?;
         // Names are served while links are laid.
-        let (begun, container) = oneshot::channel();
+        let (started, container) = oneshot::channel();
         let served = async {
             let alone = [NetworkId::HOST, NetworkId::NONE];
-            if wanted.attachments.iter().any(|one| alone.contains(&one.network)) {
+            if wanted.attachments.iter().any(|item| alone.contains(&item.network)) {
                 return Ok(None);
             }
             let (container, host) = tokio::join!(container, host_resolvers());
             // Without one the attachment has failed.
             let Ok(container) = container else { return Ok(None) };
-            let port = self.serve(&wanted.id, &container, &host).await?;
+            let port = self.start_resolver(&wanted.id, &container, &host).await?;
             Ok::<_, RuntimeError>(Some((port, netd::resolv_conf(&host, &wanted.dns))))
         };
-        let (attached, served) = tokio::join!(self.path.attach_telling(wanted, begun), served);
+        let (attached, served) =
+            tokio::join!(self.path.attach_with_progress(wanted, started), served);
         let mut attached = attached?;
         if let Some((port, text)) = served? {
             self.path.set_resolver(&wanted.id, port).await?;
             attached.resolv_conf = Some(text);
         }
-        self.tell_names_of(&wanted.id).await;
+        self.sync_dns_for(&wanted.id).await;
         Ok(attached)
     }
 
     /// Reconfigures the resolver of a container whose networks have changed.
-    async fn serve_again(&self, id: &str) -> Result<(), RuntimeError> {
+    async fn update_resolver(&self, id: &str) -> Result<(), RuntimeError> {
         let Some(container) = self.path.container(id) else {
             return Err(RuntimeError::NoContainer { id: id.to_owned() });
         };
-        let port = self.serve(id, &container, &host_resolvers().await).await?;
+        let port = self.start_resolver(id, &container, &host_resolvers().await).await?;
         self.path.set_resolver(id, port).await
     }
 
-    async fn stop_serving(&self, id: &str) -> Result<(), RuntimeError> {
-        let released = self.names.release(id).await;
+    async fn stop_resolver(&self, id: &str) -> Result<(), RuntimeError> {
+        let released = self.netd.release(id).await;
         self.served.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
         released.map_err(|error| failed("stop serving names", &error))
     }
 
     /// Starts the container's resolver, and returns its port.
-    async fn serve(
+    async fn start_resolver(
         &self,
         id: &str,
         container: &LocalContainer,
@@ -416,16 +423,16 @@ impl NodeNetwork {
             search: container.search.clone(),
             options: container.dns_options.clone(),
         };
-        let is_closed = self.without_a_way_out(container);
+        let is_closed = self.is_isolated(container);
         let forward = match is_closed {
-            true => Forward::None,
-            false => Forward::choose(host, &dns),
+            true => Forwarding::None,
+            false => Forwarding::choose(host, &dns),
         };
-        let served = netd::Container {
+        let served = netd::DnsClient {
             id: id.to_owned(),
             netns: self.path.netns(id),
             networks: networks_of(container).collect(),
-            search: if is_closed { Vec::new() } else { netd::searched(host, &dns) },
+            search: if is_closed { Vec::new() } else { netd::search_domains(host, &dns) },
             forward,
             links: container
                 .links
@@ -433,7 +440,7 @@ impl NodeNetwork {
                 .flat_map(|end| end.options.peer_aliases.clone())
                 .collect(),
         };
-        let port = self.names.serve(served).await.map_err(|error| failed("serve names", &error))?;
+        let port = self.netd.serve(served).await.map_err(|error| failed("serve names", &error))?;
         self.served.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), is_closed);
         Ok(port)
     }
@@ -449,50 +456,50 @@ fn networks_of(container: &LocalContainer) -> impl Iterator<Item = NetworkId> {
     container.links.iter().filter_map(|end| end.network)
 }
 
-impl Network for NodeNetwork {
+impl NodeNetworking for NodeNetwork {
     async fn update(&self, mut update: NetworkMapUpdate) -> Result<(), RuntimeError> {
         // Guests on networks that each node makes for itself: neither routes nor names follow.
         let bare = update.endpoints.extract_if(.., |part| part.v4.is_none() && part.v6.is_none());
         let bare: Vec<_> = bare.collect();
-        self.learn_parts(&update);
-        let _turn = self.turn.lock().await;
+        self.update_cluster_networks(&update);
+        let _turn = self.change_lock.lock().await;
         self.index.store(update.index, Ordering::Relaxed);
         if self.encryption.learn(&update)
-            && let Err(error) = self.settle_keys().await
+            && let Err(error) = self.sync_keys().await
         {
             tracing::warn!(error = format!("{error:#}"), "keys of encrypted networks");
             self.encryption.try_again();
         }
         // Nobody is sent to one that leaves while the data path is still at work, or in trouble.
-        let told = match names::departures(&update) {
-            Some(departures) => self.names.update(&departures).await,
+        let reported = match dns::removed_endpoints(&update) {
+            Some(departures) => self.netd.update(&departures).await,
             None => Ok(()),
         };
         self.path.update(update.clone()).await?;
-        self.encryption.carried_out();
-        let told = match told {
-            Ok(()) => self.names.update(&names::of_overlays(&update)).await,
+        self.encryption.mark_applied();
+        let reported = match reported {
+            Ok(()) => self.netd.update(&dns::of_overlays(&update)).await,
             failed => failed,
         };
-        told.map_err(|error| failed("change names", &error))?;
+        reported.map_err(|error| failed("change names", &error))?;
         if update.full || !update.networks.is_empty() {
             self.serve_changed().await;
         }
         if update.full || !update.removed_networks.is_empty() {
-            self.release_of_cluster().await;
+            self.release_node_scoped().await;
         }
         update.endpoints.extend(bare);
-        self.guests.send_if_modified(|told| told.learn(&update));
+        self.external_endpoints.send_if_modified(|reported| reported.learn(&update));
         Ok(())
     }
 
-    async fn attach(&self, wanted: &ContainerNetwork) -> Result<ContainerSetup, RuntimeError> {
+    async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let attached = self.try_attach(wanted).await;
-        self.attempts.note(&wanted.id, attached.as_ref().err());
+        self.attach_results.record(&wanted.id, attached.as_ref().err());
         attached
     }
 
-    async fn drain(&self, id: &str, limit: Drain) {
+    async fn drain(&self, id: &str, limit: DrainLimits) {
         self.path.drain(id, limit).await;
     }
 
@@ -500,13 +507,13 @@ impl Network for NodeNetwork {
         if self.standalone(id).is_some() {
             return Ok(());
         }
-        let released = self.stop_serving(id).await;
-        self.attempts.forget(id);
-        let on_own = self.is_on_own(id);
+        let released = self.stop_resolver(id).await;
+        self.attach_results.forget(id);
+        let on_own = self.is_on_local_network(id);
         self.path.detach(id).await?;
         if on_own {
-            self.tell_names().await;
-            self.release_of_cluster().await;
+            self.sync_dns().await;
+            self.release_node_scoped().await;
         }
         released
     }
@@ -515,21 +522,21 @@ impl Network for NodeNetwork {
         self.path.connections(id).await
     }
 
-    async fn examine(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
-        self.path.examine(network).await
+    async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
+        self.path.diagnose(network).await
     }
 
-    async fn observe(&self) -> Result<Vec<String>, RuntimeError> {
-        self.path.observe().await
+    async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
+        self.path.list_attached().await
     }
 }
 
-fn failed(step: &'static str, error: &netd::ClientError) -> RuntimeError {
+fn failed(step: &'static str, error: &netd::NetdError) -> RuntimeError {
     RuntimeError::Failed { step, problem: chain(error).to_string() }
 }
 
 /// The conditions that the data path reports.
-const OF_NETWORK: &[ConditionCode] = &[
+const DATA_PATH_CONDITIONS: &[ConditionCode] = &[
     ConditionCode::PortTaken,
     ConditionCode::FirewallDrops,
     ConditionCode::ConntrackFull,
@@ -539,12 +546,12 @@ const OF_NETWORK: &[ConditionCode] = &[
 /// Replaces the conditions that have these codes with `found`, and returns whether anything
 /// changed.
 pub fn set_conditions(
-    known: &mut Vec<Condition>,
+    known: &mut Vec<NodeCondition>,
     codes: &[ConditionCode],
-    found: Vec<Condition>,
+    found: Vec<NodeCondition>,
 ) -> bool {
-    let mut new: Vec<Condition> =
-        known.iter().filter(|one| !codes.contains(&one.code)).cloned().collect();
+    let mut new: Vec<NodeCondition> =
+        known.iter().filter(|item| !codes.contains(&item.code)).cloned().collect();
     new.extend(found);
     new.sort();
     let changed = *known != new;
@@ -565,12 +572,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_of_others_stay() {
-        let of = |code, message: &str| Condition::new(code, message);
+    fn other_conditions_are_kept() {
+        let of = |code, message: &str| NodeCondition::new(code, message);
         let mut known = vec![of(ConditionCode::DiskFull, "full")];
         let taken = vec![of(ConditionCode::PortTaken, "tcp 80")];
-        assert!(set_conditions(&mut known, OF_NETWORK, taken.clone()));
-        assert!(!set_conditions(&mut known, OF_NETWORK, taken));
+        assert!(set_conditions(&mut known, DATA_PATH_CONDITIONS, taken.clone()));
+        assert!(!set_conditions(&mut known, DATA_PATH_CONDITIONS, taken));
         assert_eq!(known.len(), 2);
         assert!(set_conditions(&mut known, &[ConditionCode::DiskFull], Vec::new()));
         assert_eq!(known[0].code, ConditionCode::PortTaken);

@@ -12,21 +12,21 @@ use clock::SystemClock;
 use interfaces::Clock;
 use types::{
     ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
-    check_local_network_spec, from_config, limits::LOCAL_NETWORKS_MAX,
+    limits::LOCAL_NETWORKS_MAX, merge_config_network, validate_local_network_spec,
 };
 
 use super::NodeNetwork;
 
 /// The node's local networks. Clones share the same state.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnNetworks {
+pub(crate) struct LocalNetworks {
     db: Arc<NetworkDb>,
     all: Arc<Mutex<BTreeMap<NetworkId, LocalNetwork>>>,
     /// Serializes changes.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl OwnNetworks {
+impl LocalNetworks {
     pub(super) fn open(db: NetworkDb) -> Result<Self, agent::DbError> {
         let all = db.load()?.into_iter().map(|network| (network.id, network)).collect();
         Ok(Self { db: Arc::new(db), all: Arc::new(Mutex::new(all)), changing: Arc::default() })
@@ -96,7 +96,7 @@ fn predefined() -> [LocalNetwork; 3] {
 impl NodeNetwork {
     /// Creates a local network. Fails if its name, subnet or link is taken, or if the kernel does
     /// not support it.
-    pub async fn create_own(
+    pub async fn create_local(
         &self,
         mut spec: NetworkSpec,
         id: NetworkId,
@@ -106,9 +106,9 @@ impl NodeNetwork {
             // As docker shows them; the driver is said by who refers to it.
             spec.driver = NetworkDriver::None;
         }
-        check_local_network_spec(&spec)?;
-        let _changing = self.own.changing.lock().await;
-        let known = self.own.all();
+        validate_local_network_spec(&spec)?;
+        let _changing = self.local_networks.changing.lock().await;
+        let known = self.local_networks.all();
         let same = |name: &str| name.eq_ignore_ascii_case(&spec.name);
         let cluster = self.path.overlays();
         if known.iter().any(|other| same(&other.spec.name))
@@ -120,16 +120,16 @@ impl NodeNetwork {
             let message = format!("this node has {LOCAL_NETWORKS_MAX} networks already");
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        self.plan_and_make(spec, id, now, false).await
+        self.plan_and_create(spec, id, now, false).await
     }
 
     /// Creates this node's instance of a network that the cluster defines, but each node creates
     /// locally. Fails if its configuration network is missing here, or if the kernel does not
     /// support it.
-    pub(super) async fn ensure_of_cluster(&self, part: &NetworkPart) -> Result<(), Fault> {
-        let _changing = self.own.changing.lock().await;
-        if let Some(known) = self.own.get(part.id) {
-            return self.path.make_local(known).await;
+    pub(super) async fn ensure_node_scoped(&self, part: &NetworkPart) -> Result<(), Fault> {
+        let _changing = self.local_networks.changing.lock().await;
+        if let Some(known) = self.local_networks.get(part.id) {
+            return self.path.create_local(known).await;
         }
         let spec = NetworkSpec {
             name: part.name.clone(),
@@ -140,18 +140,18 @@ impl NodeNetwork {
             config_from: part.config_from.clone(),
             ..NetworkSpec::default()
         };
-        self.plan_and_make(spec, part.id, SystemClock::new().now(), true).await
+        self.plan_and_create(spec, part.id, SystemClock::new().now(), true).await
     }
 
     /// Removes this node's instances of networks that it has left, unless a container is still on
     /// them. Nothing is removed before the managers have been heard.
-    pub(super) async fn release_of_cluster(&self) {
-        let _changing = self.own.changing.lock().await;
+    pub(super) async fn release_node_scoped(&self) {
+        let _changing = self.local_networks.changing.lock().await;
         let parts = self.parts().as_ref().map(|parts| parts.keys().copied().collect());
         let Some(parts): Option<BTreeSet<NetworkId>> = parts else { return };
         let left = |network: &LocalNetwork| network.swarm && !parts.contains(&network.id);
-        for network in self.own.recorded().into_iter().filter(left) {
-            match self.take_away(&network).await {
+        for network in self.local_networks.recorded().into_iter().filter(left) {
+            match self.delete_local(&network).await {
                 Err(fault) if fault.code != ErrorCode::Conflict => {
                     let (name, error) = (&network.spec.name, &fault.message);
                     tracing::warn!(name, error, "a network is not taken away");
@@ -161,7 +161,7 @@ impl NodeNetwork {
         }
     }
 
-    async fn plan_and_make(
+    async fn plan_and_create(
         &self,
         mut spec: NetworkSpec,
         id: NetworkId,
@@ -169,88 +169,88 @@ impl NodeNetwork {
         swarm: bool,
     ) -> Result<(), Fault> {
         if !spec.config_from.is_empty() {
-            spec = from_config(&spec, &self.own.config(&spec.config_from)?)?;
+            spec = merge_config_network(&spec, &self.local_networks.config(&spec.config_from)?)?;
         }
         let subnets = match spec.config_only {
             true => Vec::new(),
             false => self.path.plan_local(spec.clone()).await?,
         };
-        self.make(LocalNetwork { id, created, spec, subnets, swarm }).await
+        self.create_and_store(LocalNetwork { id, created, spec, subnets, swarm }).await
     }
 
     /// A configuration network has nothing in the kernel.
-    async fn lay(&self, network: &LocalNetwork) -> Result<(), Fault> {
+    async fn create_in_kernel(&self, network: &LocalNetwork) -> Result<(), Fault> {
         match network.spec.config_only {
             true => Ok(()),
-            false => self.path.make_local(network.clone()).await,
+            false => self.path.create_local(network.clone()).await,
         }
     }
 
-    async fn make(&self, network: LocalNetwork) -> Result<(), Fault> {
-        self.lay(&network).await?;
+    async fn create_and_store(&self, network: LocalNetwork) -> Result<(), Fault> {
+        self.create_in_kernel(&network).await?;
         self.announce_routes();
-        if let Err(error) = self.own.db.put(&network) {
+        if let Err(error) = self.local_networks.db.put(&network) {
             // What is not on disk must not be in the kernel.
             self.path.remove_local(network.id).await?;
             return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
         }
-        self.own.lock().insert(network.id, network);
-        self.tell_names().await;
+        self.local_networks.lock().insert(network.id, network);
+        self.sync_dns().await;
         Ok(())
     }
 
     /// Removes a network. Fails if it is in use or predefined.
-    pub async fn remove_own(&self, network: &LocalNetwork) -> Result<(), Fault> {
+    pub async fn remove_local(&self, network: &LocalNetwork) -> Result<(), Fault> {
         let name = &network.spec.name;
         if network.id.is_predefined() {
             let message = format!("{name} is a pre-defined network and cannot be removed");
             return Err(Fault::new(ErrorCode::PermissionDenied, message));
         }
-        let _changing = self.own.changing.lock().await;
+        let _changing = self.local_networks.changing.lock().await;
         if network.spec.config_only
-            && let Some(user) = self.own.user_of(name)
+            && let Some(user) = self.local_networks.user_of(name)
         {
             let message = format!("configuration network \"{name}\" is in use by network {user}");
             return Err(Fault::new(ErrorCode::Conflict, message));
         }
-        self.take_away(network).await
+        self.delete_local(network).await
     }
 
-    async fn take_away(&self, network: &LocalNetwork) -> Result<(), Fault> {
+    async fn delete_local(&self, network: &LocalNetwork) -> Result<(), Fault> {
         self.path.remove_local(network.id).await?;
-        if let Err(error) = self.own.db.remove(network.id) {
+        if let Err(error) = self.local_networks.db.remove(network.id) {
             // It is there again as long as it is listed.
-            self.lay(network).await?;
+            self.create_in_kernel(network).await?;
             return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
         }
-        self.own.lock().remove(&network.id);
+        self.local_networks.lock().remove(&network.id);
         self.announce_routes();
-        self.tell_names().await;
+        self.sync_dns().await;
         Ok(())
     }
 
     /// The default bridge is created when the first container needs it.
     pub(super) async fn ensure_bridge(&self) -> Result<(), Fault> {
-        let _changing = self.own.changing.lock().await;
-        match self.own.get(NetworkId::BRIDGE) {
-            Some(known) => self.path.make_local(known).await,
+        let _changing = self.local_networks.changing.lock().await;
+        match self.local_networks.get(NetworkId::BRIDGE) {
+            Some(known) => self.path.create_local(known).await,
             None => {
                 let mut network = LocalNetwork::predefined_bridge();
                 network.subnets = self.path.plan_local(network.spec.clone()).await?;
-                self.make(network).await
+                self.create_and_store(network).await
             }
         }
     }
 
     /// Recreates the stored networks in the kernel, the default bridge only if a container is on
     /// it.
-    pub(super) async fn recall_own(&self) -> Result<(), interfaces::runtime::RuntimeError> {
+    pub(super) async fn restore_local(&self) -> Result<(), interfaces::runtime::RuntimeError> {
         let containers = self.path.containers();
         let bridged = containers
             .iter()
             .flat_map(|(_, container)| &container.links)
             .any(|end| end.network == Some(NetworkId::BRIDGE));
-        let mut networks = self.own.recorded();
+        let mut networks = self.local_networks.recorded();
         networks.retain(|network| bridged || network.id != NetworkId::BRIDGE);
         networks.retain(|network| !network.spec.config_only);
         self.path.set_local(networks).await
@@ -258,7 +258,7 @@ impl NodeNetwork {
 
     /// Removes the default bridge from the kernel if no container is on it.
     pub async fn release_bridge(&self) {
-        let _changing = self.own.changing.lock().await;
+        let _changing = self.local_networks.changing.lock().await;
         // With a container on it, it stays.
         let _ = self.path.remove_local(NetworkId::BRIDGE).await;
     }

@@ -7,13 +7,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use base::chain;
-use datapath::{AskedBy, LocalContainer, LocalLink, PortRequest, Standalone};
-use interfaces::network::ContainerSetup;
+use datapath::{AttachedBy, LocalContainer, LocalLink, PortRequest, StandaloneNetworking};
+use interfaces::network::NetworkSandbox;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
-use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_servable_name};
+use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
-use crate::facts::mac_text;
-use crate::{Endpoint, NodeNetwork, Target, host_resolvers, networks_of};
+use crate::inspect::format_mac;
+use crate::{EndpointConfig, NodeNetwork, TargetNetwork, host_resolvers, networks_of};
 
 /// The network settings of a standalone container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct StandaloneNetwork {
     pub hostname: String,
     pub domainname: String,
     /// The first is the primary one. Without any, the container has only loopback.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<EndpointConfig>,
     pub ports: Vec<PortRequest>,
     /// Lines for `/etc/hosts`, as `name:address`.
     pub hosts: Vec<String>,
@@ -48,57 +48,57 @@ impl NodeNetwork {
 
     /// Validates the settings and turns them into links. `targets` has the network of each
     /// endpoint.
-    pub fn outline(
+    pub fn plan_standalone(
         &self,
         wanted: &StandaloneNetwork,
-        targets: &[Target],
+        targets: &[TargetNetwork],
     ) -> Result<LocalContainer, Fault> {
-        check_together(&wanted.name, targets, self.standalone(&wanted.id).as_ref())?;
+        check_combination(&wanted.name, targets, self.standalone(&wanted.id).as_ref())?;
         let DnsConfig { nameservers, search, options: dns_options } = wanted.dns.clone();
         let mut words = nameservers.iter().chain(&search).chain(&dns_options);
-        if let Some(word) = words.find(|word| !is_servable_name(word)) {
+        if let Some(word) = words.find(|word| !is_valid_endpoint_name(word)) {
             return Err(Fault::new(ErrorCode::Invalid, format!("invalid DNS setting {word:?}")));
         }
-        let short = format!("{:.12}", types::container_id_of(&wanted.id));
+        let short = format!("{:.12}", types::container_id_for_name(&wanted.id));
         let mut names = vec![wanted.name.clone(), short, wanted.hostname.clone()];
-        names.retain(|name| is_servable_name(name));
+        names.retain(|name| is_valid_endpoint_name(name));
         names.dedup();
-        let mut outline =
+        let mut plan =
             LocalContainer { names, nameservers, search, dns_options, ..LocalContainer::default() };
         for (endpoint, target) in wanted.endpoints.iter().zip(targets) {
             self.check_endpoint(endpoint, Some(target))?;
-            if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 == 1).map(mac_text) {
+            if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 == 1).map(format_mac) {
                 let message = format!(
                     "error setting interface MAC to {mac:?}: cannot assign requested address"
                 );
                 return Err(Fault::new(ErrorCode::Internal, message));
             }
             match target.id {
-                NetworkId::HOST | NetworkId::NONE => outline.linkless = Some(target.id),
-                _ => outline.links.push(endpoint.link(target)),
+                NetworkId::HOST | NetworkId::NONE => plan.linkless = Some(target.id),
+                _ => plan.links.push(endpoint.link(target)),
             }
         }
-        Ok(outline)
+        Ok(plan)
     }
 
     /// Applies a container's plan. Calls for the same container must not overlap.
     pub async fn attach_standalone(
         &self,
         wanted: &StandaloneNetwork,
-        outline: LocalContainer,
-    ) -> Result<ContainerSetup, Fault> {
+        plan: LocalContainer,
+    ) -> Result<NetworkSandbox, Fault> {
         let id = &wanted.id;
         let mut hosts = datapath::extra_hosts(&wanted.hosts, self.path.host_gateway())
             .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
-        self.ensure_local(networks_of(&outline).collect()).await?;
+        self.ensure_local(networks_of(&plan).collect()).await?;
         let before = self.standalone(id);
         let request =
-            Standalone { id: id.clone(), container: outline, ports: wanted.ports.clone() };
+            StandaloneNetworking { id: id.clone(), container: plan, ports: wanted.ports.clone() };
         let (container, host) =
             tokio::join!(self.path.attach_standalone(request), host_resolvers());
         let container = container?;
         if let Err(fault) = self.publish(id, before.as_ref(), &container, &host).await {
-            if let Err(fault) = self.take_back(wanted, before).await {
+            if let Err(fault) = self.roll_back(wanted, before).await {
                 tracing::warn!(container.id = id, %fault, "a failed attachment is not taken back");
             }
             return Err(fault);
@@ -109,7 +109,7 @@ impl NodeNetwork {
             _ => netd::resolv_conf(&host, &wanted.dns),
         };
         let (netns, host_ports) = (self.path.netns(id), datapath::chosen_ports(&container));
-        Ok(ContainerSetup { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
+        Ok(NetworkSandbox { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
     }
 
     /// Reserves the container's ports, starts its resolver, and publishes its names.
@@ -126,7 +126,7 @@ impl NodeNetwork {
         if before.map_or(&[][..], |before| &before.host_ports) != container.host_ports {
             self.reserve_for(container).await?;
         }
-        let (port, ()) = tokio::join!(self.serve(id, container, host), self.tell_names());
+        let (port, ()) = tokio::join!(self.start_resolver(id, container, host), self.sync_dns());
         self.path.set_resolver(id, port.map_err(internal)?).await.map_err(internal)
     }
 
@@ -146,7 +146,7 @@ impl NodeNetwork {
         Err(Fault::new(ErrorCode::Internal, message))
     }
 
-    async fn take_back(
+    async fn roll_back(
         &self,
         wanted: &StandaloneNetwork,
         before: Option<LocalContainer>,
@@ -154,18 +154,20 @@ impl NodeNetwork {
         let Some(mut container) = before else { return self.detach_standalone(&wanted.id).await };
         container.links.retain(|end| end.network.is_some());
         let ports = if container.host_ports.is_empty() { Vec::new() } else { wanted.ports.clone() };
-        self.path.attach_standalone(Standalone { id: wanted.id.clone(), container, ports }).await?;
-        self.tell_names().await;
-        self.serve_again(&wanted.id).await.map_err(internal)
+        self.path
+            .attach_standalone(StandaloneNetworking { id: wanted.id.clone(), container, ports })
+            .await?;
+        self.sync_dns().await;
+        self.update_resolver(&wanted.id).await.map_err(internal)
     }
 
     /// Removes the container's namespace, which frees its names, addresses and ports.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
         let Some(container) = self.standalone(id) else { return Ok(()) };
         // First: after a crash in between nobody would know that netd still holds the namespace.
-        let released = self.stop_serving(id).await;
+        let released = self.stop_resolver(id).await;
         self.path.detach_standalone(id).await?;
-        self.tell_names().await;
+        self.sync_dns().await;
         if !container.host_ports.is_empty() {
             self.reserve().await;
         }
@@ -173,30 +175,35 @@ impl NodeNetwork {
     }
 
     /// Disconnects a container from all cluster networks except those in `kept`.
-    pub async fn part_from_cluster(&self, id: &str, kept: Vec<NetworkId>) -> Result<(), Fault> {
+    pub async fn disconnect_from_cluster(
+        &self,
+        id: &str,
+        kept: Vec<NetworkId>,
+    ) -> Result<(), Fault> {
         let leaves = move |end: &LocalLink| {
-            end.asked_by == AskedBy::Managers && end.network.is_some_and(|id| !kept.contains(&id))
+            end.asked_by == AttachedBy::Managers
+                && end.network.is_some_and(|id| !kept.contains(&id))
         };
         if !self.standalone(id).is_some_and(|container| container.links.iter().any(&leaves)) {
             return Ok(());
         }
-        self.path.part_standalone(id, leaves).await?;
-        self.release_of_cluster().await;
-        self.serve_again(id).await.map_err(internal)
+        self.path.disconnect_standalone(id, leaves).await?;
+        self.release_node_scoped().await;
+        self.update_resolver(id).await.map_err(internal)
     }
 }
 
 /// Rejects networks that a container cannot be on at the same time, or cannot switch to from its
 /// current ones.
-fn check_together(
+fn check_combination(
     name: &str,
-    targets: &[Target],
+    targets: &[TargetNetwork],
     known: Option<&LocalContainer>,
 ) -> Result<(), Fault> {
     let has = |id| targets.iter().any(|target| target.id == id);
     let was_on_host = known.map(|known| known.linkless == Some(NetworkId::HOST));
-    let twice = targets.iter().enumerate().find(|(at, one)| targets[..*at].contains(one));
-    let (code, message) = if let Some((_, Target { name: network, .. })) = twice {
+    let twice = targets.iter().enumerate().find(|(at, item)| targets[..*at].contains(item));
+    let (code, message) = if let Some((_, TargetNetwork { name: network, .. })) = twice {
         (
             ErrorCode::PermissionDenied,
             format!("endpoint with name {name} already exists in network {network}"),

@@ -17,25 +17,25 @@ use super::{NodeNetwork, RETRY_PERIOD};
 struct AppliedSuspicions {
     suspected: BTreeSet<u32>,
     /// The changed endpoints that have not been sent to netd yet.
-    owed: Vec<EndpointPart>,
+    pending_dns: Vec<EndpointPart>,
 }
 
 impl NodeNetwork {
     /// Applies and lifts suspicions until shutdown.
-    pub async fn suspect(&self, shutdown: impl Future<Output = ()> + Send) {
+    pub async fn run_suspicion(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
-        let (mut silence, mut contact) = (self.path.silence(), self.contact.subscribe());
+        let (mut silence, mut contact) = (self.path.silent_peers(), self.contact.subscribe());
         let mut done = AppliedSuspicions::default();
         loop {
-            let heard = *contact.borrow_and_update();
-            self.path.set_alert(!heard);
-            let wanted = match (heard, silence.borrow_and_update().clone()) {
+            let received = *contact.borrow_and_update();
+            self.path.set_alert(!received);
+            let wanted = match (received, silence.borrow_and_update().clone()) {
                 (true, _) => BTreeSet::new(),
                 // However many: where this node's own end is at fault nothing is lost, as what
                 // does not answer its questions does not answer its connections either.
                 (false, now) => now.silent,
             };
-            let result = self.carry_out(wanted, &mut done).await;
+            let result = self.apply_suspicions(wanted, &mut done).await;
             if let Err(error) = &result {
                 tracing::warn!(error = format!("{error:#}"), "suspicion is not carried out");
             }
@@ -49,29 +49,33 @@ impl NodeNetwork {
         }
     }
 
-    async fn carry_out(&self, wanted: BTreeSet<u32>, done: &mut AppliedSuspicions) -> Result<()> {
-        if wanted == done.suspected && done.owed.is_empty() {
+    async fn apply_suspicions(
+        &self,
+        wanted: BTreeSet<u32>,
+        done: &mut AppliedSuspicions,
+    ) -> Result<()> {
+        if wanted == done.suspected && done.pending_dns.is_empty() {
             return Ok(());
         }
-        let _turn = self.turn.lock().await;
+        let _turn = self.change_lock.lock().await;
         if wanted != done.suspected {
             tracing::info!(count = wanted.len(), "suspected peers get no new connections");
             let update = self.path.set_suspected(wanted.clone()).await.context("data path")?;
             done.suspected = wanted;
-            let newer = |one: &EndpointPart| {
+            let newer = |item: &EndpointPart| {
                 let new = &update.endpoints;
-                new.iter().any(|new| (new.network, new.task) == (one.network, one.task))
+                new.iter().any(|new| (new.network, new.task) == (item.network, item.task))
             };
-            done.owed.retain(|one| !newer(one));
-            done.owed.extend(update.endpoints);
+            done.pending_dns.retain(|item| !newer(item));
+            done.pending_dns.extend(update.endpoints);
         }
         let index = self.index.load(Ordering::Relaxed);
-        let endpoints = done.owed.clone();
+        let endpoints = done.pending_dns.clone();
         let update = types::NetworkMapUpdate { index, endpoints, ..Default::default() };
         if !update.is_empty() {
-            self.names.update(&update).await.context("names")?;
+            self.netd.update(&update).await.context("names")?;
         }
-        done.owed.clear();
+        done.pending_dns.clear();
         Ok(())
     }
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use crate::counters::{Counters, DropCause};
 use crate::peer::Peer;
-use crate::udp::Socket;
+use crate::udp::TunnelSocket;
 
 /// Messages that are waiting to be sent.
-pub(crate) struct Batch {
+pub(crate) struct SendBatch {
     buffer: Vec<u8>,
     used: usize,
     runs: Vec<Run>,
@@ -30,7 +30,7 @@ struct Run {
     closed: bool,
 }
 
-impl Batch {
+impl SendBatch {
     pub(crate) fn new() -> Self {
         Self { buffer: vec![0; CAPACITY], used: 0, runs: Vec::with_capacity(RUNS_MAX) }
     }
@@ -42,10 +42,10 @@ impl Batch {
 
     /// Returns space for a message with `length` bytes of payload. If there is none, the batch is
     /// sent first.
-    pub(crate) fn room(
+    pub(crate) fn reserve(
         &mut self,
         length: usize,
-        socket: &Socket,
+        socket: &TunnelSocket,
         counters: &Counters,
     ) -> &mut [u8] {
         let needed = (length + OVERHEAD).max(MESSAGE_MIN);
@@ -60,7 +60,7 @@ impl Batch {
         let begin = self.used;
         self.used += length;
         if let Some(run) = self.runs.last_mut()
-            && run.takes(peer, to, length)
+            && run.accepts(peer, to, length)
         {
             run.end += length;
             run.count += 1;
@@ -82,7 +82,7 @@ impl Batch {
         self.runs.push(run);
     }
 
-    pub(crate) fn send(&mut self, socket: &Socket, counters: &Counters) {
+    pub(crate) fn send(&mut self, socket: &TunnelSocket, counters: &Counters) {
         for run in self.runs.drain(..) {
             run.send(&self.buffer[run.begin..run.end], socket, counters);
         }
@@ -90,7 +90,7 @@ impl Batch {
     }
 
     /// Sends everything except a last run that can still grow.
-    pub(crate) fn send_whole(&mut self, socket: &Socket, counters: &Counters) {
+    pub(crate) fn send_complete_runs(&mut self, socket: &TunnelSocket, counters: &Counters) {
         let Some(mut last) = self.runs.pop_if(|run| run.is_open()) else {
             return self.send(socket, counters);
         };
@@ -113,7 +113,7 @@ impl Run {
         !self.closed && self.count < SEGMENTS_MAX && self.end - self.begin + self.size <= BYTES_MAX
     }
 
-    fn takes(&self, peer: &Arc<Peer>, to: SocketAddr, length: usize) -> bool {
+    fn accepts(&self, peer: &Arc<Peer>, to: SocketAddr, length: usize) -> bool {
         !self.closed
             && self.to == to
             && length <= self.size
@@ -122,36 +122,37 @@ impl Run {
             && self.peer.as_ref().is_some_and(|own| Arc::ptr_eq(own, peer))
     }
 
-    fn send(&self, bytes: &[u8], socket: &Socket, counters: &Counters) {
-        let joined = self.count > 1 && !self.peer.as_ref().is_some_and(|peer| peer.is_plain());
+    fn send(&self, bytes: &[u8], socket: &TunnelSocket, counters: &Counters) {
+        let joined =
+            self.count > 1 && !self.peer.as_ref().is_some_and(|peer| peer.is_gso_disabled());
         if joined {
             let size = self.size as u16;
             match socket.send_segments(bytes, size, self.to) {
                 Ok(()) => return,
-                Err(error) if is_about_segments(&error) => {
+                Err(error) if is_gso_error(&error) => {
                     // The path takes less than it did, or the kernel does not segment at all.
                     if let Some(peer) = &self.peer {
-                        peer.set_plain();
+                        peer.disable_gso();
                     }
                 }
-                Err(_) => return self.lost(self.count as u64, counters),
+                Err(_) => return self.count_lost(self.count as u64, counters),
             }
         }
-        let lost = bytes.chunks(self.size).filter(|one| socket.send(one, self.to).is_err());
-        self.lost(lost.count() as u64, counters);
+        let lost = bytes.chunks(self.size).filter(|item| socket.send(item, self.to).is_err());
+        self.count_lost(lost.count() as u64, counters);
     }
 
-    fn lost(&self, count: u64, counters: &Counters) {
+    fn count_lost(&self, count: u64, counters: &Counters) {
         if count > 0 {
-            counters.drop_many(DropCause::SendFailed, count);
+            counters.count_drops(DropCause::SendFailed, count);
             if let Some(peer) = &self.peer {
-                peer.counters.drop_many(DropCause::SendFailed, count);
+                peer.counters.count_drops(DropCause::SendFailed, count);
             }
         }
     }
 }
 
-fn is_about_segments(error: &io::Error) -> bool {
+fn is_gso_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EMSGSIZE | libc::EIO))
 }
 

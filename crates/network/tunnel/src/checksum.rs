@@ -5,7 +5,7 @@
 /// Sums 16-bit words. An odd last byte is padded with a zero.
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
-    if bytes.len() >= WIDE && std::arch::is_x86_feature_detected!("avx2") {
+    if bytes.len() >= WIDE_BYTES_MIN && std::arch::is_x86_feature_detected!("avx2") {
         // SAFETY: the processor has what the function is compiled for.
         return unsafe { sum_wide(bytes) };
     }
@@ -35,7 +35,7 @@ fn sum_by_four(bytes: &[u8]) -> u64 {
 
 /// Sums the pseudo header: the addresses as they appear in the IP header, the protocol and the
 /// length.
-pub(crate) fn pseudo(addresses: &[u8], protocol: u8, length: usize) -> u64 {
+pub(crate) fn pseudo_header(addresses: &[u8], protocol: u8, length: usize) -> u64 {
     let length = u32::try_from(length).unwrap_or(u32::MAX);
     sum(addresses) + sum(&[0, protocol]) + u64::from(length.to_be())
 }
@@ -62,13 +62,13 @@ pub(crate) fn udp_field(total: u64) -> [u8; 2] {
 }
 
 /// Returns `true` if the checksum in `bytes` is correct, given the sum of the pseudo header.
-pub(crate) fn holds(pseudo: u64, bytes: &[u8]) -> bool {
+pub(crate) fn is_valid(pseudo: u64, bytes: &[u8]) -> bool {
     fold(pseudo + sum(bytes)) == 0xffff
 }
 
 /// From this length on, wide registers are worth their setup cost.
 #[cfg(target_arch = "x86_64")]
-const WIDE: usize = 128;
+const WIDE_BYTES_MIN: usize = 128;
 
 #[cfg(test)]
 mod tests {
@@ -89,19 +89,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_sum_is_that_of_the_standard(bytes in prop::collection::vec(any::<u8>(), 0..3000)) {
+        fn the_sum_matches_rfc_1071(bytes in prop::collection::vec(any::<u8>(), 0..3000)) {
             prop_assert_eq!(u16::from_be(fold(sum(&bytes))), plain(&bytes));
             prop_assert_eq!(sum(&bytes), sum_by_four(&bytes));
             let field = field(sum(&bytes));
             if bytes.len() % 2 == 0 {
                 let whole = [bytes.as_slice(), &field].concat();
-                prop_assert!(holds(0, &whole) || bytes.iter().all(|byte| *byte == 0));
+                prop_assert!(is_valid(0, &whole) || bytes.iter().all(|byte| *byte == 0));
             }
         }
     }
 
     #[test]
-    fn the_example_of_the_standard() {
+    fn the_example_of_rfc_1071() {
         let bytes = [0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7];
         assert_eq!(fold(sum(&bytes)).to_ne_bytes(), [0xdd, 0xf2]);
         assert_eq!(udp_field(sum(&[0xff, 0xff])), [0xff, 0xff]);
@@ -111,6 +111,6 @@ mod tests {
     fn a_pseudo_header_is_addresses_protocol_and_length() {
         let addresses = [10, 0, 0, 1, 10, 0, 0, 2];
         let spelled = [addresses.as_slice(), &[0, 17, 0, 8]].concat();
-        assert_eq!(fold(pseudo(&addresses, 17, 8)), fold(sum(&spelled)));
+        assert_eq!(fold(pseudo_header(&addresses, 17, 8)), fold(sum(&spelled)));
     }
 }

@@ -9,14 +9,14 @@
 //! afterwards.
 
 use crate::checksum;
-use crate::header::{
-    GSO_ECN, GSO_TCP4, GSO_TCP6, GSO_TUNNEL4, GSO_UDP, NEEDS_CHECKSUM, OffloadHeader,
-};
-use crate::parse::Parsed;
+use crate::parse::PacketLayout;
 use crate::split::{
-    IP4_HEADER, IP6_HEADER, TCP, TCP_CWR, TCP_FIN, TCP_PSH, UDP, VXLAN, fix_ip4_length, put,
+    IP4_HEADER, IP6_HEADER, TCP, TCP_CWR, TCP_FIN, TCP_PSH, UDP, VXLAN, fix_ip4_length, write_u16,
 };
 use crate::tun::Offload;
+use crate::virtio_header::{
+    GSO_ECN, GSO_TCP4, GSO_TCP6, GSO_TUNNEL4, GSO_UDP, NEEDS_CHECKSUM, OffloadHeader,
+};
 
 /// Merges packets, and passes each finished frame with its virtio header to a callback.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Slot {
     /// The virtio header, the packet, and space for one more packet.
     buffer: Vec<u8>,
     /// The first packet; `None` when the slot is empty.
-    first: Option<Parsed>,
+    first: Option<PacketLayout>,
     /// The first packet's headers.
     headers: [u8; HEADERS_MAX],
     /// End of the packet in the buffer.
@@ -57,7 +57,7 @@ impl Coalescer {
     pub fn new(offload: Offload) -> Self {
         let header = offload.header_size();
         let slot = || Slot {
-            buffer: vec![0; header + PACKET_MAX + ROOM_MAX],
+            buffer: vec![0; header + PACKET_MAX + DATAGRAM_MAX],
             first: None,
             headers: [0; HEADERS_MAX],
             tail: header,
@@ -71,7 +71,7 @@ impl Coalescer {
             slots: (0..SLOTS).map(|_| slot()).collect(),
             current: 0,
             oldest: 0,
-            scratch: vec![0; header + ROOM_MAX],
+            scratch: vec![0; header + DATAGRAM_MAX],
         }
     }
 
@@ -84,14 +84,14 @@ impl Coalescer {
         open: impl FnOnce(&mut [u8]) -> Option<usize>,
         out: &mut impl FnMut(&mut [u8]),
     ) {
-        if room > ROOM_MAX {
+        if room > DATAGRAM_MAX {
             return;
         }
         let (header, inside) = (self.header, self.offload == Offload::Tunnel);
         let Some(first) = self.slots[self.current].first else {
             let place = &mut self.scratch[header..header + room];
             if let Some(length) = open(place).filter(|length| (1..=room).contains(length)) {
-                self.sort(length, out);
+                self.dispatch(length, out);
             }
             return;
         };
@@ -103,7 +103,7 @@ impl Coalescer {
         let length = open(&mut slot.buffer[at..at + room]);
         let length = length.filter(|length| (1..=room).contains(length));
         let packet = &slot.buffer[at..at + length.unwrap_or(0)];
-        let next = Parsed::of(packet, inside);
+        let next = PacketLayout::parse(packet, inside);
         let next = next.filter(|next| slot.continues(&first, header, next, packet));
         if let Some(next) = next {
             let (flags, sequence) = (next.flags(packet), next.sequence(packet));
@@ -117,7 +117,7 @@ impl Coalescer {
         self.scratch[header..header + packet.len()].copy_from_slice(packet);
         slot.buffer[at..slot.tail].copy_from_slice(saved);
         if let Some(length) = length {
-            self.sort(length, out);
+            self.dispatch(length, out);
         }
     }
 
@@ -129,12 +129,12 @@ impl Coalescer {
     }
 
     /// Moves the packet in the scratch buffer to its flow, to a new slot, or straight out.
-    fn sort(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
+    fn dispatch(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
         let (header, inside) = (self.header, self.offload == Offload::Tunnel);
-        let Some(next) = Parsed::of(&self.scratch[header..header + length], inside) else {
+        let Some(next) = PacketLayout::parse(&self.scratch[header..header + length], inside) else {
             // It may belong to any flow.
             self.flush(out);
-            return self.pass(length, out);
+            return self.pass_through(length, out);
         };
         let packet = &self.scratch[header..header + length];
         let mut free = None;
@@ -160,8 +160,8 @@ impl Coalescer {
             free = Some(index);
         }
         let wanted = self.offload >= Offload::Udp || next.protocol != UDP;
-        if !wanted || !next.is_first(packet) || !next.is_intact(packet) {
-            return self.pass(length, out);
+        if !wanted || !next.can_start_merge(packet) || !next.is_intact(packet) {
+            return self.pass_through(length, out);
         }
         let index = free.unwrap_or_else(|| {
             self.oldest = (self.oldest + 1) % SLOTS;
@@ -174,14 +174,14 @@ impl Coalescer {
     }
 
     /// Passes on the packet in the scratch buffer unchanged.
-    fn pass(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
+    fn pass_through(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
         self.scratch[..self.header].fill(0);
         out(&mut self.scratch[..self.header + length]);
     }
 }
 
 impl Slot {
-    fn begin(&mut self, header: usize, first: Parsed, packet: &[u8]) {
+    fn begin(&mut self, header: usize, first: PacketLayout, packet: &[u8]) {
         self.tail = header + packet.len();
         self.buffer[header..self.tail].copy_from_slice(packet);
         self.headers[..first.length].copy_from_slice(&packet[..first.length]);
@@ -191,7 +191,13 @@ impl Slot {
     }
 
     /// Returns `true` if a packet is the next one of this flow, and merging would lose nothing.
-    fn continues(&self, first: &Parsed, header: usize, next: &Parsed, packet: &[u8]) -> bool {
+    fn continues(
+        &self,
+        first: &PacketLayout,
+        header: usize,
+        next: &PacketLayout,
+        packet: &[u8],
+    ) -> bool {
         let most = if first.protocol == UDP { UDP_SEGMENTS_MAX } else { TCP_SEGMENTS_MAX };
         next.base == first.base
             && next.v6 == first.v6
@@ -200,13 +206,13 @@ impl Slot {
             && (1..=first.payload).contains(&next.payload)
             && self.tail - header + next.payload <= PACKET_MAX
             && self.count < most
-            && self.is_alike(first, packet)
+            && self.headers_match(first, packet)
             && next.is_intact(packet)
     }
 
     /// Compares all header fields except for lengths, checksums and the IP ID, which are
     /// recomputed.
-    fn is_alike(&self, first: &Parsed, packet: &[u8]) -> bool {
+    fn headers_match(&self, first: &PacketLayout, packet: &[u8]) -> bool {
         let (old, new) = (&self.headers[..first.length], &packet[..first.length]);
         let same = |from: usize, to: usize| old[from..to] == new[from..to];
         let is_ip4 =
@@ -234,7 +240,7 @@ impl Slot {
     }
 
     /// The payload is already in place after the tail.
-    fn extend(&mut self, next: &Parsed, flags: u8, sequence: u32) {
+    fn extend(&mut self, next: &PacketLayout, flags: u8, sequence: u32) {
         self.tail += next.payload;
         self.count += 1;
         self.closing = flags & (TCP_FIN | TCP_PSH);
@@ -242,7 +248,7 @@ impl Slot {
     }
 
     /// Nothing may follow a shorter packet, or one with PSH or FIN.
-    fn is_closed(&self, first: &Parsed, last: &Parsed) -> bool {
+    fn is_closed(&self, first: &PacketLayout, last: &PacketLayout) -> bool {
         last.payload < first.payload || self.closing != 0
     }
 
@@ -260,19 +266,19 @@ impl Slot {
 
 /// Turns the first packet's headers into those of the super-packet, and returns the work that is
 /// left to the kernel.
-fn finish(first: &Parsed, packet: &mut [u8], closing: u8) -> OffloadHeader {
+fn finish(first: &PacketLayout, packet: &mut [u8], closing: u8) -> OffloadHeader {
     let (base, transport, whole) = (first.base, first.transport(), packet.len());
     let length = whole - transport;
     if base > 0 {
         fix_ip4_length(&mut packet[..IP4_HEADER], whole);
-        put(packet, IP4_HEADER + 4, (whole - IP4_HEADER) as u16);
+        write_u16(packet, IP4_HEADER + 4, (whole - IP4_HEADER) as u16);
     }
     if first.v6 {
-        put(packet, base + 4, length as u16);
+        write_u16(packet, base + 4, length as u16);
     } else {
         fix_ip4_length(&mut packet[base..base + IP4_HEADER], whole - base);
     }
-    let pseudo = checksum::fold(first.pseudo(packet, length));
+    let pseudo = checksum::fold(first.pseudo_header(packet, length));
     let at = first.checksum_at();
     packet[at..at + 2].copy_from_slice(&pseudo.to_ne_bytes());
     let mut gso_type = GSO_UDP;
@@ -283,7 +289,7 @@ fn finish(first: &Parsed, packet: &mut [u8], closing: u8) -> OffloadHeader {
             gso_type |= GSO_ECN;
         }
     } else {
-        put(packet, transport + 4, length as u16);
+        write_u16(packet, transport + 4, length as u16);
     }
     let tunnel = base > 0;
     if tunnel {
@@ -305,7 +311,7 @@ const SLOTS: usize = 8;
 /// The longest IPv4 packet. IPv6 would allow slightly more.
 const PACKET_MAX: usize = 65_535;
 /// The size of a datagram, which contains the packet.
-const ROOM_MAX: usize = 65_536;
+const DATAGRAM_MAX: usize = 65_536;
 /// VXLAN, IPv6 and the longest TCP header.
 const HEADERS_MAX: usize = VXLAN + IP6_HEADER + 60;
 /// Kernels before 6.9 reject more.

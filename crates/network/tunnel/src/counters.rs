@@ -71,7 +71,7 @@ impl fmt::Display for DropCause {
 
 /// The bytes and packets that have passed, measured inside the tunnel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficCounters {
     pub sent_bytes: u64,
     pub sent_packets: u64,
     pub received_bytes: u64,
@@ -80,23 +80,26 @@ pub struct Traffic {
 
 /// The number of dropped packets, by cause.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Drops([u64; COUNT]);
+pub struct DropCounters([u64; COUNT]);
 
-impl fmt::Debug for Drops {
+impl fmt::Debug for DropCounters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter().map(|(cause, count)| (cause.name(), count))).finish()
     }
 }
 
-impl Drops {
+impl DropCounters {
     #[must_use]
-    pub fn of(&self, cause: DropCause) -> u64 {
+    pub fn get(&self, cause: DropCause) -> u64 {
         self.0[cause as usize]
     }
 
     /// Iterates over the causes that have occurred.
     pub fn iter(&self) -> impl Iterator<Item = (DropCause, u64)> + '_ {
-        DropCause::ALL.iter().map(|cause| (*cause, self.of(*cause))).filter(|(_, count)| *count > 0)
+        DropCause::ALL
+            .iter()
+            .map(|cause| (*cause, self.get(*cause)))
+            .filter(|(_, count)| *count > 0)
     }
 }
 
@@ -111,11 +114,11 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn drop(&self, cause: DropCause) {
-        self.drop_many(cause, 1);
+    pub(crate) fn count_drop(&self, cause: DropCause) {
+        self.count_drops(cause, 1);
     }
 
-    pub(crate) fn drop_many(&self, cause: DropCause, count: u64) {
+    pub(crate) fn count_drops(&self, cause: DropCause, count: u64) {
         self.drops[cause as usize].fetch_add(count, Ordering::Relaxed);
     }
 
@@ -129,8 +132,8 @@ impl Counters {
         self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn traffic(&self) -> Traffic {
-        Traffic {
+    pub(crate) fn traffic(&self) -> TrafficCounters {
+        TrafficCounters {
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             sent_packets: self.sent_packets.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
@@ -138,8 +141,8 @@ impl Counters {
         }
     }
 
-    pub(crate) fn drops(&self) -> Drops {
-        Drops(std::array::from_fn(|at| self.drops[at].load(Ordering::Relaxed)))
+    pub(crate) fn drops(&self) -> DropCounters {
+        DropCounters(std::array::from_fn(|at| self.drops[at].load(Ordering::Relaxed)))
     }
 }
 

@@ -11,21 +11,21 @@ use std::thread::JoinHandle;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::x25519;
 
-use crate::counters::{Counters, DropCause, Drops, Traffic};
+use crate::counters::{Counters, DropCause, DropCounters, TrafficCounters};
 use crate::key::{PrivateKey, PublicKey};
-use crate::peer::{Parking, Peer, PeerConfig, PeerEngineObservation};
-use crate::sys::Wake;
-use crate::table::{Table, Tables, check_peers};
-use crate::timers::Newcomers;
+use crate::peer::{ParkedTotal, Peer, PeerConfig, PeerStatus};
+use crate::peer_table::{PeerTable, SharedPeerTable, check_peers};
+use crate::sys::StopSignal;
+use crate::threads::ThreadMode;
+use crate::timers::NewPeers;
 use crate::transmit::Outbound;
 use crate::tun::{Offload, Tun};
-use crate::turns::Turns;
-use crate::udp::Socket;
-use crate::{TunnelError, timers, turns};
+use crate::udp::TunnelSocket;
+use crate::{TunnelError, threads, timers};
 
 /// The settings that an engine starts with.
 #[derive(Debug, Clone, Copy)]
-pub struct EngineOptions {
+pub struct TunnelOptions {
     /// This node's only address inside the tunnel.
     pub address: Ipv4Addr,
     /// Handshakes of others answered each second before they have to prove their address; twice the
@@ -35,7 +35,7 @@ pub struct EngineOptions {
 
 /// A running tunnel.
 #[derive(Debug)]
-pub struct Engine {
+pub struct TunnelEngine {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
     next_index: AtomicU32,
@@ -44,12 +44,12 @@ pub struct Engine {
 
 /// The current state of an engine.
 #[derive(Debug, Clone)]
-pub struct EngineObservation {
+pub struct TunnelStatus {
     pub key: PublicKey,
-    pub peers: Vec<PeerEngineObservation>,
-    pub traffic: Traffic,
+    pub peers: Vec<PeerStatus>,
+    pub traffic: TrafficCounters,
     /// All drops, including packets that belong to no peer.
-    pub drops: Drops,
+    pub drops: DropCounters,
     pub offload: Offload,
     /// Why the tunnel has stopped working, if its device or socket is gone.
     pub failure: Option<String>,
@@ -58,18 +58,18 @@ pub struct EngineObservation {
 /// State that the engine's threads share.
 pub(crate) struct Shared {
     pub(crate) tun: Tun,
-    pub(crate) socket: Socket,
+    pub(crate) socket: TunnelSocket,
     pub(crate) address: Ipv4Addr,
     key: PrivateKey,
     pub(crate) secret: x25519::StaticSecret,
     pub(crate) public: x25519::PublicKey,
     pub(crate) limiter: Arc<RateLimiter>,
-    pub(crate) tables: Tables,
+    pub(crate) tables: SharedPeerTable,
     pub(crate) counters: Counters,
-    pub(crate) parking: Parking,
-    pub(crate) newcomers: Newcomers,
-    pub(crate) turns: Turns,
-    pub(crate) wake: Wake,
+    pub(crate) parking: ParkedTotal,
+    pub(crate) newcomers: NewPeers,
+    pub(crate) turns: ThreadMode,
+    pub(crate) wake: StopSignal,
     outbound: Mutex<Outbound>,
     stopped: AtomicBool,
     failure: Mutex<Option<String>>,
@@ -81,18 +81,18 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-impl Engine {
+impl TunnelEngine {
     /// Starts the engine without any peers.
     pub fn start(
         key: &PrivateKey,
         tun: Tun,
-        socket: Socket,
-        options: EngineOptions,
+        socket: TunnelSocket,
+        options: TunnelOptions,
     ) -> Result<Self, TunnelError> {
         let public = key.public().point();
         // Each is counted twice: when its sender is looked for, and when it is answered.
         let limit = 2 * u64::from(options.handshakes_per_second.max(1));
-        let tables = Tables::default();
+        let tables = SharedPeerTable::default();
         let shared = Arc::new(Shared {
             tun,
             socket,
@@ -104,10 +104,10 @@ impl Engine {
             outbound: Mutex::new(Outbound::new(&tables)),
             tables,
             counters: Counters::default(),
-            parking: Parking::default(),
-            newcomers: Newcomers::default(),
-            turns: Turns::default(),
-            wake: Wake::new().map_err(TunnelError::Start)?,
+            parking: ParkedTotal::default(),
+            newcomers: NewPeers::default(),
+            turns: ThreadMode::default(),
+            wake: StopSignal::new().map_err(TunnelError::Start)?,
             stopped: AtomicBool::new(false),
             failure: Mutex::new(None),
         });
@@ -117,8 +117,8 @@ impl Engine {
             next_index: AtomicU32::new(1),
             changing: Mutex::new(()),
         };
-        engine.spawn("tunnel-both", turns::mind_both)?;
-        engine.spawn("tunnel-device", turns::mind_device)?;
+        engine.spawn("tunnel-both", threads::run_socket_thread)?;
+        engine.spawn("tunnel-device", threads::run_device_thread)?;
         engine.spawn("tunnel-time", |shared| {
             timers::run(shared);
             Ok(())
@@ -159,21 +159,21 @@ impl Engine {
         let (mut peers, mut new) = (Vec::with_capacity(wanted.len()), Vec::new());
         for config in wanted {
             match leaving.get(&config.key) {
-                Some(peer) if peer.is_as(config) => {
+                Some(peer) if peer.matches(config) => {
                     peers.push(Arc::clone(peer));
                     leaving.remove(&config.key);
                 }
                 _ => {
-                    let peer = Arc::new(self.make(*config, &old, &peers));
+                    let peer = Arc::new(self.create_peer(*config, &old, &peers));
                     peers.push(Arc::clone(&peer));
                     new.push(peer);
                 }
             }
         }
         for (peer, config) in peers.iter().zip(wanted) {
-            peer.lead_to(config.endpoint);
+            peer.set_endpoint(config.endpoint);
         }
-        shared.tables.exchange(Table::new(peers));
+        shared.tables.replace(PeerTable::new(peers));
         for peer in leaving.into_values() {
             peer.remove(&shared.parking);
         }
@@ -182,7 +182,7 @@ impl Engine {
     }
 
     /// Gives the peer an index that neither the old nor the new set uses.
-    fn make(&self, config: PeerConfig, old: &Table, new: &[Arc<Peer>]) -> Peer {
+    fn create_peer(&self, config: PeerConfig, old: &PeerTable, new: &[Arc<Peer>]) -> Peer {
         let shared = &self.shared;
         loop {
             let index = self.next_index.fetch_add(1, Ordering::Relaxed) % INDEX_END;
@@ -196,11 +196,11 @@ impl Engine {
     }
 
     #[must_use]
-    pub fn observe(&self) -> EngineObservation {
+    pub fn status(&self) -> TunnelStatus {
         let shared = &self.shared;
-        EngineObservation {
+        TunnelStatus {
             key: self.key(),
-            peers: shared.tables.newest().peers.iter().map(|peer| peer.observe()).collect(),
+            peers: shared.tables.newest().peers.iter().map(|peer| peer.status()).collect(),
             traffic: shared.counters.traffic(),
             drops: shared.counters.drops(),
             offload: shared.tun.offload(),
@@ -228,7 +228,7 @@ impl Engine {
 
     /// Returns the socket, which can be passed on in the same way.
     #[must_use]
-    pub fn socket(&self) -> &Socket {
+    pub fn socket(&self) -> &TunnelSocket {
         &self.shared.socket
     }
 
@@ -238,7 +238,7 @@ impl Engine {
     }
 }
 
-impl Drop for Engine {
+impl Drop for TunnelEngine {
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Release);
         self.shared.wake.wake();
@@ -267,7 +267,7 @@ impl Shared {
     /// Writes a frame to the device.
     pub(crate) fn deliver(&self, frame: &[u8]) {
         if self.tun.write(frame).is_err() {
-            self.counters.drop(DropCause::WriteFailed);
+            self.counters.count_drop(DropCause::WriteFailed);
         }
     }
 }

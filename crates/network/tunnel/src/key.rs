@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_its_text_and_a_private_one_none() {
+    fn only_a_public_key_is_displayed() {
         let private = PrivateKey::from_bytes([7; 32]);
         assert_eq!(format!("{private:?}"), "PrivateKey(..)");
         let public = private.public();

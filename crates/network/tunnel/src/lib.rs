@@ -14,19 +14,19 @@ mod counters;
 mod engine;
 mod key;
 mod peer;
-mod table;
+mod peer_table;
 
 mod batch;
 mod receive;
+mod threads;
 mod timers;
 mod transmit;
-mod turns;
 
 mod checksum;
 mod coalesce;
-mod header;
 mod parse;
 mod split;
+mod virtio_header;
 
 mod sys;
 mod tun;
@@ -36,14 +36,14 @@ use std::io;
 use std::net::Ipv4Addr;
 
 pub use coalesce::Coalescer;
-pub use counters::{DropCause, Drops, Traffic};
-pub use engine::{Engine, EngineObservation, EngineOptions};
-pub use header::OffloadHeader;
+pub use counters::{DropCause, DropCounters, TrafficCounters};
+pub use engine::{TunnelEngine, TunnelOptions, TunnelStatus};
 pub use key::{PrivateKey, PublicKey};
-pub use peer::{PeerConfig, PeerEngineObservation};
-pub use split::{Malformed, split};
-pub use tun::{Lifetime, Offload, Tun};
-pub use udp::Socket;
+pub use peer::{PeerConfig, PeerStatus};
+pub use split::{MalformedPacket, split};
+pub use tun::{DeviceLifetime, Offload, Tun};
+pub use udp::TunnelSocket;
+pub use virtio_header::OffloadHeader;
 
 /// Why a tunnel cannot be set up.
 #[derive(Debug, thiserror::Error)]

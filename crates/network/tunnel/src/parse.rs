@@ -12,7 +12,7 @@ use crate::split::{
 
 /// The offsets of a packet's headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub(crate) struct PacketLayout {
     /// Where the IP header is whose payload is meant: 0, or behind the headers of VXLAN.
     pub(crate) base: usize,
     pub(crate) v6: bool,
@@ -22,12 +22,12 @@ pub(crate) struct Parsed {
     pub(crate) payload: usize,
 }
 
-impl Parsed {
+impl PacketLayout {
     /// Looks inside VXLAN if `inside` is set.
-    pub(crate) fn of(packet: &[u8], inside: bool) -> Option<Self> {
-        let outer = Self::plain(packet)?;
+    pub(crate) fn parse(packet: &[u8], inside: bool) -> Option<Self> {
+        let outer = Self::parse_outer(packet)?;
         let inner = if inside && outer.is_vxlan(packet) {
-            Self::plain(&packet[VXLAN..]).filter(|inner| inner.is_inside(packet))
+            Self::parse_outer(&packet[VXLAN..]).filter(|inner| inner.matches_ethertype(packet))
         } else {
             None
         };
@@ -38,7 +38,7 @@ impl Parsed {
         }))
     }
 
-    fn plain(packet: &[u8]) -> Option<Self> {
+    fn parse_outer(packet: &[u8]) -> Option<Self> {
         let (v6, protocol) = match packet.first()? >> 4 {
             4 => (false, ip4_protocol(packet)?),
             6 => (true, ip6_protocol(packet)?),
@@ -48,7 +48,7 @@ impl Parsed {
         let l4 = &packet[transport..];
         let header = match protocol {
             TCP if l4.len() >= TCP_HEADER => usize::from(l4[12] >> 4) * 4,
-            UDP if l4.len() >= UDP_HEADER && word(l4, 4) == l4.len() => UDP_HEADER,
+            UDP if l4.len() >= UDP_HEADER && read_u16(l4, 4) == l4.len() => UDP_HEADER,
             _ => return None,
         };
         if (protocol == TCP && header < TCP_HEADER) || header > l4.len() {
@@ -63,14 +63,15 @@ impl Parsed {
         !self.v6
             && self.protocol == UDP
             && self.payload > VXLAN - self.length
-            && word(packet, IP4_HEADER + 2) == VXLAN_PORT
+            && read_u16(packet, IP4_HEADER + 2) == VXLAN_PORT
             && !self.has_checksum(packet)
             && packet[28] == VXLAN_FLAGS
     }
 
     /// Returns `true` if the inner Ethernet header names this packet's protocol.
-    fn is_inside(&self, packet: &[u8]) -> bool {
-        self.protocol == TCP && word(packet, VXLAN - 2) == if self.v6 { ETH_IP6 } else { ETH_IP4 }
+    fn matches_ethertype(&self, packet: &[u8]) -> bool {
+        self.protocol == TCP
+            && read_u16(packet, VXLAN - 2) == if self.v6 { ETH_IP6 } else { ETH_IP4 }
     }
 
     pub(crate) fn transport(&self) -> usize {
@@ -88,8 +89,8 @@ impl Parsed {
     }
 
     /// Sums the pseudo header for an IP payload of `length` bytes.
-    pub(crate) fn pseudo(&self, headers: &[u8], length: usize) -> u64 {
-        checksum::pseudo(&headers[self.addresses()], self.protocol, length)
+    pub(crate) fn pseudo_header(&self, headers: &[u8], length: usize) -> u64 {
+        checksum::pseudo_header(&headers[self.addresses()], self.protocol, length)
     }
 
     /// Compares the protocol, addresses and ports. Two packets of the same VXLAN also match if the
@@ -110,7 +111,7 @@ impl Parsed {
     }
 
     /// Returns `true` if the packet has a payload, and neither opens nor closes a connection.
-    pub(crate) fn is_first(&self, headers: &[u8]) -> bool {
+    pub(crate) fn can_start_merge(&self, headers: &[u8]) -> bool {
         self.payload > 0
             && (self.protocol == UDP || {
                 let flags = self.flags(headers);
@@ -135,31 +136,33 @@ impl Parsed {
 
     /// UDP over IPv4 may omit the checksum.
     pub(crate) fn has_checksum(&self, headers: &[u8]) -> bool {
-        self.v6 || self.protocol == TCP || word(headers, self.checksum_at()) != 0
+        self.v6 || self.protocol == TCP || read_u16(headers, self.checksum_at()) != 0
     }
 
     /// Returns `true` if all checksums of the packet are correct.
     pub(crate) fn is_intact(&self, packet: &[u8]) -> bool {
         let (headers, l4) = packet.split_at(self.transport());
-        let sound = |begin: usize| checksum::holds(0, &packet[begin..begin + IP4_HEADER]);
+        let sound = |begin: usize| checksum::is_valid(0, &packet[begin..begin + IP4_HEADER]);
         (self.base == 0 || sound(0))
             && (self.v6 || sound(self.base))
-            && (!self.has_checksum(packet) || checksum::holds(self.pseudo(headers, l4.len()), l4))
+            && (!self.has_checksum(packet)
+                || checksum::is_valid(self.pseudo_header(headers, l4.len()), l4))
     }
 }
 
 fn ip4_protocol(packet: &[u8]) -> Option<u8> {
-    let whole = packet.len() >= IP4_HEADER && packet[0] == 0x45 && word(packet, 2) == packet.len();
-    let fragment = whole && word(packet, 6) & 0x3fff != 0;
+    let whole =
+        packet.len() >= IP4_HEADER && packet[0] == 0x45 && read_u16(packet, 2) == packet.len();
+    let fragment = whole && read_u16(packet, 6) & 0x3fff != 0;
     (whole && !fragment).then(|| packet[9])
 }
 
 fn ip6_protocol(packet: &[u8]) -> Option<u8> {
-    let whole = packet.len() >= IP6_HEADER && word(packet, 4) + IP6_HEADER == packet.len();
+    let whole = packet.len() >= IP6_HEADER && read_u16(packet, 4) + IP6_HEADER == packet.len();
     whole.then(|| packet[6])
 }
 
-fn word(bytes: &[u8], at: usize) -> usize {
+fn read_u16(bytes: &[u8], at: usize) -> usize {
     usize::from(u16::from_be_bytes([bytes[at], bytes[at + 1]]))
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Tunn, TunnResult};
 
-use crate::counters::{Counters, Drops, Traffic};
+use crate::counters::{Counters, DropCounters, TrafficCounters};
 use crate::key::{PrivateKey, PublicKey};
 
 /// The configuration of a peer.
@@ -28,7 +28,7 @@ pub struct PeerConfig {
 
 /// The current state of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerEngineObservation {
+pub struct PeerStatus {
     pub key: PublicKey,
     pub address: Ipv4Addr,
     /// The source of its last packet, or else its configured endpoint.
@@ -37,8 +37,8 @@ pub struct PeerEngineObservation {
     pub handshake_age: Option<Duration>,
     /// `true` if there is a session, so that packets can be sent at once.
     pub has_session: bool,
-    pub traffic: Traffic,
-    pub drops: Drops,
+    pub traffic: TrafficCounters,
+    pub drops: DropCounters,
 }
 
 pub(crate) struct Peer {
@@ -49,18 +49,18 @@ pub(crate) struct Peer {
     /// This node lets the peer retry a handshake first.
     yields: bool,
     /// When segments may be tried again, in milliseconds after `begun`; 0 when they may.
-    plain_until: AtomicU64,
-    begun: Instant,
-    state: Mutex<State>,
+    no_gso_until: AtomicU64,
+    created_at: Instant,
+    state: Mutex<PeerState>,
 }
 
 /// The mutable state of a peer.
-pub(crate) struct State {
+pub(crate) struct PeerState {
     /// `None` once the peer is removed. Boxed: it is 11 KiB.
     tunn: Option<Box<Tunn>>,
     pub(crate) endpoint: Option<SocketAddr>,
     /// The endpoint that was last configured, as opposed to a learned one.
-    told: Option<SocketAddr>,
+    configured_endpoint: Option<SocketAddr>,
     handshake: Option<Instant>,
     /// Packets that wait for a session.
     parked: usize,
@@ -72,7 +72,7 @@ pub(crate) struct State {
 
 /// The number of packets that wait for a session, across all peers.
 #[derive(Debug, Default)]
-pub(crate) struct Parking(AtomicUsize);
+pub(crate) struct ParkedTotal(AtomicUsize);
 
 impl Peer {
     pub(crate) fn new(
@@ -85,10 +85,10 @@ impl Peer {
         let keepalive = config.keepalive.map(NonZeroU16::get);
         let limiter = Some(Arc::clone(limiter));
         let tunn = Tunn::new(own.secret(), config.key.point(), None, keepalive, index, limiter);
-        let state = State {
+        let state = PeerState {
             tunn: Some(Box::new(tunn)),
             endpoint: config.endpoint,
-            told: config.endpoint,
+            configured_endpoint: config.endpoint,
             handshake: None,
             parked: 0,
             answered: None,
@@ -99,27 +99,27 @@ impl Peer {
             index,
             counters: Counters::default(),
             yields,
-            plain_until: AtomicU64::new(0),
-            begun: Instant::now(),
+            no_gso_until: AtomicU64::new(0),
+            created_at: Instant::now(),
             state: Mutex::new(state),
         }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, PeerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns `true` if `config` changes nothing except the endpoint.
-    pub(crate) fn is_as(&self, config: &PeerConfig) -> bool {
+    pub(crate) fn matches(&self, config: &PeerConfig) -> bool {
         let PeerConfig { key, endpoint: _, address, keepalive } = self.config;
         (key, address, keepalive) == (config.key, config.address, config.keepalive)
     }
 
     /// Applies a configured endpoint if it differs from the previously configured one.
-    pub(crate) fn lead_to(&self, endpoint: Option<SocketAddr>) {
+    pub(crate) fn set_endpoint(&self, endpoint: Option<SocketAddr>) {
         let mut state = self.state();
-        if state.told != endpoint {
-            state.told = endpoint;
+        if state.configured_endpoint != endpoint {
+            state.configured_endpoint = endpoint;
             state.endpoint = endpoint.or(state.endpoint);
         }
     }
@@ -127,30 +127,30 @@ impl Peer {
     /// Returns how long the peer has had to respond.
     pub(crate) fn age(&self) -> Duration {
         let head_start = if self.yields { HEAD_START } else { Duration::ZERO };
-        self.begun.elapsed().saturating_sub(head_start)
+        self.created_at.elapsed().saturating_sub(head_start)
     }
 
     /// Closes its session at once.
-    pub(crate) fn remove(&self, parking: &Parking) {
+    pub(crate) fn remove(&self, parking: &ParkedTotal) {
         let mut state = self.state();
         state.unpark(parking);
         state.tunn = None;
     }
 
     /// Returns `true` if datagrams to this peer are currently sent one by one.
-    pub(crate) fn is_plain(&self) -> bool {
-        let until = self.plain_until.load(Ordering::Relaxed);
-        until != 0 && (self.begun.elapsed().as_millis() as u64) < until
+    pub(crate) fn is_gso_disabled(&self) -> bool {
+        let until = self.no_gso_until.load(Ordering::Relaxed);
+        until != 0 && (self.created_at.elapsed().as_millis() as u64) < until
     }
 
-    pub(crate) fn set_plain(&self) {
-        let until = self.begun.elapsed() + PLAIN_TIME;
-        self.plain_until.store(until.as_millis() as u64, Ordering::Relaxed);
+    pub(crate) fn disable_gso(&self) {
+        let until = self.created_at.elapsed() + NO_GSO_PERIOD;
+        self.no_gso_until.store(until.as_millis() as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn observe(&self) -> PeerEngineObservation {
+    pub(crate) fn status(&self) -> PeerStatus {
         let state = self.state();
-        PeerEngineObservation {
+        PeerStatus {
             key: self.config.key,
             address: self.config.address,
             endpoint: state.endpoint,
@@ -162,7 +162,7 @@ impl Peer {
     }
 }
 
-impl State {
+impl PeerState {
     pub(crate) fn tunn(&mut self) -> Option<&mut Tunn> {
         self.tunn.as_deref_mut()
     }
@@ -172,22 +172,22 @@ impl State {
     }
 
     /// Records the source of an authenticated packet.
-    pub(crate) fn heard_from(&mut self, from: SocketAddr) {
+    pub(crate) fn learn_endpoint(&mut self, from: SocketAddr) {
         if self.endpoint != Some(from) {
             self.endpoint = Some(from);
         }
     }
 
-    pub(crate) fn note_handshake(&mut self) {
+    pub(crate) fn record_handshake(&mut self) {
         self.handshake = Some(Instant::now());
     }
 
     /// Returns `true` if another packet may wait for the session.
-    pub(crate) fn may_park(&self, parking: &Parking) -> bool {
+    pub(crate) fn may_park(&self, parking: &ParkedTotal) -> bool {
         self.parked < PARKED_MAX && parking.0.load(Ordering::Relaxed) < PARKED_TOTAL_MAX
     }
 
-    pub(crate) fn park(&mut self, parking: &Parking) {
+    pub(crate) fn park(&mut self, parking: &ParkedTotal) {
         self.parked += 1;
         parking.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -197,7 +197,7 @@ impl State {
     }
 
     /// Records that no packets are waiting any more.
-    pub(crate) fn unpark(&mut self, parking: &Parking) {
+    pub(crate) fn unpark(&mut self, parking: &ParkedTotal) {
         parking.0.fetch_sub(self.parked, Ordering::Relaxed);
         self.parked = 0;
     }
@@ -205,7 +205,7 @@ impl State {
     /// Returns `true` if an initiation with a stale timestamp should be answered with our own
     /// initiation. The peer's clock may have been set back, and it will accept ours. It could also
     /// be a replay, so this is rate-limited.
-    pub(crate) fn may_answer_old(&mut self) -> bool {
+    pub(crate) fn may_answer_stale(&mut self) -> bool {
         let due = self.answered.is_none_or(|at| at.elapsed() >= ANSWER_PERIOD);
         if due {
             self.answered = Some(Instant::now());
@@ -222,7 +222,8 @@ impl State {
         age: Duration,
         into: &'a mut [u8],
     ) -> Option<&'a mut [u8]> {
-        let due = usize::from(self.early) < EARLY.len() && age >= EARLY[usize::from(self.early)];
+        let due = usize::from(self.early) < EARLY_RETRIES.len()
+            && age >= EARLY_RETRIES[usize::from(self.early)];
         if !due || self.has_session() {
             return None;
         }
@@ -241,9 +242,9 @@ impl State {
 }
 
 /// How long datagrams are sent one by one after the kernel has rejected a segmented send.
-const PLAIN_TIME: Duration = Duration::from_secs(10);
+const NO_GSO_PERIOD: Duration = Duration::from_secs(10);
 const ANSWER_PERIOD: Duration = Duration::from_secs(1);
-const EARLY: [Duration; 4] = [
+const EARLY_RETRIES: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(1000),
     Duration::from_millis(3000),

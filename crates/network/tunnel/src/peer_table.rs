@@ -14,14 +14,14 @@ use crate::peer::{Peer, PeerConfig};
 
 /// One generation of peers.
 #[derive(Default)]
-pub(crate) struct Table {
+pub(crate) struct PeerTable {
     pub(crate) peers: Vec<Arc<Peer>>,
     by_address: HashMap<Ipv4Addr, Arc<Peer>>,
     by_index: HashMap<u32, Arc<Peer>>,
     by_key: HashMap<PublicKey, Arc<Peer>>,
 }
 
-impl Table {
+impl PeerTable {
     pub(crate) fn new(peers: Vec<Arc<Peer>>) -> Self {
         let mut table = Self::default();
         for peer in &peers {
@@ -49,35 +49,35 @@ impl Table {
 
 /// Holds the newest table.
 #[derive(Default)]
-pub(crate) struct Tables {
+pub(crate) struct SharedPeerTable {
     generation: AtomicU64,
-    newest: RwLock<Arc<Table>>,
+    newest: RwLock<Arc<PeerTable>>,
 }
 
-impl Tables {
-    pub(crate) fn newest(&self) -> Arc<Table> {
+impl SharedPeerTable {
+    pub(crate) fn newest(&self) -> Arc<PeerTable> {
         Arc::clone(&self.newest.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn exchange(&self, table: Table) {
+    pub(crate) fn replace(&self, table: PeerTable) {
         *self.newest.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(table);
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
 
 /// A thread's reference to the newest table, which costs one atomic load per access.
-pub(crate) struct View {
+pub(crate) struct CachedPeerTable {
     generation: u64,
-    table: Arc<Table>,
+    table: Arc<PeerTable>,
 }
 
-impl View {
-    pub(crate) fn new(tables: &Tables) -> Self {
+impl CachedPeerTable {
+    pub(crate) fn new(tables: &SharedPeerTable) -> Self {
         let generation = tables.generation.load(Ordering::Acquire);
         Self { generation, table: tables.newest() }
     }
 
-    pub(crate) fn table(&mut self, tables: &Tables) -> &Arc<Table> {
+    pub(crate) fn table(&mut self, tables: &SharedPeerTable) -> &Arc<PeerTable> {
         let generation = tables.generation.load(Ordering::Acquire);
         if generation != self.generation {
             self.generation = generation;

@@ -12,21 +12,21 @@ use boringtun::noise::errors::WireGuardError;
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 
-use crate::batch::Batch;
+use crate::batch::SendBatch;
 use crate::coalesce::Coalescer;
 use crate::counters::DropCause;
 use crate::engine::Shared;
 use crate::key::PublicKey;
-use crate::peer::{Peer, State};
+use crate::peer::{Peer, PeerState};
+use crate::peer_table::{CachedPeerTable, PeerTable};
 use crate::split::IP4_HEADER;
-use crate::table::{Table, View};
 use crate::transmit::DATA;
-use crate::udp::Inbox;
+use crate::udp::ReceiveBuffers;
 
 /// The receiving side of the tunnel.
 pub(crate) struct Inbound<'a> {
-    view: View,
-    inbox: Inbox,
+    view: CachedPeerTable,
+    inbox: ReceiveBuffers,
     receiver: Receiver<'a>,
     messages: u64,
 }
@@ -34,9 +34,9 @@ pub(crate) struct Inbound<'a> {
 impl<'a> Inbound<'a> {
     pub(crate) fn new(shared: &'a Shared) -> Self {
         let coalescer = Coalescer::new(shared.tun.offload());
-        let receiver = Receiver { shared, coalescer, answers: Batch::new() };
-        let view = View::new(&shared.tables);
-        Self { view, inbox: Inbox::new(), receiver, messages: 0 }
+        let receiver = Receiver { shared, coalescer, answers: SendBatch::new() };
+        let view = CachedPeerTable::new(&shared.tables);
+        Self { view, inbox: ReceiveBuffers::new(), receiver, messages: 0 }
     }
 
     /// How many messages came so far, whatever they are.
@@ -52,31 +52,31 @@ impl<'a> Inbound<'a> {
         let enough = self.messages + MESSAGES_MAX;
         let more = loop {
             match self.inbox.receive(&shared.socket) {
-                Ok(count) => self.take(count),
+                Ok(count) => self.process(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(false),
-                Err(error) if is_passing(&error) => break Ok(true),
+                Err(error) if is_transient(&error) => break Ok(true),
                 Err(error) => break Err(error),
             }
             if self.messages >= enough {
                 break Ok(true);
             }
         };
-        self.receiver.finish();
+        self.receiver.flush();
         more
     }
 
-    fn take(&mut self, count: usize) {
+    fn process(&mut self, count: usize) {
         let table = self.view.table(&self.receiver.shared.tables);
         for at in 0..count {
             let (bytes, size, from) = self.inbox.get(at);
             self.messages += bytes.len().div_ceil(size) as u64;
-            self.receiver.take(table, bytes, size, from);
+            self.receiver.process(table, bytes, size, from);
         }
     }
 }
 
 /// Returns `true` for an interrupted call, or an ICMP error about an earlier datagram.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     let passing =
         [libc::EINTR, libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ENETUNREACH, libc::ENOMEM];
     error.raw_os_error().is_some_and(|number| passing.contains(&number))
@@ -85,25 +85,25 @@ fn is_passing(error: &io::Error) -> bool {
 struct Receiver<'a> {
     shared: &'a Shared,
     coalescer: Coalescer,
-    answers: Batch,
+    answers: SendBatch,
 }
 
 impl Receiver<'_> {
     /// Processes equally sized datagrams from one sender. Consecutive data messages of one session
     /// are handled together.
-    fn take(&mut self, table: &Table, bytes: &[u8], size: usize, from: SocketAddr) {
+    fn process(&mut self, table: &PeerTable, bytes: &[u8], size: usize, from: SocketAddr) {
         let mut rest = bytes;
         while !rest.is_empty() {
             let first = &rest[..size.min(rest.len())];
             let run = match session_of(first) {
                 Some(session) => {
-                    let same = |one: &&[u8]| session_of(one) == Some(session);
+                    let same = |item: &&[u8]| session_of(item) == Some(session);
                     let run: usize = rest.chunks(size).take_while(same).map(<[u8]>::len).sum();
-                    self.data(table, session, &rest[..run], size, from);
+                    self.handle_data(table, session, &rest[..run], size, from);
                     run
                 }
                 None => {
-                    self.other(table, first, from);
+                    self.handle_control(table, first, from);
                     first.len()
                 }
             };
@@ -111,24 +111,31 @@ impl Receiver<'_> {
         }
     }
 
-    fn finish(&mut self) {
+    fn flush(&mut self) {
         let shared = self.shared;
         self.coalescer.flush(&mut |frame| shared.deliver(frame));
         self.answers.send(&shared.socket, &shared.counters);
     }
 
-    fn data(&mut self, table: &Table, session: u32, bytes: &[u8], size: usize, from: SocketAddr) {
+    fn handle_data(
+        &mut self,
+        table: &PeerTable,
+        session: u32,
+        bytes: &[u8],
+        size: usize,
+        from: SocketAddr,
+    ) {
         let shared = self.shared;
         let Some(peer) = table.by_receiver(session) else {
             let count = bytes.chunks(size).count() as u64;
-            return shared.counters.drop_many(DropCause::UnknownPeer, count);
+            return shared.counters.count_drops(DropCause::UnknownPeer, count);
         };
         let mut state = peer.state();
         let (mut packets, mut all, mut authentic) = (0, 0, false);
         for message in bytes.chunks(size) {
             let Some(tunn) = state.tunn() else { break };
             let open = |place: &mut [u8]| {
-                let opened = open(shared, peer, tunn, message, from.ip(), place);
+                let opened = decrypt(shared, peer, tunn, message, from.ip(), place);
                 authentic |= opened.is_some();
                 let length = opened.filter(|length| *length > 0)?;
                 packets += 1;
@@ -140,109 +147,109 @@ impl Receiver<'_> {
         shared.counters.received(packets, all);
         peer.counters.received(packets, all);
         if authentic {
-            state.heard_from(from);
+            state.learn_endpoint(from);
             if state.has_parked() && state.has_session() {
                 self.send_parked(peer, &mut state, from);
             }
         }
     }
 
-    fn other(&mut self, table: &Table, message: &[u8], from: SocketAddr) {
+    fn handle_control(&mut self, table: &PeerTable, message: &[u8], from: SocketAddr) {
         let index = |at: usize| {
             let bytes = message.get(at..at + 4)?.try_into().ok()?;
             Some(u32::from_le_bytes(bytes))
         };
         let receiver = match Tunn::parse_incoming_packet(message) {
-            Ok(Packet::HandshakeInit(_)) => return self.initiation(table, message, from),
+            Ok(Packet::HandshakeInit(_)) => return self.handle_initiation(table, message, from),
             Ok(Packet::HandshakeResponse(_)) => index(8),
             Ok(Packet::PacketCookieReply(_)) => index(4),
-            _ => return self.shared.counters.drop(DropCause::Garbage),
+            _ => return self.shared.counters.count_drop(DropCause::Garbage),
         };
         match receiver.and_then(|receiver| table.by_receiver(receiver)) {
-            Some(peer) => self.answer(&Arc::clone(peer), message, from),
-            None => self.shared.counters.drop(DropCause::UnknownPeer),
+            Some(peer) => self.handle_handshake(&Arc::clone(peer), message, from),
+            None => self.shared.counters.count_drop(DropCause::UnknownPeer),
         }
     }
 
     /// Identifies the peer that wants a session.
-    fn initiation(&mut self, table: &Table, message: &[u8], from: SocketAddr) {
+    fn handle_initiation(&mut self, table: &PeerTable, message: &[u8], from: SocketAddr) {
         let shared = self.shared;
         let mut cookie = [0; COOKIE_MAX];
         let checked = shared.limiter.verify_packet(Some(from.ip()), message, &mut cookie);
         let initiation = match checked {
             Ok(Packet::HandshakeInit(initiation)) => initiation,
-            Err(TunnResult::WriteToNetwork(reply)) => return self.limit(reply, from),
-            Ok(_) => return shared.counters.drop(DropCause::Garbage),
-            Err(_) => return shared.counters.drop(DropCause::WrongKey),
+            Err(TunnResult::WriteToNetwork(reply)) => return self.send_cookie(reply, from),
+            Ok(_) => return shared.counters.count_drop(DropCause::Garbage),
+            Err(_) => return shared.counters.count_drop(DropCause::WrongKey),
         };
         let Ok(half) = parse_handshake_anon(&shared.secret, &shared.public, &initiation) else {
-            return shared.counters.drop(DropCause::Forged);
+            return shared.counters.count_drop(DropCause::Forged);
         };
         match table.by_key(&PublicKey::from_bytes(half.peer_static_public)) {
-            Some(peer) => self.answer(&Arc::clone(peer), message, from),
-            None => shared.counters.drop(DropCause::UnknownPeer),
+            Some(peer) => self.handle_handshake(&Arc::clone(peer), message, from),
+            None => shared.counters.count_drop(DropCause::UnknownPeer),
         }
     }
 
     /// Handles a handshake message of a known peer.
-    fn answer(&mut self, peer: &Arc<Peer>, message: &[u8], from: SocketAddr) {
+    fn handle_handshake(&mut self, peer: &Arc<Peer>, message: &[u8], from: SocketAddr) {
         let shared = self.shared;
         let mut state = peer.state();
         let Some(tunn) = state.tunn() else { return };
-        let room = self.answers.room(COOKIE_MAX, &shared.socket, &shared.counters);
+        let room = self.answers.reserve(COOKIE_MAX, &shared.socket, &shared.counters);
         match tunn.decapsulate(Some(from.ip()), message, room) {
             TunnResult::WriteToNetwork(reply) if reply[0] == COOKIE => {
                 let length = reply.len();
                 self.answers.add_alone(from, length);
-                drop_of(shared, peer, DropCause::Limited);
+                count_drop(shared, peer, DropCause::Limited);
             }
             TunnResult::WriteToNetwork(reply) => {
                 let length = reply.len();
                 self.answers.add_alone(from, length);
-                state.note_handshake();
-                state.heard_from(from);
+                state.record_handshake();
+                state.learn_endpoint(from);
                 if state.has_session() {
                     self.send_parked(peer, &mut state, from);
                 }
             }
             TunnResult::Err(WireGuardError::WrongTai64nTimestamp) => {
-                drop_of(shared, peer, DropCause::Replayed);
-                self.answer_old(&mut state, from);
+                count_drop(shared, peer, DropCause::Replayed);
+                self.answer_stale(&mut state, from);
             }
-            TunnResult::Err(error) => drop_of(shared, peer, cause_of(&error)),
+            TunnResult::Err(error) => count_drop(shared, peer, cause_of(&error)),
             _ => {}
         }
     }
 
     /// The peer's clock may have been set back while it had no session, but it still accepts our
     /// initiation.
-    fn answer_old(&mut self, state: &mut State, from: SocketAddr) {
-        if !state.may_answer_old() {
+    fn answer_stale(&mut self, state: &mut PeerState, from: SocketAddr) {
+        if !state.may_answer_stale() {
             return;
         }
         let shared = self.shared;
-        let room = self.answers.room(COOKIE_MAX, &shared.socket, &shared.counters);
+        let room = self.answers.reserve(COOKIE_MAX, &shared.socket, &shared.counters);
         if let Some(message) = state.initiate(room) {
             let length = message.len();
             self.answers.add_alone(from, length);
         }
     }
 
-    fn limit(&mut self, reply: &[u8], from: SocketAddr) {
+    fn send_cookie(&mut self, reply: &[u8], from: SocketAddr) {
         let shared = self.shared;
-        let room = self.answers.room(reply.len(), &shared.socket, &shared.counters);
+        let room = self.answers.reserve(reply.len(), &shared.socket, &shared.counters);
         room[..reply.len()].copy_from_slice(reply);
         self.answers.add_alone(from, reply.len());
-        shared.counters.drop(DropCause::Limited);
+        shared.counters.count_drop(DropCause::Limited);
     }
 
     /// Sends the packets that were waiting for the new session.
-    fn send_parked(&mut self, peer: &Arc<Peer>, state: &mut State, to: SocketAddr) {
+    fn send_parked(&mut self, peer: &Arc<Peer>, state: &mut PeerState, to: SocketAddr) {
         let shared = self.shared;
         state.unpark(&shared.parking);
         let Some(tunn) = state.tunn() else { return };
         loop {
-            let room = self.answers.room(PACKET_MAX, &shared.socket, &shared.counters);
+            let room = self.answers.reserve(PACKET_MAX, &shared.socket, &shared.counters);
             let TunnResult::WriteToNetwork(message) = tunn.decapsulate(None, &[], room) else {
                 return;
             };
@@ -264,7 +271,7 @@ fn session_of(message: &[u8]) -> Option<u32> {
 
 /// Decrypts and checks one packet. Returns `None` if it is not authentic, and 0 if there is nothing
 /// for the device.
-fn open(
+fn decrypt(
     shared: &Shared,
     peer: &Peer,
     tunn: &mut Tunn,
@@ -273,7 +280,7 @@ fn open(
     place: &mut [u8],
 ) -> Option<usize> {
     let dropped = |cause| {
-        drop_of(shared, peer, cause);
+        count_drop(shared, peer, cause);
         Some(0)
     };
     match tunn.decapsulate(Some(from), message, place) {
@@ -294,7 +301,7 @@ fn open(
         // Only what is decrypted is looked at as a packet.
         TunnResult::Err(WireGuardError::InvalidPacket) => dropped(DropCause::NotIp),
         TunnResult::Err(error) => {
-            drop_of(shared, peer, cause_of(&error));
+            count_drop(shared, peer, cause_of(&error));
             None
         }
         // To keep the way open.
@@ -319,9 +326,9 @@ fn cause_of(error: &WireGuardError) -> DropCause {
     }
 }
 
-fn drop_of(shared: &Shared, peer: &Peer, cause: DropCause) {
-    shared.counters.drop(cause);
-    peer.counters.drop(cause);
+fn count_drop(shared: &Shared, peer: &Peer, cause: DropCause) {
+    shared.counters.count_drop(cause);
+    peer.counters.count_drop(cause);
 }
 
 /// How many messages are processed before the other direction gets its turn, about a quarter of a

@@ -6,7 +6,7 @@
 //! rejected as a whole.
 
 use crate::checksum;
-use crate::header::{
+use crate::virtio_header::{
     GSO_ECN, GSO_NONE, GSO_TCP4, GSO_TCP6, GSO_TUNNEL4, GSO_TUNNEL6, GSO_UDP, NEEDS_CHECKSUM,
     OffloadHeader,
 };
@@ -14,7 +14,7 @@ use crate::header::{
 /// The virtio header does not match the packet, or asks for something unsupported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the super-packet and its header do not agree")]
-pub struct Malformed;
+pub struct MalformedPacket;
 
 /// Calls `each` for every segment in order, and returns their number. Segments are built in place,
 /// so the headers of one overwrite the end of the previous one. The packet is therefore destroyed,
@@ -23,19 +23,19 @@ pub fn split(
     header: &OffloadHeader,
     packet: &mut [u8],
     mut each: impl FnMut(&[u8]),
-) -> Result<usize, Malformed> {
+) -> Result<usize, MalformedPacket> {
     let kind = header.gso_type & !(GSO_ECN | GSO_TUNNEL4 | GSO_TUNNEL6);
     if kind == GSO_NONE {
         finish_checksum(header, packet)?;
         each(packet);
         return Ok(1);
     }
-    let layout = Layout::of(header, kind, packet)?;
+    let layout = Layout::parse(header, kind, packet)?;
     let size = usize::from(header.gso_size);
     let payload = packet.len() - layout.length;
     let count = payload.div_ceil(size).max(1);
     if count > SEGMENTS_MAX {
-        return Err(Malformed);
+        return Err(MalformedPacket);
     }
     let mut template = [0; HEADERS_MAX];
     let template = &mut template[..layout.length];
@@ -52,9 +52,9 @@ pub fn split(
 }
 
 /// Completes a checksum that the kernel left to the device.
-fn finish_checksum(header: &OffloadHeader, packet: &mut [u8]) -> Result<(), Malformed> {
+fn finish_checksum(header: &OffloadHeader, packet: &mut [u8]) -> Result<(), MalformedPacket> {
     if packet.is_empty() {
-        return Err(Malformed);
+        return Err(MalformedPacket);
     }
     if header.flags & NEEDS_CHECKSUM == 0 {
         return Ok(());
@@ -62,7 +62,7 @@ fn finish_checksum(header: &OffloadHeader, packet: &mut [u8]) -> Result<(), Malf
     let start = usize::from(header.checksum_start);
     let at = start + usize::from(header.checksum_offset);
     if at + 2 > packet.len() {
-        return Err(Malformed);
+        return Err(MalformedPacket);
     }
     // The field holds the pseudo header's sum and is part of what is summed.
     let total = checksum::sum(&packet[start..]);
@@ -87,38 +87,41 @@ struct Layout {
 }
 
 impl Layout {
-    fn of(header: &OffloadHeader, kind: u8, packet: &[u8]) -> Result<Self, Malformed> {
+    fn parse(header: &OffloadHeader, kind: u8, packet: &[u8]) -> Result<Self, MalformedPacket> {
         if header.flags & NEEDS_CHECKSUM == 0 || header.gso_size == 0 {
-            return Err(Malformed);
+            return Err(MalformedPacket);
         }
         let transport = usize::from(header.checksum_start);
         let (protocol, field) = match kind {
             GSO_TCP4 | GSO_TCP6 => (TCP, TCP_CHECKSUM),
             GSO_UDP => (UDP, UDP_CHECKSUM),
-            _ => return Err(Malformed),
+            _ => return Err(MalformedPacket),
         };
         if usize::from(header.checksum_offset) != field {
-            return Err(Malformed);
+            return Err(MalformedPacket);
         }
         let (outer, network) = Self::tunnel(header, packet)?;
         let v6 = Self::inner(packet, network, transport, protocol)?;
         if (kind == GSO_TCP4 && v6) || (kind == GSO_TCP6 && !v6) {
-            return Err(Malformed);
+            return Err(MalformedPacket);
         }
         let of_transport = match protocol {
-            TCP => usize::from(packet.get(transport + 12).ok_or(Malformed)? >> 4) * 4,
+            TCP => usize::from(packet.get(transport + 12).ok_or(MalformedPacket)? >> 4) * 4,
             _ => UDP_HEADER,
         };
         let length = transport + of_transport;
         let short = protocol == TCP && of_transport < TCP_HEADER;
         if short || length > packet.len() || length > HEADERS_MAX {
-            return Err(Malformed);
+            return Err(MalformedPacket);
         }
         Ok(Self { protocol, outer, network, v6, transport, length })
     }
 
     /// Finds the outer UDP header and the inner IP header of a packet in an IPv4 tunnel.
-    fn tunnel(header: &OffloadHeader, packet: &[u8]) -> Result<(Option<usize>, usize), Malformed> {
+    fn tunnel(
+        header: &OffloadHeader,
+        packet: &[u8],
+    ) -> Result<(Option<usize>, usize), MalformedPacket> {
         match header.gso_type & (GSO_TUNNEL4 | GSO_TUNNEL6) {
             0 => Ok((None, 0)),
             GSO_TUNNEL4 => {
@@ -126,12 +129,12 @@ impl Layout {
                 let network = usize::from(header.inner_network);
                 Self::inner(packet, 0, outer, UDP)?;
                 if Self::is_v6(packet, 0)? || network < outer + UDP_HEADER {
-                    return Err(Malformed);
+                    return Err(MalformedPacket);
                 }
                 Ok((Some(outer), network))
             }
             // Addresses inside the tunnel are IPv4.
-            _ => Err(Malformed),
+            _ => Err(MalformedPacket),
         }
     }
 
@@ -141,23 +144,23 @@ impl Layout {
         network: usize,
         transport: usize,
         protocol: u8,
-    ) -> Result<bool, Malformed> {
+    ) -> Result<bool, MalformedPacket> {
         let v6 = Self::is_v6(packet, network)?;
-        let ip = packet.get(network..transport).ok_or(Malformed)?;
+        let ip = packet.get(network..transport).ok_or(MalformedPacket)?;
         let good = if v6 {
             ip.len() >= IP6_HEADER
         } else {
             let length = usize::from(packet[network] & 0xf) * 4;
             length >= IP4_HEADER && length == ip.len() && ip[9] == protocol
         };
-        if good { Ok(v6) } else { Err(Malformed) }
+        if good { Ok(v6) } else { Err(MalformedPacket) }
     }
 
-    fn is_v6(packet: &[u8], network: usize) -> Result<bool, Malformed> {
-        match packet.get(network).ok_or(Malformed)? >> 4 {
+    fn is_v6(packet: &[u8], network: usize) -> Result<bool, MalformedPacket> {
+        match packet.get(network).ok_or(MalformedPacket)? >> 4 {
             4 => Ok(false),
             6 => Ok(true),
-            _ => Err(Malformed),
+            _ => Err(MalformedPacket),
         }
     }
 
@@ -169,12 +172,12 @@ impl Layout {
             let length = segment.len();
             fix_ip4_length(&mut segment[..outer], length);
             // None is needed over IPv4; the tunnel's authentication covers it.
-            put(segment, outer + 4, (length - outer) as u16);
-            put(segment, outer + UDP_CHECKSUM, 0);
+            write_u16(segment, outer + 4, (length - outer) as u16);
+            write_u16(segment, outer + UDP_CHECKSUM, 0);
         }
         let after = segment.len() - self.network;
         if self.v6 {
-            put(segment, self.network + 4, (after - IP6_HEADER) as u16);
+            write_u16(segment, self.network + 4, (after - IP6_HEADER) as u16);
         } else {
             fix_ip4(&mut segment[self.network..self.transport], number, after);
         }
@@ -185,7 +188,7 @@ impl Layout {
         let addresses = if self.v6 { 8..IP6_HEADER } else { 12..IP4_HEADER };
         let addresses = self.network + addresses.start..self.network + addresses.end;
         let length = segment.len() - self.transport;
-        let pseudo = checksum::pseudo(&segment[addresses], self.protocol, length);
+        let pseudo = checksum::pseudo_header(&segment[addresses], self.protocol, length);
         let l4 = &mut segment[self.transport..];
         if self.protocol == TCP {
             let first = u32::from_be_bytes([l4[4], l4[5], l4[6], l4[7]]);
@@ -196,12 +199,12 @@ impl Layout {
             if number > 0 {
                 l4[13] &= !TCP_CWR;
             }
-            put(l4, TCP_CHECKSUM, 0);
+            write_u16(l4, TCP_CHECKSUM, 0);
             let field = checksum::field(pseudo + checksum::sum(l4));
             l4[TCP_CHECKSUM..TCP_CHECKSUM + 2].copy_from_slice(&field);
         } else {
-            put(l4, 4, length as u16);
-            put(l4, UDP_CHECKSUM, 0);
+            write_u16(l4, 4, length as u16);
+            write_u16(l4, UDP_CHECKSUM, 0);
             let field = checksum::udp_field(pseudo + checksum::sum(l4));
             l4[UDP_CHECKSUM..UDP_CHECKSUM + 2].copy_from_slice(&field);
         }
@@ -211,18 +214,18 @@ impl Layout {
 /// Increments the IP ID and updates the checksum. A length of 0 is filled in later.
 fn fix_ip4(ip: &mut [u8], number: u16, length: usize) {
     let first = u16::from_be_bytes([ip[4], ip[5]]);
-    put(ip, 4, first.wrapping_add(number));
+    write_u16(ip, 4, first.wrapping_add(number));
     fix_ip4_length(ip, length);
 }
 
 pub(crate) fn fix_ip4_length(ip: &mut [u8], length: usize) {
-    put(ip, 2, length as u16);
-    put(ip, 10, 0);
+    write_u16(ip, 2, length as u16);
+    write_u16(ip, 10, 0);
     let field = checksum::field(checksum::sum(ip));
     ip[10..12].copy_from_slice(&field);
 }
 
-pub(crate) fn put(bytes: &mut [u8], at: usize, value: u16) {
+pub(crate) fn write_u16(bytes: &mut [u8], at: usize, value: u16) {
     bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
 }
 

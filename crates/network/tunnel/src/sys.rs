@@ -7,9 +7,9 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 /// Wakes up the threads that wait for I/O.
 #[derive(Debug)]
-pub(crate) struct Wake(OwnedFd);
+pub(crate) struct StopSignal(OwnedFd);
 
-impl Wake {
+impl StopSignal {
     pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: no pointers; the descriptor that comes back is ours alone.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
@@ -20,9 +20,9 @@ impl Wake {
 
     /// The signal is never consumed, so every thread sees it.
     pub(crate) fn wake(&self) {
-        let one = 1_u64;
+        let item = 1_u64;
         // SAFETY: eight bytes of a value on the stack.
-        let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
+        let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const item).cast(), 8) };
     }
 
     /// Waits until a descriptor is readable or the signal is set, and returns which are readable.
@@ -51,7 +51,7 @@ impl Wake {
 /// the kernel's own network stack has. It only ever does the work that they give it, and if it runs
 /// late, another CPU sits idle. Nothing changes on a single CPU, where a flood should leave others
 /// a fair share, or without `CAP_SYS_NICE`.
-pub(crate) fn go_first() {
+pub(crate) fn raise_priority() {
     if std::thread::available_parallelism().is_ok_and(|processors| processors.get() > 1) {
         // SAFETY: no pointers; 0 is the calling thread.
         unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_come_back_as_they_went() {
+    fn addresses_survive_a_round_trip() {
         for text in ["192.0.2.1:51820", "[2001:db8::1]:1", "[fe80::1%3]:2"] {
             let address: SocketAddr = text.parse().unwrap();
             assert_eq!(decode(&encode(address, true).unwrap().0), address);
@@ -135,13 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_goes_before_others_where_there_are_processors_for_both() {
+    fn priority_is_raised_only_with_several_cpus() {
         // SAFETY: no pointers; 0 is the calling thread.
         let niceness = || unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) };
         std::thread::scope(|scope| {
             let before = niceness();
             let raised = scope.spawn(move || {
-                go_first();
+                raise_priority();
                 niceness()
             });
             let several = std::thread::available_parallelism().unwrap().get() > 1;
@@ -151,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_up_is_seen_by_everybody_who_waits() {
-        let wake = Wake::new().unwrap();
+    fn every_waiter_sees_the_stop_signal() {
+        let wake = StopSignal::new().unwrap();
         let (quiet, _other) = std::os::unix::net::UnixStream::pair().unwrap();
         wake.wake();
         for _ in 0..2 {

@@ -13,24 +13,24 @@ use std::time::{Duration, Instant};
 
 use crate::engine::Shared;
 use crate::receive::Inbound;
-use crate::sys::go_first;
+use crate::sys::raise_priority;
 
 /// Says whether each thread serves one direction, or one thread serves both.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
-    apart: AtomicBool,
+pub(crate) struct ThreadMode {
+    is_split: AtomicBool,
     lock: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Turns {
-    fn are_apart(&self) -> bool {
-        self.apart.load(Ordering::Acquire)
+impl ThreadMode {
+    fn is_split(&self) -> bool {
+        self.is_split.load(Ordering::Acquire)
     }
 
-    fn set_apart(&self, apart: bool) {
+    fn set_split(&self, split: bool) {
         let _stopped = self.stopped();
-        self.apart.store(apart, Ordering::Release);
+        self.is_split.store(split, Ordering::Release);
         self.changed.notify_all();
     }
 
@@ -41,8 +41,8 @@ impl Turns {
     }
 
     /// Returns `true` once the directions are split, or `false` on shutdown.
-    fn await_apart(&self) -> bool {
-        let idle = |stopped: &mut bool| !*stopped && !self.are_apart();
+    fn wait_for_split(&self) -> bool {
+        let idle = |stopped: &mut bool| !*stopped && !self.is_split();
         let waited = self.changed.wait_while(self.stopped(), idle);
         !*waited.unwrap_or_else(PoisonError::into_inner)
     }
@@ -53,26 +53,26 @@ impl Turns {
 }
 
 /// Serves the socket, and usually the device too.
-pub(crate) fn mind_both(shared: &Shared) -> io::Result<()> {
-    go_first();
+pub(crate) fn run_socket_thread(shared: &Shared) -> io::Result<()> {
+    raise_priority();
     let mut inbound = Inbound::new(shared);
     let mut load = Load::new(Instant::now());
     // Whether there may be something.
     let mut of_socket = true;
     while !shared.is_stopped() {
-        let apart = shared.turns.are_apart();
+        let split = shared.turns.is_split();
         let mut more = of_socket && inbound.step()?;
         of_socket = true;
         // Always: what comes in makes the kernel send, above all acknowledgements do.
-        if !apart {
+        if !split {
             more |= shared.outbound().step(shared)?;
         }
         let sent = shared.counters.traffic().sent_packets;
-        let wanted = load.wants_apart(Instant::now(), inbound.messages(), sent, apart);
+        let wanted = load.should_split(Instant::now(), inbound.messages(), sent, split);
         let (socket, device) = (shared.socket.as_fd(), shared.tun.as_fd());
-        if wanted != apart {
-            shared.turns.set_apart(wanted);
-        } else if !more && apart {
+        if wanted != split {
+            shared.turns.set_split(wanted);
+        } else if !more && split {
             shared.wake.wait([socket])?;
         } else if !more {
             [of_socket, _] = shared.wake.wait([socket, device])?;
@@ -82,9 +82,9 @@ pub(crate) fn mind_both(shared: &Shared) -> io::Result<()> {
 }
 
 /// Serves the device while both directions are heavy.
-pub(crate) fn mind_device(shared: &Shared) -> io::Result<()> {
-    go_first();
-    while shared.turns.await_apart() {
+pub(crate) fn run_device_thread(shared: &Shared) -> io::Result<()> {
+    raise_priority();
+    while shared.turns.wait_for_split() {
         let more = shared.outbound().step(shared)?;
         if !more {
             shared.wake.wait([shared.tun.as_fd()])?;
@@ -107,19 +107,19 @@ impl Load {
     }
 
     /// Decides from the packet rates since the previous decision, once enough time has passed.
-    fn wants_apart(&mut self, now: Instant, received: u64, sent: u64, apart: bool) -> bool {
+    fn should_split(&mut self, now: Instant, received: u64, sent: u64, split: bool) -> bool {
         let time = now.saturating_duration_since(self.since);
-        if time < DECISION {
-            return apart;
+        if time < DECISION_PERIOD {
+            return split;
         }
         let lighter = (received - self.received).min(sent.saturating_sub(self.sent));
         *self = Self { since: now, received, sent };
-        let limit = if apart { LIGHT } else { HEAVY };
+        let limit = if split { LIGHT } else { HEAVY };
         lighter as f64 >= limit * time.as_secs_f64()
     }
 }
 
-const DECISION: Duration = Duration::from_millis(5);
+const DECISION_PERIOD: Duration = Duration::from_millis(5);
 /// In packets per second. Each costs about a microsecond, so this is 5% of a CPU.
 const HEAVY: f64 = 50_000.0;
 /// Far enough below `HEAVY` to keep the mode from flapping.
@@ -130,32 +130,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directions_part_when_both_are_heavy_and_join_when_one_is_light() {
-        let begun = Instant::now();
-        let at = |ms: u64| begun + Duration::from_millis(ms);
-        let mut load = Load::new(begun);
+    fn directions_split_when_both_are_heavy_and_merge_when_one_is_light() {
+        let started = Instant::now();
+        let at = |ms: u64| started + Duration::from_millis(ms);
+        let mut load = Load::new(started);
         // A stream: many packets, few acknowledgements.
-        assert!(!load.wants_apart(at(10), 4_000, 100, false));
-        assert!(!load.wants_apart(at(20), 4_100, 4_100, false));
+        assert!(!load.should_split(at(10), 4_000, 100, false));
+        assert!(!load.should_split(at(20), 4_100, 4_100, false));
         // Both, but it is too early to tell.
-        assert!(!load.wants_apart(at(21), 5_000, 5_000, false));
-        assert!(load.wants_apart(at(30), 8_000, 8_000, false));
+        assert!(!load.should_split(at(21), 5_000, 5_000, false));
+        assert!(load.should_split(at(30), 8_000, 8_000, false));
         // What would not part them does not join them either.
-        assert!(load.wants_apart(at(40), 8_300, 12_000, true));
-        assert!(!load.wants_apart(at(50), 8_400, 16_000, true));
+        assert!(load.should_split(at(40), 8_300, 12_000, true));
+        assert!(!load.should_split(at(50), 8_400, 16_000, true));
         // After a pause a burst is nothing.
-        assert!(!load.wants_apart(at(10_050), 9_400, 17_000, false));
+        assert!(!load.should_split(at(10_050), 9_400, 17_000, false));
     }
 
     #[test]
-    fn who_waits_for_them_to_part_is_told_and_stopped() {
-        let turns = Turns::default();
+    fn the_waiting_thread_wakes_on_split_and_on_stop() {
+        let turns = ThreadMode::default();
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| turns.await_apart());
-            turns.set_apart(true);
+            let waiting = scope.spawn(|| turns.wait_for_split());
+            turns.set_split(true);
             assert!(waiting.join().unwrap());
-            turns.set_apart(false);
-            let waiting = scope.spawn(|| turns.await_apart());
+            turns.set_split(false);
+            let waiting = scope.spawn(|| turns.wait_for_split());
             turns.stop();
             assert!(!waiting.join().unwrap());
         });

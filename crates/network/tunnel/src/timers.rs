@@ -11,11 +11,11 @@ use boringtun::noise::errors::WireGuardError;
 
 use crate::counters::DropCause;
 use crate::engine::Shared;
-use crate::peer::{Peer, State};
+use crate::peer::{Peer, PeerState};
 
 /// The peers that still need their first handshake.
 #[derive(Default)]
-pub(crate) struct Newcomers {
+pub(crate) struct NewPeers {
     queue: Mutex<Queue>,
     changed: Condvar,
 }
@@ -26,7 +26,7 @@ struct Queue {
     stopped: bool,
 }
 
-impl Newcomers {
+impl NewPeers {
     pub(crate) fn add(&self, peers: impl IntoIterator<Item = Arc<Peer>>) {
         self.queue().peers.extend(peers);
         self.changed.notify_all();
@@ -103,11 +103,11 @@ fn update(shared: &Shared, peer: &Peer, buffer: &mut [u8]) {
     }
 }
 
-fn send(shared: &Shared, peer: &Peer, state: &State, message: &[u8]) {
+fn send(shared: &Shared, peer: &Peer, state: &PeerState, message: &[u8]) {
     let Some(to) = state.endpoint else { return };
     if shared.socket.send(message, to).is_err() {
-        shared.counters.drop(DropCause::SendFailed);
-        peer.counters.drop(DropCause::SendFailed);
+        shared.counters.count_drop(DropCause::SendFailed);
+        peer.counters.count_drop(DropCause::SendFailed);
     }
 }
 

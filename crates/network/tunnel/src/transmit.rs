@@ -7,22 +7,26 @@ use std::net::Ipv4Addr;
 
 use boringtun::noise::TunnResult;
 
-use crate::batch::Batch;
+use crate::batch::SendBatch;
 use crate::counters::DropCause;
 use crate::engine::Shared;
+use crate::peer_table::{CachedPeerTable, PeerTable, SharedPeerTable};
 use crate::split::split;
-use crate::table::{Table, Tables, View};
 
 /// The sending side of the tunnel, with the packets that have been read but not sent.
 pub(crate) struct Outbound {
-    view: View,
-    batch: Batch,
+    view: CachedPeerTable,
+    batch: SendBatch,
     frame: Vec<u8>,
 }
 
 impl Outbound {
-    pub(crate) fn new(tables: &Tables) -> Self {
-        Self { view: View::new(tables), batch: Batch::new(), frame: vec![0; FRAME_MAX] }
+    pub(crate) fn new(tables: &SharedPeerTable) -> Self {
+        Self {
+            view: CachedPeerTable::new(tables),
+            batch: SendBatch::new(),
+            frame: vec![0; FRAME_MAX],
+        }
     }
 
     /// Sends a bounded amount of what the device has, and returns whether it should be called
@@ -33,9 +37,9 @@ impl Outbound {
         loop {
             match shared.tun.read(frame) {
                 Ok(length) => {
-                    take(shared, table, &mut frame[..length], batch);
+                    process_frame(shared, table, &mut frame[..length], batch);
                     if batch.is_full() {
-                        batch.send_whole(&shared.socket, &shared.counters);
+                        batch.send_complete_runs(&shared.socket, &shared.counters);
                         return Ok(true);
                     }
                 }
@@ -43,26 +47,26 @@ impl Outbound {
                     batch.send(&shared.socket, &shared.counters);
                     return Ok(false);
                 }
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
     }
 }
 
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Interrupted
 }
 
-fn take(shared: &Shared, table: &Table, frame: &mut [u8], batch: &mut Batch) {
+fn process_frame(shared: &Shared, table: &PeerTable, frame: &mut [u8], batch: &mut SendBatch) {
     let Some((header, packet)) = shared.tun.packet(frame) else {
-        return shared.counters.drop(DropCause::Malformed);
+        return shared.counters.count_drop(DropCause::Malformed);
     };
     let peer = destination(packet).and_then(|address| table.by_address(address));
-    let Some(peer) = peer else { return shared.counters.drop(DropCause::NoPeer) };
+    let Some(peer) = peer else { return shared.counters.count_drop(DropCause::NoPeer) };
     let drop = |cause| {
-        shared.counters.drop(cause);
-        peer.counters.drop(cause);
+        shared.counters.count_drop(cause);
+        peer.counters.count_drop(cause);
     };
     let mut state = peer.state();
     let Some(to) = state.endpoint else { return drop(DropCause::NoEndpoint) };
@@ -76,7 +80,7 @@ fn take(shared: &Shared, table: &Table, frame: &mut [u8], batch: &mut Batch) {
             state.park(&shared.parking);
         }
         let Some(tunn) = state.tunn() else { return drop(DropCause::NoPeer) };
-        let room = batch.room(segment.len(), &shared.socket, &shared.counters);
+        let room = batch.reserve(segment.len(), &shared.socket, &shared.counters);
         if let TunnResult::WriteToNetwork(message) = tunn.encapsulate(segment, room) {
             let (kind, length) = (message[0], message.len());
             if kind == DATA {

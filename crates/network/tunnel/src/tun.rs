@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-use crate::header::{OffloadHeader, PLAIN, TUNNEL};
 use crate::sys::check;
+use crate::virtio_header::{OffloadHeader, PLAIN_BYTES, TUNNEL_BYTES};
 
 /// How much segmentation the kernel leaves to the tunnel. Higher levels mean fewer and larger
 /// frames, and are faster.
@@ -29,13 +29,13 @@ pub enum Offload {
 impl Offload {
     /// Returns the size of the virtio header.
     pub(crate) fn header_size(self) -> usize {
-        if self == Self::Tunnel { TUNNEL } else { PLAIN }
+        if self == Self::Tunnel { TUNNEL_BYTES } else { PLAIN_BYTES }
     }
 }
 
 /// What happens to the device when its last descriptor is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lifetime {
+pub enum DeviceLifetime {
     /// It stays, with its addresses and routes, and can be opened again.
     Persistent,
     /// It is deleted.
@@ -55,48 +55,48 @@ pub struct Tun {
 impl Tun {
     /// Creates a device in the calling thread's network namespace, or opens an existing persistent
     /// one. It enables the highest offload level that the kernel supports, up to `most`.
-    pub fn open(name: &str, lifetime: Lifetime, most: Offload) -> io::Result<Self> {
+    pub fn open(name: &str, lifetime: DeviceLifetime, max_offload: Offload) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open("/dev/net/tun")?;
-        let mut request = Request::named(name)?;
+        let mut request = InterfaceRequest::named(name)?;
         request.value[..2].copy_from_slice(&FLAGS.to_ne_bytes());
-        control(&file, libc::TUNSETIFF, &raw mut request)?;
+        ioctl_ptr(&file, libc::TUNSETIFF, &raw mut request)?;
         set_lifetime(&file, lifetime)?;
-        set_without_arp(&request.name())?;
-        Self::prepare(file, request.name(), most)
+        disable_arp(&request.name())?;
+        Self::negotiate(file, request.name(), max_offload)
     }
 
     /// Takes over the descriptor of a device that another process opened in the same way.
-    pub fn adopt(fd: OwnedFd, most: Offload) -> io::Result<Self> {
+    pub fn adopt(fd: OwnedFd, max_offload: Offload) -> io::Result<Self> {
         let file = File::from(fd);
-        let mut request = Request::named("")?;
-        control(&file, libc::TUNGETIFF, &raw mut request)?;
+        let mut request = InterfaceRequest::named("")?;
+        ioctl_ptr(&file, libc::TUNGETIFF, &raw mut request)?;
         let flags = u16::from_ne_bytes([request.value[0], request.value[1]]);
         if flags & FLAGS != FLAGS {
             let problem = "the descriptor is that of no TAP device with virtio headers";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
-        Self::prepare(file, request.name(), most)
+        Self::negotiate(file, request.name(), max_offload)
     }
 
     /// Lowers the offload level until the kernel accepts it.
-    fn prepare(file: File, name: String, most: Offload) -> io::Result<Self> {
+    fn negotiate(file: File, name: String, max_offload: Offload) -> io::Result<Self> {
         set_nonblocking(&file)?;
-        let mut request = Request::named("")?;
+        let mut request = InterfaceRequest::named("")?;
         // Of the descriptor itself, wherever the link is.
-        control(&file, libc::SIOCGIFHWADDR as libc::Ioctl, &raw mut request)?;
+        ioctl_ptr(&file, libc::SIOCGIFHWADDR as libc::Ioctl, &raw mut request)?;
         let mut link = [0; ETHERNET];
         // Behind the family.
         link[..6].copy_from_slice(&request.value[2..8]);
         link[6..12].copy_from_slice(&request.value[2..8]);
         let rungs = [Offload::Tunnel, Offload::Udp, Offload::Tcp, Offload::None];
-        let mut refused = None;
-        for offload in rungs.into_iter().filter(|rung| *rung <= most) {
-            match agree(&file, offload) {
+        let mut rejected = None;
+        for offload in rungs.into_iter().filter(|rung| *rung <= max_offload) {
+            match try_offload(&file, offload) {
                 Ok(()) => return Ok(Self { file, name, offload, link }),
-                Err(error) => refused = Some(error),
+                Err(error) => rejected = Some(error),
             }
         }
-        Err(refused.unwrap_or_else(|| io::Error::other("no way to offload was tried")))
+        Err(rejected.unwrap_or_else(|| io::Error::other("no way to offload was tried")))
     }
 
     #[must_use]
@@ -115,31 +115,31 @@ impl Tun {
     }
 
     /// This works from any namespace.
-    pub fn set_lifetime(&self, lifetime: Lifetime) -> io::Result<()> {
+    pub fn set_lifetime(&self, lifetime: DeviceLifetime) -> io::Result<()> {
         set_lifetime(&self.file, lifetime)
     }
 
     /// Call this in the device's namespace.
     pub fn set_mtu(&self, bytes: u32) -> io::Result<()> {
-        let mut request = Request::named(&self.name)?;
+        let mut request = InterfaceRequest::named(&self.name)?;
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         request.value[..4].copy_from_slice(&bytes.to_ne_bytes());
-        control(&any_socket()?, libc::SIOCSIFMTU as libc::Ioctl, &raw mut request)
+        ioctl_ptr(&control_socket()?, libc::SIOCSIFMTU as libc::Ioctl, &raw mut request)
     }
 
     /// Brings the device up. Call this in the device's namespace.
     pub fn set_up(&self) -> io::Result<()> {
-        change_flags(&self.name, libc::IFF_UP)
+        add_flags(&self.name, libc::IFF_UP)
     }
 
     /// Sets how many packets may wait to be read. The kernel's default of 500 overflows within a
     /// millisecond. Call this in the device's namespace.
     pub fn set_queue_length(&self, packets: u32) -> io::Result<()> {
-        let socket = any_socket()?;
-        let mut request = Request::named(&self.name)?;
+        let socket = control_socket()?;
+        let mut request = InterfaceRequest::named(&self.name)?;
         let packets = i32::try_from(packets).unwrap_or(i32::MAX);
         request.value[..4].copy_from_slice(&packets.to_ne_bytes());
-        control(&socket, SIOCSIFTXQLEN, &raw mut request)
+        ioctl_ptr(&socket, SIOCSIFTXQLEN, &raw mut request)
     }
 
     /// Reads the next frame for [`Tun::packet`], or fails with `WouldBlock`.
@@ -150,16 +150,16 @@ impl Tun {
     /// Splits a frame into its virtio header and its packet. Returns `None` if it is truncated.
     pub(crate) fn packet<'a>(&self, frame: &'a mut [u8]) -> Option<(OffloadHeader, &'a mut [u8])> {
         let size = self.offload.header_size();
-        let header = OffloadHeader::parse(frame, size)?.moved(-(ETHERNET as i32))?;
+        let header = OffloadHeader::parse(frame, size)?.shifted(-(ETHERNET as i32))?;
         Some((header, frame.get_mut(size + ETHERNET..)?))
     }
 
     /// Writes a virtio header followed by a packet.
     pub(crate) fn write(&self, frame: &[u8]) -> io::Result<()> {
         let size = self.offload.header_size();
-        let header = OffloadHeader::parse(frame, size).and_then(|h| h.moved(ETHERNET as i32));
+        let header = OffloadHeader::parse(frame, size).and_then(|h| h.shifted(ETHERNET as i32));
         let header = header.ok_or(io::ErrorKind::InvalidInput)?;
-        let mut bytes = [0; TUNNEL];
+        let mut bytes = [0; TUNNEL_BYTES];
         header.write(&mut bytes[..size]);
         let mut link = self.link;
         let is_v6 = frame.get(size).is_some_and(|first| first >> 4 == 6);
@@ -177,13 +177,13 @@ impl AsFd for Tun {
 
 /// The parts of the kernel's `ifreq` that are used here.
 #[repr(C, align(8))]
-struct Request {
+struct InterfaceRequest {
     name: [u8; libc::IFNAMSIZ],
     /// Flags or a number, by request.
     value: [u8; 24],
 }
 
-impl Request {
+impl InterfaceRequest {
     fn named(name: &str) -> io::Result<Self> {
         let mut bytes = [0; libc::IFNAMSIZ];
         let fits = name.len() < bytes.len() && !name.contains(['\0', '/']);
@@ -201,13 +201,13 @@ impl Request {
     }
 }
 
-fn agree(file: &File, offload: Offload) -> io::Result<()> {
+fn try_offload(file: &File, offload: Offload) -> io::Result<()> {
     let mut size = offload.header_size() as libc::c_int;
-    control(file, libc::TUNSETVNETHDRSZ, &raw mut size)?;
-    set(file, libc::TUNSETOFFLOAD, wanted(offload))
+    ioctl_ptr(file, libc::TUNSETVNETHDRSZ, &raw mut size)?;
+    ioctl_value(file, libc::TUNSETOFFLOAD, offload_flags(offload))
 }
 
-fn wanted(offload: Offload) -> libc::c_ulong {
+fn offload_flags(offload: Offload) -> libc::c_ulong {
     let of = |rung, bits: u32| if offload >= rung { bits } else { 0 };
     let bits = of(Offload::Tcp, CHECKSUM | TSO4 | TSO6 | TSO_ECN)
         | of(Offload::Udp, USO4 | USO6)
@@ -215,28 +215,28 @@ fn wanted(offload: Offload) -> libc::c_ulong {
     libc::c_ulong::from(bits)
 }
 
-fn set_lifetime(file: &File, lifetime: Lifetime) -> io::Result<()> {
-    let persistent = libc::c_int::from(lifetime == Lifetime::Persistent);
-    set(file, libc::TUNSETPERSIST, persistent as libc::c_ulong)
+fn set_lifetime(file: &File, lifetime: DeviceLifetime) -> io::Result<()> {
+    let persistent = libc::c_int::from(lifetime == DeviceLifetime::Persistent);
+    ioctl_value(file, libc::TUNSETPERSIST, persistent as libc::c_ulong)
 }
 
 /// Everything that is sent goes to the tunnel, so there is nothing to resolve.
-fn set_without_arp(name: &str) -> io::Result<()> {
-    change_flags(name, libc::IFF_NOARP)
+fn disable_arp(name: &str) -> io::Result<()> {
+    add_flags(name, libc::IFF_NOARP)
 }
 
-fn change_flags(name: &str, more: libc::c_int) -> io::Result<()> {
-    let socket = any_socket()?;
-    let mut request = Request::named(name)?;
-    control(&socket, libc::SIOCGIFFLAGS as libc::Ioctl, &raw mut request)?;
+fn add_flags(name: &str, more: libc::c_int) -> io::Result<()> {
+    let socket = control_socket()?;
+    let mut request = InterfaceRequest::named(name)?;
+    ioctl_ptr(&socket, libc::SIOCGIFFLAGS as libc::Ioctl, &raw mut request)?;
     let flags = u16::from_ne_bytes([request.value[0], request.value[1]]);
     let flags = flags | more as u16;
     request.value[..2].copy_from_slice(&flags.to_ne_bytes());
-    control(&socket, libc::SIOCSIFFLAGS as libc::Ioctl, &raw mut request)
+    ioctl_ptr(&socket, libc::SIOCSIFFLAGS as libc::Ioctl, &raw mut request)
 }
 
 /// Opens a socket for ioctls on the interfaces of the calling thread's namespace.
-fn any_socket() -> io::Result<OwnedFd> {
+fn control_socket() -> io::Result<OwnedFd> {
     // SAFETY: no pointers; what comes back is ours alone.
     let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
     check(fd)?;
@@ -252,12 +252,12 @@ fn set_nonblocking(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-fn control<T>(fd: &impl AsRawFd, request: libc::Ioctl, argument: *mut T) -> io::Result<()> {
+fn ioctl_ptr<T>(fd: &impl AsRawFd, request: libc::Ioctl, argument: *mut T) -> io::Result<()> {
     // SAFETY: callers give a pointer to a live value of the type that the request reads or writes.
     check(unsafe { libc::ioctl(fd.as_raw_fd(), request, argument) }).map(drop)
 }
 
-fn set(file: &File, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()> {
+fn ioctl_value(file: &File, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()> {
     // SAFETY: no pointers.
     check(unsafe { libc::ioctl(file.as_raw_fd(), request, value) }).map(drop)
 }

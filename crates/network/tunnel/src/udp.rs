@@ -11,12 +11,12 @@ use crate::sys::{NO_ADDRESS, RawAddress, check, check_size, decode, encode};
 
 /// A UDP socket that is configured for the tunnel.
 #[derive(Debug)]
-pub struct Socket {
+pub struct TunnelSocket {
     socket: UdpSocket,
     v6: bool,
 }
 
-impl Socket {
+impl TunnelSocket {
     /// Binds a socket in the calling thread's network namespace. If it is bound to `[::]`, it also
     /// accepts IPv4.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
@@ -27,11 +27,11 @@ impl Socket {
     pub fn adopt(socket: UdpSocket) -> io::Result<Self> {
         let v6 = socket.local_addr()?.is_ipv6();
         let adopted = Self { socket, v6 };
-        adopted.socket.set_write_timeout(Some(SEND_PATIENCE))?;
+        adopted.socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         adopted.set_buffer(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER)?;
         adopted.set_buffer(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER)?;
         // Joined on the way in; a kernel before 5.0 gives single datagrams.
-        let _ = adopted.set(libc::SOL_UDP, libc::UDP_GRO, 1);
+        let _ = adopted.set_option(libc::SOL_UDP, libc::UDP_GRO, 1);
         Ok(adopted)
     }
 
@@ -47,11 +47,11 @@ impl Socket {
 
     /// Root may exceed the system's limit. Others get the largest size that is allowed.
     fn set_buffer(&self, forced: i32, plain: i32, bytes: i32) -> io::Result<()> {
-        self.set(libc::SOL_SOCKET, forced, bytes)
-            .or_else(|_| self.set(libc::SOL_SOCKET, plain, bytes))
+        self.set_option(libc::SOL_SOCKET, forced, bytes)
+            .or_else(|_| self.set_option(libc::SOL_SOCKET, plain, bytes))
     }
 
-    fn set(&self, level: i32, name: i32, value: i32) -> io::Result<()> {
+    fn set_option(&self, level: i32, name: i32, value: i32) -> io::Result<()> {
         let size = size_of::<i32>() as libc::socklen_t;
         // SAFETY: four bytes of a value on the stack.
         let result = unsafe {
@@ -82,7 +82,7 @@ impl Socket {
         let (mut address, length) = encode(to, self.v6).ok_or_else(unreachable_family)?;
         let mut vector =
             libc::iovec { iov_base: all.as_ptr().cast_mut().cast(), iov_len: all.len() };
-        let mut control = Control::segment(size);
+        let mut control = ControlMessage::segment(size);
         // SAFETY: all zeros is a message without anything.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_name = (&raw mut address).cast();
@@ -90,14 +90,14 @@ impl Socket {
         message.msg_iov = &raw mut vector;
         message.msg_iovlen = 1;
         message.msg_control = (&raw mut control).cast();
-        message.msg_controllen = size_of::<Control>() as _;
+        message.msg_controllen = size_of::<ControlMessage>() as _;
         // SAFETY: everything that the message points to outlives the call.
         let result = unsafe { libc::sendmsg(self.socket.as_raw_fd(), &raw const message, 0) };
         check_size(result).map(drop)
     }
 }
 
-impl AsFd for Socket {
+impl AsFd for TunnelSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
@@ -110,12 +110,12 @@ fn unreachable_family() -> io::Error {
 /// A control message that holds one number.
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
-struct Control {
+struct ControlMessage {
     header: libc::cmsghdr,
     value: [u8; 8],
 }
 
-impl Control {
+impl ControlMessage {
     fn segment(size: u16) -> Self {
         let mut value = [0; 8];
         value[..2].copy_from_slice(&size.to_ne_bytes());
@@ -135,27 +135,27 @@ impl Control {
 }
 
 /// Buffers for the datagrams of one system call.
-pub(crate) struct Inbox {
+pub(crate) struct ReceiveBuffers {
     buffers: Vec<u8>,
     addresses: Box<[RawAddress; DATAGRAMS]>,
-    controls: Box<[Control; DATAGRAMS]>,
+    controls: Box<[ControlMessage; DATAGRAMS]>,
     lengths: [usize; DATAGRAMS],
     sizes: [usize; DATAGRAMS],
 }
 
-impl Inbox {
+impl ReceiveBuffers {
     pub(crate) fn new() -> Self {
         Self {
             buffers: vec![0; DATAGRAMS * DATAGRAM_MAX],
             addresses: Box::new([NO_ADDRESS; DATAGRAMS]),
-            controls: Box::new([Control::empty(); DATAGRAMS]),
+            controls: Box::new([ControlMessage::empty(); DATAGRAMS]),
             lengths: [0; DATAGRAMS],
             sizes: [0; DATAGRAMS],
         }
     }
 
     /// Returns how many datagrams were received, or fails with `WouldBlock`.
-    pub(crate) fn receive(&mut self, socket: &Socket) -> io::Result<usize> {
+    pub(crate) fn receive(&mut self, socket: &TunnelSocket) -> io::Result<usize> {
         // SAFETY: all zeros is a message without anything.
         let mut messages: [libc::mmsghdr; DATAGRAMS] = unsafe { std::mem::zeroed() };
         let mut vectors = [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; DATAGRAMS];
@@ -168,7 +168,7 @@ impl Inbox {
             header.msg_iov = vector;
             header.msg_iovlen = 1;
             header.msg_control = (&raw mut self.controls[at]).cast();
-            header.msg_controllen = size_of::<Control>() as _;
+            header.msg_controllen = size_of::<ControlMessage>() as _;
         }
         // SAFETY: everything that the messages point to belongs to `self` or the stack.
         let count = unsafe {
@@ -214,4 +214,4 @@ const DATAGRAM_MAX: usize = 65_536;
 /// About 20 ms at 3 Gb/s, which covers the time that the thread may not be running.
 const RECEIVE_BUFFER: i32 = 8 << 20;
 const SEND_BUFFER: i32 = 2 << 20;
-const SEND_PATIENCE: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);

@@ -25,7 +25,7 @@ impl OffloadHeader {
     #[must_use]
     pub fn parse(frame: &[u8], size: usize) -> Option<Self> {
         let bytes = frame.get(..size)?;
-        if size != PLAIN && size != TUNNEL {
+        if size != PLAIN_BYTES && size != TUNNEL_BYTES {
             return None;
         }
         let word = |at: usize| match bytes.get(at..at + 2) {
@@ -46,7 +46,7 @@ impl OffloadHeader {
 
     /// Adjusts the offsets after bytes were added to or removed from the front of the packet.
     /// Returns `None` if an offset points into the removed part.
-    pub(crate) fn moved(self, by: i32) -> Option<Self> {
+    pub(crate) fn shifted(self, by: i32) -> Option<Self> {
         // What is not set stays so.
         let moved = |field: u16, set: bool| {
             if set { u16::try_from(i32::from(field) + by).ok() } else { Some(field) }
@@ -72,16 +72,16 @@ impl OffloadHeader {
         for (at, word) in words.into_iter().enumerate() {
             into[2 + 2 * at..4 + 2 * at].copy_from_slice(&word.to_ne_bytes());
         }
-        if into.len() == TUNNEL {
+        if into.len() == TUNNEL_BYTES {
             into[20..22].copy_from_slice(&self.outer_transport.to_ne_bytes());
             into[22..24].copy_from_slice(&self.inner_network.to_ne_bytes());
         }
     }
 }
 
-pub(crate) const PLAIN: usize = 10;
+pub(crate) const PLAIN_BYTES: usize = 10;
 /// The size of the header with tunnel offload.
-pub(crate) const TUNNEL: usize = 24;
+pub(crate) const TUNNEL_BYTES: usize = 24;
 
 pub(crate) const NEEDS_CHECKSUM: u8 = 1;
 pub(crate) const GSO_NONE: u8 = 0;
@@ -111,13 +111,13 @@ mod tests {
             outer_transport: 20,
             inner_network: 50,
         };
-        let mut bytes = [0xff; TUNNEL];
+        let mut bytes = [0xff; TUNNEL_BYTES];
         header.write(&mut bytes);
-        assert_eq!(OffloadHeader::parse(&bytes, TUNNEL), Some(header));
-        header.write(&mut bytes[..PLAIN]);
+        assert_eq!(OffloadHeader::parse(&bytes, TUNNEL_BYTES), Some(header));
+        header.write(&mut bytes[..PLAIN_BYTES]);
         let plain = OffloadHeader { outer_transport: 0, inner_network: 0, ..header };
-        assert_eq!(OffloadHeader::parse(&bytes, PLAIN), Some(plain));
-        assert_eq!(OffloadHeader::parse(&bytes[..9], PLAIN), None);
+        assert_eq!(OffloadHeader::parse(&bytes, PLAIN_BYTES), Some(plain));
+        assert_eq!(OffloadHeader::parse(&bytes[..9], PLAIN_BYTES), None);
         assert_eq!(OffloadHeader::parse(&bytes, 12), None);
     }
 }

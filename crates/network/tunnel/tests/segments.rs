@@ -28,7 +28,7 @@ fn flows() -> impl Strategy<Value = Flow> {
 }
 
 #[derive(Debug, Clone)]
-struct Super {
+struct SuperPacket {
     flow: Flow,
     size: u16,
     payload: usize,
@@ -38,17 +38,17 @@ struct Super {
     seed: u8,
 }
 
-fn supers() -> impl Strategy<Value = Super> {
+fn super_packets() -> impl Strategy<Value = SuperPacket> {
     let flags = prop::sample::select(vec![0x10, 0x18, 0x11, 0x19, 0x50, 0xd8]);
     let size = prop_oneof![1_u16..40, 500..1500_u16];
     (flows(), size, 2..40_usize, 0..100_usize, any::<u32>(), flags, any::<u16>(), any::<u8>())
         .prop_map(|(flow, size, count, cut, sequence, flags, id, seed)| {
             let payload = usize::from(size) * count - cut * usize::from(size - 1) / 100;
-            Super { flow, size, payload, sequence, flags, id, seed }
+            SuperPacket { flow, size, payload, sequence, flags, id, seed }
         })
 }
 
-impl Super {
+impl SuperPacket {
     /// Builds the packet as a TUN device would deliver it.
     fn build(&self) -> (OffloadHeader, Vec<u8>) {
         let Flow { v6, tcp, port, options } = self.flow;
@@ -169,27 +169,27 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn what_was_cut_is_joined_to_the_same(one in supers()) {
-        let segments = one.segments();
+    fn segmenting_and_merging_is_a_round_trip(item in super_packets()) {
+        let segments = item.segments();
         let frames = join(Offload::Tunnel, &segments);
-        prop_assert_eq!(frames, vec![one.build()]);
+        prop_assert_eq!(frames, vec![item.build()]);
     }
 
     #[test]
-    fn every_segment_sums_up_and_none_is_longer(one in supers()) {
-        let (header, _) = one.build();
-        let segments = one.segments();
+    fn every_segment_has_a_valid_checksum_and_size(item in super_packets()) {
+        let (header, _) = item.build();
+        let segments = item.segments();
         for (number, segment) in segments.iter().enumerate() {
-            prop_assert!(holds(segment), "segment {number}");
+            prop_assert!(has_valid_checksums(segment), "segment {number}");
             prop_assert!(segment.len() <= usize::from(header.header_length + header.gso_size));
         }
         let all: usize = segments.iter().map(|s| s.len() - usize::from(header.header_length)).sum();
-        prop_assert_eq!(all, one.payload);
+        prop_assert_eq!(all, item.payload);
     }
 
     #[test]
-    fn vxlan_is_cut_inside_and_out(one in supers()) {
-        let (header, inner) = one.build();
+    fn vxlan_is_segmented_in_both_layers(item in super_packets()) {
+        let (header, inner) = item.build();
         let (header, mut packet) = wrapped(&header, &inner);
         let mut inside = Vec::new();
         split(&header, &mut packet, |segment| {
@@ -201,19 +201,19 @@ proptest! {
             inside.push(segment[50..].to_vec());
         })
         .unwrap();
-        prop_assert_eq!(inside, one.segments());
+        prop_assert_eq!(inside, item.segments());
     }
 
     #[test]
-    fn vxlan_is_joined_to_the_same(one in supers(), most in any::<bool>()) {
-        let (header, inner) = one.build();
+    fn vxlan_survives_a_round_trip(item in super_packets(), most in any::<bool>()) {
+        let (header, inner) = item.build();
         let (header, mut packet) = wrapped(&header, &inner);
         let whole = packet.clone();
         let mut segments = Vec::new();
         split(&header, &mut packet, |segment| segments.push(segment.to_vec())).unwrap();
         let offload = if most { Offload::Tunnel } else { Offload::Udp };
         let frames = join(offload, &segments);
-        if most && one.flow.tcp {
+        if most && item.flow.tcp {
             prop_assert_eq!(frames, vec![(header, whole)]);
             return Ok(());
         }
@@ -230,11 +230,11 @@ proptest! {
     /// Two connections and a stranger in one VXLAN: each keeps its order.
     #[test]
     fn flows_inside_vxlan_keep_their_order(
-        all in prop::collection::vec(supers(), 2..5),
+        all in prop::collection::vec(super_packets(), 2..5),
         picks in prop::collection::vec(any::<prop::sample::Index>(), 150),
     ) {
-        let segments = |one: &Super| -> VecDeque<Vec<u8>> {
-            let (header, inner) = one.build();
+        let segments = |item: &SuperPacket| -> VecDeque<Vec<u8>> {
+            let (header, inner) = item.build();
             let (header, mut packet) = wrapped(&header, &inner);
             let mut all = VecDeque::new();
             split(&header, &mut packet, |segment| all.push_back(segment.to_vec())).unwrap();
@@ -266,13 +266,13 @@ proptest! {
     /// Packets of some flows come interleaved: each flow's bytes leave in their order.
     #[test]
     fn a_flow_keeps_its_order(
-        all in prop::collection::vec(supers(), 1..6),
+        all in prop::collection::vec(super_packets(), 1..6),
         picks in prop::collection::vec(any::<prop::sample::Index>(), 200),
         corrupt in prop::option::of(any::<prop::sample::Index>()),
         offload in prop::sample::select(vec![Offload::Tcp, Offload::Udp, Offload::Tunnel]),
     ) {
         let mut queues: Vec<VecDeque<Vec<u8>>> =
-            all.iter().map(|one| one.segments().into()).collect();
+            all.iter().map(|item| item.segments().into()).collect();
         let mut packets = Vec::new();
         for pick in picks {
             if let Some(packet) = pick.get_mut(&mut queues).pop_front() {
@@ -287,7 +287,7 @@ proptest! {
         for (header, mut frame) in frames {
             let sound = header.gso_type == 0 || {
                 let mut sound = true;
-                split(&header, &mut frame.clone(), |segment| sound &= holds(segment)).unwrap();
+                split(&header, &mut frame.clone(), |segment| sound &= has_valid_checksums(segment)).unwrap();
                 sound
             };
             prop_assert!(sound);
@@ -309,13 +309,13 @@ proptest! {
 
     #[test]
     fn lying_headers_never_panic(
-        one in supers(),
+        item in super_packets(),
         bytes in prop::collection::vec(any::<u8>(), HEADER),
         mix in prop::collection::vec(any::<bool>(), HEADER),
         cut in any::<prop::sample::Index>(),
         garbage in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let (header, packet) = one.build();
+        let (header, packet) = item.build();
         let (header, packet) = if mix[0] { wrapped(&header, &packet) } else { (header, packet) };
         let fields = [header.header_length, header.gso_size, header.checksum_start,
             header.checksum_offset, 0, 0, 0, 0, 0, header.outer_transport, header.inner_network];
@@ -338,7 +338,7 @@ proptest! {
 
 #[test]
 fn a_reader_that_finds_nothing_leaves_the_flow_as_it_was() {
-    let one = Super {
+    let item = SuperPacket {
         flow: Flow { v6: false, tcp: true, port: 1, options: 3 },
         size: 30,
         payload: 300,
@@ -349,7 +349,7 @@ fn a_reader_that_finds_nothing_leaves_the_flow_as_it_was() {
     };
     let mut coalescer = Coalescer::new(Offload::Tunnel);
     let mut frames = Vec::new();
-    for segment in one.segments() {
+    for segment in item.segments() {
         let mut out = |frame: &mut [u8]| frames.push(frame[HEADER..].to_vec());
         let take = |place: &mut [u8]| {
             place[..segment.len()].copy_from_slice(&segment);
@@ -364,7 +364,7 @@ fn a_reader_that_finds_nothing_leaves_the_flow_as_it_was() {
         coalescer.receive(70_000, |_| panic!("no packet is so long"), &mut out);
     }
     coalescer.flush(&mut |frame: &mut [u8]| frames.push(frame[HEADER..].to_vec()));
-    assert_eq!(frames, [one.build().1]);
+    assert_eq!(frames, [item.build().1]);
 }
 
 fn is_of(packet: &[u8], tcp: bool, v6: bool, port: usize) -> bool {
@@ -382,7 +382,7 @@ fn bare(packet: &[u8]) -> Vec<u8> {
     packet
 }
 
-fn holds(packet: &[u8]) -> bool {
+fn has_valid_checksums(packet: &[u8]) -> bool {
     let v6 = packet[0] >> 4 == 6;
     let at = if v6 { 40 } else { 20 };
     let length = if v6 { word(packet, 4) + 40 } else { word(packet, 2) };

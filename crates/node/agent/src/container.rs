@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use base::Millis;
-use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, HostPort};
+use interfaces::network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbox};
 use interfaces::runtime::ContainerConfig;
-use template::Scope;
+use template::TemplateContext;
 use types::{
-    Attachment, Claims, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform,
-    SHIPPING_DRIVERS, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
+    Attachment, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform, REMOTE_LOG_DRIVERS,
+    ResourceClaims, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
 };
 use wire::v1;
 
@@ -30,9 +30,13 @@ pub(crate) struct TaskIdentity {
 }
 
 /// Returns the values for the placeholders in a task's templates.
-pub(crate) fn scope(task: &TaskIdentity, service_labels: Labels, platform: &Platform) -> Scope {
+pub(crate) fn scope(
+    task: &TaskIdentity,
+    service_labels: Labels,
+    platform: &Platform,
+) -> TemplateContext {
     let id = task.id.to_string();
-    Scope {
+    TemplateContext {
         service_id: task.service.to_string(),
         service_name: task.service_name.clone(),
         service_labels,
@@ -65,7 +69,7 @@ impl TaskIdentity {
 pub(crate) struct TaskNetworking {
     pub container: ContainerNetwork,
     /// `None`: nothing leads to it, so that it may be stopped at once.
-    pub drain: Option<Drain>,
+    pub drain: Option<DrainLimits>,
     /// Ports of this node that lead to it, as far as they are known.
     pub ports: Option<Arc<Vec<HostPort>>>,
 }
@@ -89,17 +93,17 @@ impl TaskNetworking {
         let Some(assigned) = assigned else { return Ok(Self::of(container, None)) };
         let given = assigned.network.clone().unwrap_or_default();
         let given: TaskNetwork = given.try_into()?;
-        container.connected = given.connected.iter().map(|one| one.attachment).collect();
+        container.connected = given.connected.iter().map(|item| item.attachment).collect();
         (container.attachments, container.mesh) = (given.attachments, given.mesh);
         container.hostname = hostname(task, spec, &container.attachments);
         let ports = assigned.host_ports.iter().cloned().map(TryInto::try_into);
         container.host_ports = ports.collect::<Result<_, Fault>>()?;
         let (min, max) = (Millis(assigned.drain_min_ms), Millis(assigned.drain_max_ms));
-        let drain = (max > Millis::ZERO).then_some(Drain { min: min.min(max), max });
+        let drain = (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max });
         Ok(Self::of(container, drain))
     }
 
-    fn of(container: ContainerNetwork, drain: Option<Drain>) -> Self {
+    fn of(container: ContainerNetwork, drain: Option<DrainLimits>) -> Self {
         Self { container, drain, ports: None }
     }
 
@@ -121,7 +125,7 @@ impl TaskNetworking {
 pub(crate) fn connected(assigned: Option<&v1::AssignedNetwork>) -> Option<Vec<Attachment>> {
     let given = assigned.and_then(|assigned| assigned.network.clone()).unwrap_or_default();
     let given: TaskNetwork = given.try_into().ok()?;
-    Some(given.connected.into_iter().map(|one| one.attachment).collect())
+    Some(given.connected.into_iter().map(|item| item.attachment).collect())
 }
 
 /// Returns the task's DNS names on local networks, with the container name first as in Docker.
@@ -135,7 +139,7 @@ fn names(task: &TaskIdentity) -> Vec<String> {
 /// takes its identity from the name, and the beginning of the task's id elsewhere: as docker does
 /// (`newContainer` of moby's `daemon/container.go`).
 fn hostname(task: &TaskIdentity, spec: &TaskSpec, attachments: &[Attachment]) -> String {
-    let is_on_host = attachments.iter().any(|one| one.network == NetworkId::HOST);
+    let is_on_host = attachments.iter().any(|item| item.network == NetworkId::HOST);
     match spec.container.hostname.as_str() {
         "" if is_on_host => task.host_name.clone(),
         "" => task.id.to_string()[..HOSTNAME_CHARS].to_owned(),
@@ -148,8 +152,8 @@ pub(crate) fn container_config(
     task: &TaskIdentity,
     spec: &TaskSpec,
     hostname: &str,
-    claims: &Claims,
-    network: ContainerSetup,
+    claims: &ResourceClaims,
+    network: NetworkSandbox,
 ) -> ContainerConfig {
     let container = &spec.container;
     let id = task.id.to_string();
@@ -181,13 +185,13 @@ pub(crate) fn container_config(
         resolv_conf: network.resolv_conf,
         log_file_bytes,
         log_files,
-        log_driver: spec.log_driver.clone().filter(|d| SHIPPING_DRIVERS.contains(&&*d.name)),
+        log_driver: spec.log_driver.clone().filter(|d| REMOTE_LOG_DRIVERS.contains(&&*d.name)),
     }
 }
 
 /// Formats the task's generic resources as docker's environment variables: with their names, or
 /// with their number.
-fn resources(spec: &TaskSpec, claims: &Claims) -> impl Iterator<Item = String> {
+fn resources(spec: &TaskSpec, claims: &ResourceClaims) -> impl Iterator<Item = String> {
     spec.resources.reservations.generic.iter().map(|(kind, count)| {
         let value = claims.get(kind).map_or_else(|| count.to_string(), |names| names.join(","));
         format!("DOCKER_RESOURCE_{}={value}", kind.to_uppercase())
@@ -201,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn on_the_hosts_network_a_container_has_the_hosts_name() {
+    fn a_container_on_the_host_network_has_the_host_name() {
         let task = TaskIdentity {
             id: TaskId(Id::from_u128(7).unwrap()),
             service: ServiceId(Id::from_u128(8).unwrap()),
@@ -212,7 +216,7 @@ mod tests {
             host_name: "h1".into(),
         };
         let on = |network| {
-            let attachments = vec![Attachment::bare(network)];
+            let attachments = vec![Attachment::without_addresses(network)];
             let network = TaskNetwork { attachments, ..TaskNetwork::default() };
             v1::AssignedNetwork {
                 network: Some((&network).into()),

@@ -56,7 +56,7 @@ pub enum DbError {
     },
     /// It says what makes no sense to this version: remove the file; the networks in it are lost.
     #[error("database {path} makes no sense: {fault}")]
-    Senseless { path: PathBuf, fault: types::Fault },
+    Invalid { path: PathBuf, fault: types::Fault },
 }
 
 /// Everything that is written in one transaction.
@@ -121,12 +121,12 @@ impl TaskDb {
             path: path.to_owned(),
             source: Box::new(source),
         };
-        make_tables(&db).map_err(failed)?;
+        create_tables(&db).map_err(failed)?;
         let open = OpenFile { db: Some(db), late: Batch::default() };
         Ok(Self { open: Mutex::new(open), path: path.to_owned() })
     }
 
-    fn open_now(&self) -> MutexGuard<'_, OpenFile> {
+    fn lock(&self) -> MutexGuard<'_, OpenFile> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -180,7 +180,7 @@ impl TaskDb {
 
     #[allow(clippy::type_complexity)]
     fn load_bytes(&self) -> Result<(Vec<Vec<u8>>, Option<Vec<u8>>), redb::Error> {
-        let mut open = self.open_now();
+        let mut open = self.lock();
         let read = opened(&mut open.db, &self.path)?.begin_read()?;
         let mut tasks = Vec::new();
         for entry in read.open_table(TASKS)?.iter()? {
@@ -205,7 +205,7 @@ impl TaskDb {
     /// the next one: a node that stopped there could not remove what fills it, and what a crash
     /// then loses the managers say again.
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), DbError> {
-        let OpenFile { db, late } = &mut *self.open_now();
+        let OpenFile { db, late } = &mut *self.lock();
         late.add(batch);
         match opened(db, &self.path).and_then(|db| commit(db, late)) {
             Ok(()) => *late = Batch::default(),
@@ -229,7 +229,7 @@ fn opened<'a>(db: &'a mut Option<Database>, path: &Path) -> Result<&'a Database,
 }
 
 /// A full disk must not keep a node from starting, so existing tables are not written.
-fn make_tables(db: &Database) -> Result<(), redb::Error> {
+fn create_tables(db: &Database) -> Result<(), redb::Error> {
     let read = db.begin_read()?;
     if read.open_table(TASKS).is_ok() && read.open_table(NODE).is_ok() {
         return Ok(());

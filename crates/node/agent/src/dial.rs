@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use interfaces::{Link, LinkError, SessionDialer};
+use interfaces::{DialError, SessionDialer, SessionLink};
 use pki::NodeTls;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,10 +30,10 @@ impl GrpcDialer {
         Self { tls }
     }
 
-    fn client(&self, address: &str) -> Result<DispatcherClient<Channel>, LinkError> {
+    fn client(&self, address: &str) -> Result<DispatcherClient<Channel>, DialError> {
         let unreachable = |problem: String| {
             let address = address.to_owned();
-            LinkError::Unreachable { address, problem }
+            DialError::Unreachable { address, problem }
         };
         let connector = pki::connector(&self.tls, pki::ExpectedPeer::default())
             .map_err(|error| unreachable(error.to_string()))?;
@@ -46,15 +46,18 @@ impl GrpcDialer {
 }
 
 impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
-    async fn dial(&self, address: &str) -> Result<Link<NodeMessage, ManagerMessage>, LinkError> {
+    async fn dial(
+        &self,
+        address: &str,
+    ) -> Result<SessionLink<NodeMessage, ManagerMessage>, DialError> {
         let mut client = self.client(address)?;
-        let (near, far) = Link::pair(QUEUE_MAX);
+        let (near, far) = SessionLink::pair(QUEUE_MAX);
         let outgoing = ReceiverStream::new(far.rx);
         let stream = client.session(outgoing).await.map_err(|status| {
             let (address, problem) = (address.to_owned(), base::chain(&status).to_string());
             match status.code() {
-                tonic::Code::PermissionDenied => LinkError::Refused { address, problem },
-                _ => LinkError::Unreachable { address, problem },
+                tonic::Code::PermissionDenied => DialError::Refused { address, problem },
+                _ => DialError::Unreachable { address, problem },
             }
         })?;
         tokio::spawn(pump(stream.into_inner(), far.tx));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use interfaces::runtime::{PullItem, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, PullItem, RegistryAuth, RuntimeError};
 use tokio::sync::watch;
 use types::{ImageKey, ImageName, SharedImage};
 use wire::v1;
@@ -35,18 +35,18 @@ pub struct SharedImages {
 impl SharedImages {
     /// If several records have a pinned ID, a manager's comes first.
     #[must_use]
-    pub fn meant_by(&self, reference: &ImageName) -> Option<&SharedImage> {
+    pub fn resolve(&self, reference: &ImageName) -> Option<&SharedImage> {
         let repository = reference.repository();
         let later =
             self.records.range((repository.clone(), String::new())..).map(|(_, image)| image);
         later
             .take_while(|image| image.name.starts_with(&repository))
-            .filter(|image| image.is_meant_by(reference))
+            .filter(|image| image.matches_reference(reference))
             .min_by_key(|image| image.is_from_worker())
     }
 }
 
-pub(crate) fn take(links: Option<&ImageLinks>, message: v1::SharedImages) {
+pub(crate) fn apply_update(links: Option<&ImageLinks>, message: v1::SharedImages) {
     let Some(links) = links else { return };
     links.table.send_modify(|table| {
         let table = table.get_or_insert_default();
@@ -66,7 +66,7 @@ pub(crate) fn take(links: Option<&ImageLinks>, message: v1::SharedImages) {
 /// # Errors
 /// The registry's, or the disk's.
 pub async fn pull(
-    runtime: &impl Runtime,
+    runtime: &impl ContainerBackend,
     reference: &str,
     login: Option<RegistryAuth>,
 ) -> Result<(), RuntimeError> {

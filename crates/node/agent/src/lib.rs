@@ -5,14 +5,14 @@
 //! stopped, even while no manager is reachable.
 
 mod container;
-mod data_files;
 mod db;
 mod dial;
 mod images;
-mod listening;
 mod logs;
+mod manager_choice;
+mod readiness;
 mod run;
-mod session;
+mod secrets;
 mod task;
 mod volumes;
 
@@ -21,5 +21,5 @@ pub use db::{DbError, TaskDb};
 pub use dial::GrpcDialer;
 pub use images::{ImageLinks, ImageProvider, SharedImages, pull};
 pub use logs::LogUplink;
-pub use run::{Agent, AgentHandle, Call, NodeOrders, Options, PathLinks};
-pub use volumes::VolumeEnds;
+pub use run::{Agent, AgentHandle, AgentOptions, ManagerCall, NodeDirectives, PathLinks};
+pub use volumes::VolumeChannels;

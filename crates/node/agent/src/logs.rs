@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 
 use futures::stream::{self, StreamExt};
-use interfaces::runtime::{LogOptions, LogStream, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, LogOptions, LogStream, RuntimeError};
 use tokio::sync::mpsc;
 use types::TaskId;
 use wire::v1::{LogLine, LogSubscription, LogsPublish};
@@ -26,7 +26,7 @@ pub trait LogUplink: Send + Sync + 'static {
 }
 
 /// Reads all tasks of a subscription at once into `out`, and says when it is done.
-pub(crate) async fn read_all<R: Runtime>(
+pub(crate) async fn read_all<R: ContainerBackend>(
     runtime: &R,
     subscription: LogSubscription,
     out: mpsc::Sender<LogsPublish>,
@@ -73,7 +73,7 @@ fn messages(subscription: &LogSubscription, chunk: Vec<Read>) -> Vec<LogsPublish
             Ok(line) => {
                 bytes += line.data.len();
                 current.lines.push(LogLine {
-                    task: wire::bytes_of(task.0),
+                    task: wire::id_bytes(task.0),
                     stderr: line.stream == LogStream::Stderr,
                     at_ns: line.at_ns,
                     data: line.data,

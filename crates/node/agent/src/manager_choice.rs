@@ -1,6 +1,6 @@
 //! Chooses which manager to connect to, and how long to back off.
 
-use base::{IdSource, Millis};
+use base::{IdGenerator, Millis};
 
 /// Back-off between two tries when no manager takes the node.
 const BACKOFF_FLOOR: Millis = Millis(100);
@@ -8,14 +8,14 @@ const BACKOFF_CAP: Millis = Millis::from_secs(5);
 /// How long one manager may take to answer in the first round through all, and in a later one. The
 /// first is well below the grace after which a silent node is down: a manager that hangs takes
 /// connections, and must not keep the node from those that answer.
-const PATIENCE_FLOOR: Millis = Millis::from_secs(3);
-const PATIENCE_CAP: Millis = Millis::from_secs(10);
+const DIAL_TIMEOUT_FIRST: Millis = Millis::from_secs(3);
+const DIAL_TIMEOUT_MAX: Millis = Millis::from_secs(10);
 /// Addresses remembered.
 const MANAGERS_MAX: usize = 64;
 
 /// Which manager to ask next.
 #[derive(Debug)]
-pub(crate) struct Choice {
+pub(crate) struct ManagerChoice {
     managers: Vec<String>,
     /// The leader, as some manager named it.
     hint: Option<String>,
@@ -25,7 +25,7 @@ pub(crate) struct Choice {
     failures: u32,
 }
 
-impl Choice {
+impl ManagerChoice {
     pub(crate) fn new(managers: Vec<String>) -> Self {
         Self { managers, hint: None, lost: None, next: 0, failures: 0 }
     }
@@ -70,8 +70,8 @@ impl Choice {
     }
 
     /// How long the manager that is dialled now may take.
-    pub(crate) fn patience(&self) -> Millis {
-        PATIENCE_FLOOR.saturating_mul(u64::from(self.rounds()) + 1).min(PATIENCE_CAP)
+    pub(crate) fn dial_timeout(&self) -> Millis {
+        DIAL_TIMEOUT_FIRST.saturating_mul(u64::from(self.rounds()) + 1).min(DIAL_TIMEOUT_MAX)
     }
 
     /// Rounds through all managers without success.
@@ -89,11 +89,11 @@ impl Choice {
     }
 
     /// How long to wait before the next try, with jitter so that nodes do not come in step.
-    pub(crate) fn failed(&mut self, ids: &mut IdSource) -> Millis {
+    pub(crate) fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
         self.failures = self.failures.saturating_add(1);
         // The first round through all managers is quick: one of them is probably there.
         let wait = BACKOFF_FLOOR.saturating_mul(1 << self.rounds().min(10)).min(BACKOFF_CAP);
-        Millis(wait.0 / 2 + ids.below(wait.0 / 2 + 1))
+        Millis(wait.0 / 2 + ids.random_below(wait.0 / 2 + 1))
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_named_leader_is_tried_first_then_all_in_turn() {
-        let mut choice = Choice::new(vec!["a".into(), "b".into()]);
+        let mut choice = ManagerChoice::new(vec!["a".into(), "b".into()]);
         choice.redirected("c".into());
         let tried: Vec<String> = (0..4).filter_map(|_| choice.address()).collect();
         assert_eq!(tried, ["c", "a", "b", "a"]);
@@ -113,41 +113,42 @@ mod tests {
 
     #[test]
     fn a_manager_that_was_lost_is_tried_after_the_others() {
-        let mut choice = Choice::new(vec!["a".into(), "b".into(), "c".into()]);
+        let mut choice = ManagerChoice::new(vec!["a".into(), "b".into(), "c".into()]);
         assert_eq!(choice.address().as_deref(), Some("a"));
         choice.next = 0;
         choice.lost("a".into());
         let tried: Vec<String> = (0..4).filter_map(|_| choice.address()).collect();
         assert_eq!(tried, ["b", "c", "a", "b"]);
-        let mut alone = Choice::new(vec!["a".into()]);
+        let mut alone = ManagerChoice::new(vec!["a".into()]);
         alone.lost("a".into());
         assert_eq!(alone.address().as_deref(), Some("a"));
     }
 
     #[test]
-    fn the_first_round_waits_for_nobody_long() {
-        let (mut choice, mut ids) = (Choice::new(vec!["a".into(), "b".into()]), IdSource::new(1));
+    fn the_first_round_uses_a_short_timeout() {
+        let (mut choice, mut ids) =
+            (ManagerChoice::new(vec!["a".into(), "b".into()]), IdGenerator::new(1));
         let mut patience = Vec::new();
         for _ in 0..8 {
-            patience.push(choice.patience().0);
+            patience.push(choice.dial_timeout().0);
             choice.failed(&mut ids);
         }
         assert_eq!(patience, [3_000, 3_000, 6_000, 6_000, 9_000, 9_000, 10_000, 10_000]);
         choice.succeeded();
-        assert_eq!(choice.patience(), PATIENCE_FLOOR);
+        assert_eq!(choice.dial_timeout(), DIAL_TIMEOUT_FIRST);
     }
 
     #[test]
-    fn waits_grow_and_are_bounded() {
-        let (mut choice, mut ids) = (Choice::new(vec!["a".into()]), IdSource::new(1));
+    fn the_backoff_grows_and_is_bounded() {
+        let (mut choice, mut ids) = (ManagerChoice::new(vec!["a".into()]), IdGenerator::new(1));
         let waits: Vec<Millis> = (0..20).map(|_| choice.failed(&mut ids)).collect();
         assert!(waits[0] <= Millis(200) && waits.iter().all(|wait| *wait <= BACKOFF_CAP));
         assert!(waits[19] >= Millis(BACKOFF_CAP.0 / 2));
     }
 
     #[test]
-    fn an_empty_list_teaches_nothing() {
-        let mut choice = Choice::new(vec!["a".into()]);
+    fn an_empty_manager_list_is_ignored() {
+        let mut choice = ManagerChoice::new(vec!["a".into()]);
         assert!(!choice.learn(Vec::new()));
         assert!(choice.learn(vec!["b".into()]) && !choice.learn(vec!["b".into()]));
     }

@@ -4,23 +4,23 @@
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::runtime::Runtime;
+use interfaces::runtime::ContainerBackend;
 use wire::v1;
 
-use crate::task::Node;
+use crate::task::TaskContext;
 
 /// Programs that take longer need a health check.
-const WAIT_MAX: Millis = Millis::from_secs(5);
+const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(crate) struct Listening {
+pub(crate) struct PortReadiness {
     /// None: it listens, or is no longer waited for.
     ports: Vec<u16>,
     until: Option<Millis>,
     missed: Option<String>,
 }
 
-impl Listening {
+impl PortReadiness {
     pub(crate) fn new(assigned: Option<&v1::AssignedNetwork>) -> Self {
         let ports = assigned.map_or(&[][..], |assigned| &assigned.listens);
         let ports = ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
@@ -37,12 +37,16 @@ impl Listening {
     }
 
     /// Returns once it need not be waited for any more. May be cut short and called again.
-    pub(crate) async fn wait<R: Runtime, N, C: Clock>(&mut self, node: &Node<R, N, C>, id: &str) {
+    pub(crate) async fn wait<R: ContainerBackend, N, C: Clock>(
+        &mut self,
+        node: &TaskContext<R, N, C>,
+        id: &str,
+    ) {
         let now = node.clock.monotonic();
-        let until = *self.until.get_or_insert(Millis(now.0 + WAIT_MAX.0));
+        let until = *self.until.get_or_insert(Millis(now.0 + LISTEN_TIMEOUT.0));
         tokio::select! {
             biased;
-            () = node.runtime.listens(id, &self.ports) => {}
+            () = node.runtime.wait_until_listening(id, &self.ports) => {}
             () = node.clock.sleep_until(until) => {
                 let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
                 let ports = ports.join(", ");
@@ -50,7 +54,7 @@ impl Listening {
                 self.missed = Some(format!(
                     "started, but it did not listen on all of its published ports ({ports}) within \
                      {} s",
-                    WAIT_MAX.0 / 1_000
+                    LISTEN_TIMEOUT.0 / 1_000
                 ));
             }
         }

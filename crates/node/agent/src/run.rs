@@ -3,48 +3,50 @@
 //! An assignment that is older than the last one is rejected. A status is reported until a session
 //! has accepted it, and every status is reported again in each new session.
 
-mod assign;
-mod beat;
-mod check;
+mod assignments;
 mod contact;
+mod directives;
+mod heartbeat;
+mod log_uploads;
+mod network_check;
 mod network_map;
 mod options;
-mod orders;
 mod survivors;
 mod tasks;
-mod upload;
 mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Id, IdSource, Millis};
+use base::{Id, IdGenerator, Millis};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
-use interfaces::{Clock, Link, LinkError, SessionDialer};
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
+use interfaces::{Clock, DialError, SessionDialer, SessionLink};
 use lifecycle::DesiredTask;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use types::{Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskState, TaskStatus};
+use types::{
+    NetworkMapUpdate, NodeCondition, NodeDescription, NodeId, TaskId, TaskState, TaskStatus,
+};
 use wire::agent_v1::{StoredNode, StoredTask};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use self::beat::beat_period;
-use self::check::{CheckResult, Checks};
-use self::contact::Contact;
+use self::contact::ManagerContact;
 pub use self::contact::PathLinks;
-use self::network_map::{Queue, carry_out};
-pub use self::options::{AgentHandle, Call, NodeOrders, Options};
-use crate::data_files::{self, DataFiles};
+use self::heartbeat::heartbeat_period;
+use self::network_check::{CheckResult, Checks};
+use self::network_map::{Queue, apply_queued};
+pub use self::options::{AgentHandle, AgentOptions, ManagerCall, NodeDirectives};
 use crate::db::{Batch, DbError, FORMAT, TaskDb};
 use crate::logs::LogUplink;
-use crate::session::Choice;
-use crate::task::{ConnectionUpdate, Node, Update};
+use crate::manager_choice::ManagerChoice;
+use crate::secrets::{self, SecretsAndConfigs};
+use crate::task::{ConnectionUpdate, TaskContext, TaskUpdate};
 
 /// Updates of task loops waiting for the agent.
 const UPDATES_MAX: usize = 1_024;
@@ -67,20 +69,20 @@ enum Connection {
     Up(Box<Session>),
 }
 
-type DialResult = Result<Link<NodeMessage, ManagerMessage>, LinkError>;
+type DialResult = Result<SessionLink<NodeMessage, ManagerMessage>, DialError>;
 
 struct Session {
     address: String,
-    link: Link<NodeMessage, ManagerMessage>,
+    link: SessionLink<NodeMessage, ManagerMessage>,
     heartbeat: Millis,
     next_heartbeat: Millis,
-    heard: Millis,
+    last_received: Millis,
     /// The shortest lease of this node's tasks, at the last heartbeat.
     lease: Option<Millis>,
     /// When the heartbeat was sent that waits for its answer.
-    asked: Option<Millis>,
+    heartbeat_sent: Option<Millis>,
     /// How far this node's clock is ahead of the manager's, and by how much that may be wrong.
-    ahead: Option<(i64, u64)>,
+    clock_offset: Option<(i64, u64)>,
     /// The first report names all tasks.
     inventory_due: bool,
     /// Parts of a full set that has not arrived completely.
@@ -94,50 +96,50 @@ impl Session {
     /// find the next leader before tasks are stopped.
     fn deadline(&self) -> Millis {
         let share = self.lease.map_or(u64::MAX, |lease| lease.0 / 3);
-        Millis(self.heard.0 + share.min(self.heartbeat.0 * 3))
+        Millis(self.last_received.0 + share.min(self.heartbeat.0 * 3))
     }
 }
 
 /// The agent of one node.
 pub struct Agent<R, N, C, D> {
-    node: Arc<Node<R, N, C>>,
+    node: Arc<TaskContext<R, N, C>>,
     dialer: Arc<D>,
     db: Arc<TaskDb>,
-    ids: IdSource,
+    ids: IdGenerator,
     node_id: NodeId,
     hostname: String,
     description: watch::Receiver<NodeDescription>,
-    conditions: watch::Receiver<Vec<Condition>>,
-    contact: Contact,
+    conditions: watch::Receiver<Vec<NodeCondition>>,
+    contact: ManagerContact,
     /// When the last heartbeat was sent that a manager has answered; `None`: none was.
-    answered: watch::Sender<Option<Millis>>,
-    orders: watch::Sender<NodeOrders>,
-    updates: mpsc::Receiver<Update>,
+    last_acknowledged: watch::Sender<Option<Millis>>,
+    orders: watch::Sender<NodeDirectives>,
+    updates: mpsc::Receiver<TaskUpdate>,
     tasks: BTreeMap<TaskId, LocalTask>,
     loops: JoinSet<()>,
     revisions: BTreeMap<(Vec<u8>, u64), v1::AssignedRevision>,
     stored: StoredNode,
-    choice: Choice,
+    managers: ManagerChoice,
     connection: Connection,
     /// Updates of the network map that came in this process, and those on their way to the port.
     network_maps: u64,
     map_queue: Arc<Queue>,
-    carried: watch::Receiver<u64>,
+    applied_maps: watch::Receiver<u64>,
     /// Statuses that the current session has not been given.
     unreported: BTreeMap<TaskId, TaskStatus>,
     uploads: BTreeMap<Id, AbortHandle>,
     upload_tasks: JoinSet<Id>,
     checks: Checks,
     /// Secrets and configs.
-    data_files: watch::Sender<DataFiles>,
-    calls: mpsc::Sender<Call>,
+    secrets: watch::Sender<SecretsAndConfigs>,
+    calls: mpsc::Sender<ManagerCall>,
     volumes: volumes::Volumes,
 }
 
-enum Cause {
+enum Wakeup {
     Shutdown,
     Timer,
-    Updates(Vec<Update>),
+    Updates(Vec<TaskUpdate>),
     Dialled(DialResult),
     Message(Option<ManagerMessage>),
     Described,
@@ -149,8 +151,8 @@ enum Cause {
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -158,17 +160,18 @@ where
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn new(options: Options<R, N, C, D>) -> Result<(Self, AgentHandle), DbError> {
+    pub fn new(options: AgentOptions<R, N, C, D>) -> Result<(Self, AgentHandle), DbError> {
         let (_, mut stored) = options.db.load()?;
         stored.format = FORMAT;
         if stored.managers.is_empty() {
             stored.managers.clone_from(&options.managers);
         }
         let (updates_tx, updates) = mpsc::channel(UPDATES_MAX);
-        let known = NodeOrders { managers: stored.managers.clone(), ..NodeOrders::default() };
+        let known =
+            NodeDirectives { managers: stored.managers.clone(), ..NodeDirectives::default() };
         let (orders, orders_rx) = watch::channel(known);
-        let begun = options.clock.monotonic();
-        let node = Node {
+        let started = options.clock.monotonic();
+        let node = TaskContext {
             runtime: options.runtime,
             network: options.network,
             clock: options.clock,
@@ -177,9 +180,9 @@ where
         };
         let node = Arc::new(node);
         let map_queue = Arc::new(Queue::default());
-        let (carried_tx, carried) = watch::channel(0);
+        let (carried_tx, applied_maps) = watch::channel(0);
         let mut loops = JoinSet::new();
-        loops.spawn(carry_out(Arc::clone(&node), Arc::clone(&map_queue), carried_tx));
+        loops.spawn(apply_queued(Arc::clone(&node), Arc::clone(&map_queue), carried_tx));
         let hostname = match stored.name.is_empty() {
             true => options.hostname,
             false => stored.name.clone(),
@@ -194,28 +197,28 @@ where
             hostname,
             description: options.description,
             conditions: options.conditions,
-            contact: Contact::new(options.paths, begun),
-            answered: watch::Sender::new(None),
+            contact: ManagerContact::new(options.paths, started),
+            last_acknowledged: watch::Sender::new(None),
             orders,
             updates,
             tasks: BTreeMap::new(),
             loops,
             revisions: BTreeMap::new(),
-            choice: Choice::new(stored.managers.clone()),
+            managers: ManagerChoice::new(stored.managers.clone()),
             stored,
             connection: Connection::Waiting { until: Millis::ZERO },
             network_maps: 0,
             map_queue,
-            carried,
+            applied_maps,
             unreported: BTreeMap::new(),
             uploads: BTreeMap::new(),
             upload_tasks: JoinSet::new(),
             checks: Checks::new(),
-            data_files: watch::Sender::new(DataFiles::default()),
+            secrets: watch::Sender::new(SecretsAndConfigs::default()),
             calls: options.calls,
             volumes,
         };
-        Ok((agent, AgentHandle { orders: orders_rx, volumes: ends }))
+        Ok((agent, AgentHandle { directives: orders_rx, volumes: ends }))
     }
 
     /// Adopts what runs, then serves until shutdown. Containers go on when this returns.
@@ -230,28 +233,28 @@ where
             let clock = self.node.clock.clone();
             let cause = tokio::select! {
                 biased;
-                _ = shutdown.wait_for(|stop| *stop) => Cause::Shutdown,
-                updates = take_updates(&mut self.updates) => Cause::Updates(updates),
-                cause = next_of(&mut self.connection) => cause,
-                Ok(()) = self.description.changed() => Cause::Described,
-                Ok(()) = self.conditions.changed() => Cause::Conditions,
-                () = self.volumes.changed(&clock) => Cause::Volumes,
-                Some(_) = self.upload_tasks.join_next() => Cause::Uploaded,
-                Some(done) = self.checks.join_next() => Cause::Checked(done.ok()),
-                () = clock.sleep_until(at) => Cause::Timer,
+                _ = shutdown.wait_for(|stop| *stop) => Wakeup::Shutdown,
+                updates = take_updates(&mut self.updates) => Wakeup::Updates(updates),
+                cause = next_event(&mut self.connection) => cause,
+                Ok(()) = self.description.changed() => Wakeup::Described,
+                Ok(()) = self.conditions.changed() => Wakeup::Conditions,
+                () = self.volumes.changed(&clock) => Wakeup::Volumes,
+                Some(_) = self.upload_tasks.join_next() => Wakeup::Uploaded,
+                Some(done) = self.checks.join_next() => Wakeup::Checked(done.ok()),
+                () = clock.sleep_until(at) => Wakeup::Timer,
             };
             match cause {
-                Cause::Shutdown => return Ok(()),
-                Cause::Updates(updates) => self.take(updates)?,
-                Cause::Dialled(dialled) => self.dialled(dialled),
-                Cause::Message(Some(message)) => self.hear(message)?,
-                Cause::Message(None) => self.hang_up("closed by the manager"),
-                Cause::Described => self.describe(),
-                Cause::Conditions => self.beat(),
-                Cause::Volumes => {}
-                Cause::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
-                Cause::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
-                Cause::Timer => self.on_timer(),
+                Wakeup::Shutdown => return Ok(()),
+                Wakeup::Updates(updates) => self.apply_task_updates(updates)?,
+                Wakeup::Dialled(dialled) => self.dialled(dialled),
+                Wakeup::Message(Some(message)) => self.handle_message(message)?,
+                Wakeup::Message(None) => self.close_session("closed by the manager"),
+                Wakeup::Described => self.send_description(),
+                Wakeup::Conditions => self.send_heartbeat(),
+                Wakeup::Volumes => {}
+                Wakeup::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
+                Wakeup::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
+                Wakeup::Timer => self.on_timer(),
             }
             while self.loops.try_join_next().is_some() {}
             self.report();
@@ -272,13 +275,13 @@ where
         self.contact.expire(now);
         match &mut self.connection {
             Connection::Waiting { until } if *until <= now => self.dial(now),
-            Connection::Dialling { until, .. } if *until <= now => self.hang_up("no answer"),
+            Connection::Dialling { until, .. } if *until <= now => self.close_session("no answer"),
             Connection::Up(session) => {
                 if session.deadline() <= now {
-                    return self.hang_up("the manager is silent");
+                    return self.close_session("the manager is silent");
                 }
                 if session.next_heartbeat <= now {
-                    self.beat();
+                    self.send_heartbeat();
                 }
             }
             Connection::Waiting { .. } | Connection::Dialling { .. } => {}
@@ -286,8 +289,8 @@ where
     }
 
     fn dial(&mut self, now: Millis) {
-        let until = Millis(now.0 + self.choice.patience().0);
-        let Some(address) = self.choice.address() else {
+        let until = Millis(now.0 + self.managers.dial_timeout().0);
+        let Some(address) = self.managers.address() else {
             self.connection = Connection::Waiting { until };
             return;
         };
@@ -307,33 +310,33 @@ where
                     address,
                     link,
                     heartbeat,
-                    next_heartbeat: Millis(now.0 + beat_period(heartbeat).0),
-                    heard: now,
+                    next_heartbeat: Millis(now.0 + heartbeat_period(heartbeat).0),
+                    last_received: now,
                     lease: None,
-                    asked: None,
-                    ahead: None,
+                    heartbeat_sent: None,
+                    clock_offset: None,
                     inventory_due: true,
                     partial: Vec::new(),
                     network_map: None,
                 }));
-                self.greet();
+                self.send_hello();
             }
             Err(error) => {
-                if let LinkError::Refused { problem, .. } = &error
+                if let DialError::Refused { problem, .. } = &error
                     && problem.contains("was removed from swarm")
                 {
                     self.orders.send_modify(|orders| orders.removed = true);
                 }
-                self.hang_up(&error.to_string());
+                self.close_session(&error.to_string());
             }
         }
     }
 
-    fn greet(&mut self) {
+    fn send_hello(&mut self) {
         let description = (&*self.description.borrow_and_update()).into();
         let (epoch, index) = (self.stored.epoch, self.stored.index);
         let hello = v1::Hello {
-            protocol: wire::PROTOCOL,
+            protocol: wire::PROTOCOL_VERSION,
             description: Some(description),
             epoch,
             index,
@@ -347,7 +350,7 @@ where
         self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();
     }
 
-    fn describe(&mut self) {
+    fn send_description(&mut self) {
         let description = (&*self.description.borrow_and_update()).into();
         if matches!(self.connection, Connection::Up(_)) {
             self.send(Out::Description(description));
@@ -360,15 +363,15 @@ where
         if let Connection::Up(session) = &self.connection
             && let Err(TrySendError::Full(_)) = session.link.tx.try_send(message)
         {
-            self.hang_up("the manager does not take messages");
+            self.close_session("the manager does not take messages");
         }
     }
 
-    fn hang_up(&mut self, why: &str) {
+    fn close_session(&mut self, why: &str) {
         if let Connection::Up(session) = &mut self.connection {
-            self.choice.lost(std::mem::take(&mut session.address));
+            self.managers.lost(std::mem::take(&mut session.address));
         }
-        let wait = self.choice.failed(&mut self.ids);
+        let wait = self.managers.failed(&mut self.ids);
         tracing::debug!(why, "no session with a manager");
         let until = Millis(self.node.clock.monotonic().0 + wait.0);
         self.connection = Connection::Waiting { until };
@@ -378,10 +381,10 @@ where
         self.orders.send_if_modified(|orders| std::mem::take(&mut orders.connected));
     }
 
-    fn hear(&mut self, message: ManagerMessage) -> Result<(), DbError> {
+    fn handle_message(&mut self, message: ManagerMessage) -> Result<(), DbError> {
         let now = self.node.clock.monotonic();
         if let Connection::Up(session) = &mut self.connection {
-            session.heard = now;
+            session.last_received = now;
         }
         if !matches!(message.message, Some(In::Redirect(_)) | None) {
             self.contact.heard(now);
@@ -389,56 +392,61 @@ where
         match message.message {
             Some(In::Welcome(welcome)) => self.follow(welcome)?,
             Some(In::Dismiss(dismissed)) => self.dismiss(&dismissed),
-            Some(In::Images(images)) => crate::images::take(self.node.images.as_ref(), images),
-            Some(In::Redirect(redirect)) => {
-                self.choice.redirected(redirect.leader);
-                self.hang_up("sent to another manager");
+            Some(In::Images(images)) => {
+                crate::images::apply_update(self.node.images.as_ref(), images)
             }
-            Some(In::Directive(directive)) => self.direct(directive)?,
+            Some(In::Redirect(redirect)) => {
+                self.managers.redirected(redirect.leader);
+                self.close_session("sent to another manager");
+            }
+            Some(In::Directive(directive)) => self.apply_directive(directive)?,
             Some(In::Assignments(assignments)) => self.assign(assignments)?,
-            Some(In::DataFiles(files)) => data_files::take(&self.data_files, files),
-            Some(In::NetworkMap(network_map)) => self.take_network_map(network_map)?,
+            Some(In::DataFiles(files)) => secrets::apply_update(&self.secrets, files),
+            Some(In::NetworkMap(network_map)) => self.receive_network_map(network_map)?,
             Some(In::Subscribe(subscription)) => self.upload(subscription),
             Some(In::Check(question)) => self.check(question),
-            Some(In::Call(call)) => self.pass_on(call),
+            Some(In::Call(call)) => self.forward_call(call),
             Some(In::Unsubscribe(end)) => {
                 let upload = Id::from_bytes(&end.id).and_then(|id| self.uploads.remove(&id));
                 upload.inspect(AbortHandle::abort);
             }
-            Some(In::Heartbeat(answer)) => {
-                self.compare_clocks(now, answer.time);
-                self.volumes.take_leases(&answer);
+            Some(In::Heartbeat(response)) => {
+                self.compare_clocks(now, response.time);
+                self.volumes.take_leases(&response);
             }
-            Some(In::Volumes(orders)) => self.take_volume_orders(orders.orders)?,
+            Some(In::Volumes(orders)) => self.apply_volume_orders(orders.orders)?,
             None => {}
         }
         Ok(())
     }
 
     /// If the queue is full the call is dropped, and the manager's request times out.
-    fn pass_on(&mut self, call: v1::Call) {
+    fn forward_call(&mut self, call: v1::Call) {
         if let Connection::Up(session) = &self.connection {
-            let call =
-                Call { manager: session.address.clone(), id: call.id.into(), peer: call.peer };
+            let call = ManagerCall {
+                manager: session.address.clone(),
+                id: call.id.into(),
+                peer: call.peer,
+            };
             if self.calls.try_send(call).is_err() {
                 tracing::warn!("a manager's call is not answered: too many at a time");
             }
         }
     }
 
-    fn take(&mut self, updates: Vec<Update>) -> Result<(), DbError> {
+    fn apply_task_updates(&mut self, updates: Vec<TaskUpdate>) -> Result<(), DbError> {
         let mut batch = Batch::default();
         for update in updates {
             match update {
-                Update::Status(id, status) => {
+                TaskUpdate::Status(id, status) => {
                     let Some(task) = self.tasks.get_mut(&id) else { continue };
                     task.status = status.clone();
                     task.stored.status = Some((&status).into());
                     batch.put.push((id, task.stored.clone()));
                     self.unreported.insert(id, status);
                 }
-                Update::Programmed { epoch, index } => self.programmed(epoch, index),
-                Update::Forgotten(id) => {
+                TaskUpdate::Programmed { epoch, index } => self.programmed(epoch, index),
+                TaskUpdate::Forgotten(id) => {
                     self.tasks.remove(&id);
                     self.unreported.remove(&id);
                     batch.delete.push(id);
@@ -459,7 +467,7 @@ where
         let tasks = std::mem::take(&mut self.unreported)
             .iter()
             .map(|(id, status)| v1::TaskReport {
-                task: wire::bytes_of(id.0),
+                task: wire::id_bytes(id.0),
                 status: Some(status.into()),
             })
             .collect();
@@ -467,12 +475,12 @@ where
     }
 }
 
-fn wanted_of(desired: i32) -> DesiredTask {
+fn desired_task(desired: i32) -> DesiredTask {
     // A state that this version does not know is one to stop for.
     DesiredTask::Desired(TaskState::from_number(desired).unwrap_or(TaskState::Shutdown))
 }
 
-async fn take_updates(updates: &mut mpsc::Receiver<Update>) -> Vec<Update> {
+async fn take_updates(updates: &mut mpsc::Receiver<TaskUpdate>) -> Vec<TaskUpdate> {
     let mut taken = Vec::new();
     if updates.recv_many(&mut taken, UPDATES_PER_TURN).await == 0 {
         // The agent holds a sender itself, so this is never over.
@@ -482,10 +490,10 @@ async fn take_updates(updates: &mut mpsc::Receiver<Update>) -> Vec<Update> {
 }
 
 /// Returns the connection's next event. Never resolves while the agent is backing off.
-async fn next_of(connection: &mut Connection) -> Cause {
+async fn next_event(connection: &mut Connection) -> Wakeup {
     match connection {
         Connection::Waiting { .. } => std::future::pending().await,
-        Connection::Dialling { dial, .. } => Cause::Dialled(dial.await),
-        Connection::Up(session) => Cause::Message(session.link.rx.recv().await),
+        Connection::Dialling { dial, .. } => Wakeup::Dialled(dial.await),
+        Connection::Up(session) => Wakeup::Message(session.link.rx.recv().await),
     }
 }

@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp, chain};
 use interfaces::Clock;
-use interfaces::network::{ContainerSetup, Network};
-use interfaces::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
-use lifecycle::{DesiredTask, Health, Observation, Step, decide_failure, decide_step};
-use template::Scope;
+use interfaces::network::{NetworkSandbox, NodeNetworking};
+use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, RuntimeError};
+use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
+use template::TemplateContext;
 use tokio::sync::{mpsc, watch};
-use types::{Attachment, Claims, Fault, TaskId, TaskSpec, TaskState, TaskStatus};
+use types::{Attachment, Fault, ResourceClaims, TaskId, TaskSpec, TaskState, TaskStatus};
 
 use crate::container::{TaskIdentity, TaskNetworking, container_config};
-use crate::data_files::{self, DataFiles};
-use crate::listening::Listening;
+use crate::readiness::PortReadiness;
+use crate::secrets::{self, SecretsAndConfigs};
 
 /// Wait between tries of what must succeed in the end (stopping, removing), and its cap.
 const RETRY_FLOOR: Millis = Millis(200);
@@ -28,7 +28,7 @@ const MAP_WAIT_MAX: Millis = Millis::from_secs(60);
 
 /// Message from a task loop to the agent's loop.
 #[derive(Debug)]
-pub(crate) enum Update {
+pub(crate) enum TaskUpdate {
     Status(TaskId, TaskStatus),
     /// Nothing of the task is left on this node.
     Forgotten(TaskId),
@@ -40,23 +40,23 @@ pub(crate) enum Update {
 }
 
 /// Runtime, network, clock and update channel that all task loops share.
-pub(crate) struct Node<R, N, C> {
+pub(crate) struct TaskContext<R, N, C> {
     pub runtime: R,
     pub network: N,
     pub clock: C,
-    pub updates: mpsc::Sender<Update>,
+    pub updates: mpsc::Sender<TaskUpdate>,
     pub images: Option<crate::ImageLinks>,
 }
 
 /// One task, its loop's own.
 pub(crate) struct TaskLoop<R, N, C> {
-    pub node: Arc<Node<R, N, C>>,
+    pub node: Arc<TaskContext<R, N, C>>,
     pub identity: TaskIdentity,
     pub spec: Arc<TaskSpec>,
     pub status: TaskStatus,
-    pub observed: Observation,
+    pub observed: TaskObservation,
     pub network: TaskNetworking,
-    pub listening: Listening,
+    pub listening: PortReadiness,
     /// The update of the network map that it has to wait for, and the last one carried out.
     pub network_map: (u64, watch::Receiver<u64>),
     pub wanted: watch::Receiver<DesiredTask>,
@@ -65,15 +65,15 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub unconnected: Option<u32>,
     /// Values for the placeholders in its templates; `refused` is the fault of a template that is
     /// wrong.
-    pub scope: Scope,
+    pub scope: TemplateContext,
     pub refused: Option<Fault>,
-    pub data_files: watch::Receiver<DataFiles>,
+    pub secrets: watch::Receiver<SecretsAndConfigs>,
     /// Versions of the secrets and configs that its container has.
     pub given: Vec<u64>,
     /// When the last heartbeat was sent that a manager has answered.
-    pub answered: watch::Receiver<Option<Millis>>,
+    pub last_acknowledged: watch::Receiver<Option<Millis>>,
     /// Resources with names that are its own.
-    pub claims: Claims,
+    pub claims: ResourceClaims,
     pub volumes: crate::volumes::TaskVolumes,
 }
 
@@ -81,50 +81,52 @@ pub(crate) struct TaskLoop<R, N, C> {
 pub(crate) type ConnectionUpdate = (u64, Vec<Attachment>);
 
 /// Result of one step of a task loop.
-enum Outcome {
+enum StepOutcome {
     Done,
     /// No longer wanted: ask for the next step.
-    GivenUp,
+    Cancelled,
     Failed(RuntimeError),
 }
 
-impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
+impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Runs until the task is forgotten, or the agent goes away.
     pub(crate) async fn run(mut self) {
         let mut failures = 0;
-        self.recall_connections().await;
-        self.recall_ports().await;
+        self.recover_connections().await;
+        self.recover_ports().await;
         loop {
             let wanted = *self.wanted.borrow_and_update();
-            let step = decide_step(wanted, &self.status, &self.seen(), self.node.clock.now());
+            let step =
+                decide_step(wanted, &self.status, &self.observation(), self.node.clock.now());
             let outcome = match step {
-                Step::Report(status) => {
+                TaskStep::Report(status) => {
                     self.report(status).await;
-                    Outcome::Done
+                    StepOutcome::Done
                 }
-                Step::Prepare => self.prepare().await,
-                Step::Start => self.start().await,
-                Step::Stop => self.stop_with_lease().await,
-                Step::Remove => self.remove().await,
+                TaskStep::Prepare => self.prepare().await,
+                TaskStep::Start => self.start().await,
+                TaskStep::Stop => self.stop_with_lease().await,
+                TaskStep::Remove => self.remove().await,
                 // A preparation that failed or was cut short may have left a part of itself.
-                Step::Forget => match self.remove().await {
-                    Outcome::Failed(error) => Outcome::Failed(error),
-                    Outcome::Done | Outcome::GivenUp => {
-                        let _ = self.node.updates.send(Update::Forgotten(self.identity.id)).await;
+                TaskStep::Forget => match self.remove().await {
+                    StepOutcome::Failed(error) => StepOutcome::Failed(error),
+                    StepOutcome::Done | StepOutcome::Cancelled => {
+                        let _ =
+                            self.node.updates.send(TaskUpdate::Forgotten(self.identity.id)).await;
                         return;
                     }
                 },
-                Step::Wait => {
+                TaskStep::Wait => {
                     if !self.wait_with_lease().await {
                         return;
                     }
-                    Outcome::Done
+                    StepOutcome::Done
                 }
             };
             match outcome {
-                Outcome::Done | Outcome::GivenUp => failures = 0,
-                Outcome::Failed(error) if self.is_forward() => self.fail(&error).await,
-                Outcome::Failed(error) => {
+                StepOutcome::Done | StepOutcome::Cancelled => failures = 0,
+                StepOutcome::Failed(error) if self.is_starting() => self.fail(&error).await,
+                StepOutcome::Failed(error) => {
                     failures += 1;
                     self.retry_later(&error, failures).await;
                 }
@@ -133,10 +135,12 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// Returns the observed state; a program that does not listen yet counts as starting.
-    fn seen(&self) -> Observation {
+    fn observation(&self) -> TaskObservation {
         match self.observed {
-            Observation::Running { pid, health: Health::Good } if self.awaits_listening() => {
-                Observation::Running { pid, health: Health::Starting }
+            TaskObservation::Running { pid, health: Health::Healthy }
+                if self.awaits_listening() =>
+            {
+                TaskObservation::Running { pid, health: Health::Starting }
             }
             _ => self.observed.clone(),
         }
@@ -147,19 +151,20 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// Finds out whether an earlier daemon was told of connections that it has not made.
-    async fn recall_connections(&mut self) {
-        if matches!(self.observed, Observation::Running { .. }) {
+    async fn recover_connections(&mut self) {
+        if matches!(self.observed, TaskObservation::Running { .. }) {
             let there = self.node.network.connections(&self.id()).await;
             let wanted = &self.network.container.connected;
             let same = there.len() == wanted.len()
-                && wanted.iter().all(|one| there.contains(&one.network));
+                && wanted.iter().all(|item| there.contains(&item.network));
             self.unconnected = (!same).then_some(0);
         }
     }
 
     /// Finds the ports that an earlier daemon chose but did not get to report.
-    async fn recall_ports(&mut self) {
-        let is_made = matches!(self.observed, Observation::Created | Observation::Running { .. });
+    async fn recover_ports(&mut self) {
+        let is_made =
+            matches!(self.observed, TaskObservation::Created | TaskObservation::Running { .. });
         let publishes = !self.network.container.host_ports.is_empty();
         if self.status.state >= TaskState::Running || !is_made || !publishes {
             return;
@@ -182,7 +187,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// The task is still on its way to running: a failure ends it.
-    fn is_forward(&self) -> bool {
+    fn is_starting(&self) -> bool {
         !self.status.state.is_terminal() && is_wanted(*self.wanted.borrow())
     }
 
@@ -199,7 +204,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
             self.leave().await;
         }
         self.status = status.clone();
-        let _ = self.node.updates.send(Update::Status(self.identity.id, status)).await;
+        let _ = self.node.updates.send(TaskUpdate::Status(self.identity.id, status)).await;
         if is_over && !publishes {
             self.leave().await;
         }
@@ -241,25 +246,25 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    async fn prepare(&mut self) -> Outcome {
+    async fn prepare(&mut self) -> StepOutcome {
         let mut wanted = self.wanted.clone();
         let prepared = tokio::select! {
             biased;
-            _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return Outcome::GivenUp,
+            _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return StepOutcome::Cancelled,
             prepared = self.prepare_all() => prepared,
         };
         match prepared {
             Ok(attached) => {
                 self.network.learn_ports(&attached.host_ports);
-                self.observed = Observation::Created;
-                Outcome::Done
+                self.observed = TaskObservation::Created;
+                StepOutcome::Done
             }
-            Err(error) => Outcome::Failed(error),
+            Err(error) => StepOutcome::Failed(error),
         }
     }
 
     /// Image and network at the same time, then the container.
-    async fn prepare_all(&mut self) -> Result<ContainerSetup, RuntimeError> {
+    async fn prepare_all(&mut self) -> Result<NetworkSandbox, RuntimeError> {
         if let Some(Fault { message, .. }) = &self.refused {
             return Err(RuntimeError::Failed {
                 step: "fill in templates",
@@ -278,7 +283,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// Joins its networks, once this node knows them.
-    async fn attach(&self) -> Result<ContainerSetup, RuntimeError> {
+    async fn attach(&self) -> Result<NetworkSandbox, RuntimeError> {
         if self.network.needs_network_map() {
             let (number, mut carried) = (self.network_map.0, self.network_map.1.clone());
             let clock = &self.node.clock;
@@ -300,7 +305,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     /// Fetches the image unless this node has it.
     async fn image(&self) -> Result<(), RuntimeError> {
         let reference = &self.spec.container.image;
-        let login = data_files::login(self.identity.service, &self.data_files.borrow());
+        let login = secrets::login(self.identity.service, &self.secrets.borrow());
         match &self.node.images {
             Some(links) => (links.provider)(reference.clone(), login).await,
             None if self.node.runtime.find_image(reference).await?.is_some() => Ok(()),
@@ -309,34 +314,34 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// Secrets and configs are in memory only: after a restart a manager has to send them again.
-    async fn give_files(&mut self) -> Outcome {
-        let mut data_files = self.data_files.clone();
+    async fn provide_files(&mut self) -> StepOutcome {
+        let mut data_files = self.secrets.clone();
         let mut wanted = self.wanted.clone();
         let files = loop {
             let known = data_files.borrow_and_update().clone();
-            match data_files::files(&self.spec.container, &self.scope, &known) {
+            match secrets::files(&self.spec.container, &self.scope, &known) {
                 Ok(Some(files)) => break files,
-                Ok(None) => self.say_waiting().await,
+                Ok(None) => self.report_waiting().await,
                 Err(fault) => {
                     let (step, problem) = ("fill in templates", fault.message);
-                    return Outcome::Failed(RuntimeError::Failed { step, problem });
+                    return StepOutcome::Failed(RuntimeError::Failed { step, problem });
                 }
             }
             tokio::select! {
                 biased;
-                _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return Outcome::GivenUp,
-                changed = data_files.changed() => if changed.is_err() { return Outcome::GivenUp },
+                _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return StepOutcome::Cancelled,
+                changed = data_files.changed() => if changed.is_err() { return StepOutcome::Cancelled },
             }
         };
         self.given = files.iter().map(|(version, _)| *version).collect();
         let files = files.into_iter().map(|(_, file)| file).collect();
-        match self.node.runtime.give(&self.id(), files).await {
-            Ok(()) => Outcome::Done,
-            Err(error) => Outcome::Failed(error),
+        match self.node.runtime.set_secrets_and_configs(&self.id(), files).await {
+            Ok(()) => StepOutcome::Done,
+            Err(error) => StepOutcome::Failed(error),
         }
     }
 
-    async fn say_waiting(&mut self) {
+    async fn report_waiting(&mut self) {
         let message = "waiting for secrets and configs from a manager";
         if self.status.message.as_deref() != Some(message) {
             let status = TaskStatus { message: Some(message.into()), ..self.status.clone() };
@@ -346,8 +351,8 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
 
     /// New content of what may change under a running container.
     async fn renew_files(&mut self) {
-        let known = self.data_files.borrow_and_update().clone();
-        let Ok(Some(files)) = data_files::files(&self.spec.container, &self.scope, &known) else {
+        let known = self.secrets.borrow_and_update().clone();
+        let Ok(Some(files)) = secrets::files(&self.spec.container, &self.scope, &known) else {
             return;
         };
         let versions: Vec<u64> = files.iter().map(|(version, _)| *version).collect();
@@ -357,7 +362,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         let files = files.into_iter().enumerate().filter(|(number, _)| is_new(*number));
         let files: Vec<_> = files.map(|(_, (_, file))| file).collect();
         if !files.is_empty()
-            && let Err(error) = self.node.runtime.give(&self.id(), files).await
+            && let Err(error) = self.node.runtime.set_secrets_and_configs(&self.id(), files).await
         {
             tracing::warn!(task.id = %self.identity.id, %error, "its secrets are not renewed");
             return;
@@ -365,24 +370,24 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         self.given = versions;
     }
 
-    async fn start(&mut self) -> Outcome {
+    async fn start(&mut self) -> StepOutcome {
         if self.spec.container.files().next().is_some() {
-            match self.give_files().await {
-                Outcome::Done => {}
+            match self.provide_files().await {
+                StepOutcome::Done => {}
                 other => return other,
             }
         }
         if let Some(isolated) = self.spec.container.isolation_stop() {
-            if !self.hear_manager(isolated).await {
-                return Outcome::GivenUp;
+            if !self.wait_for_lease(isolated).await {
+                return StepOutcome::Cancelled;
             }
-            self.prolong(isolated).await;
+            self.extend_lease(isolated).await;
         }
         if !self.take_volumes().await {
-            return Outcome::GivenUp;
+            return StepOutcome::Cancelled;
         }
         if let Err(error) = self.node.runtime.start(&self.id()).await {
-            return Outcome::Failed(error);
+            return StepOutcome::Failed(error);
         }
         self.observe().await
     }
@@ -390,25 +395,25 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     /// Waits until a task that must never run twice may start: a manager must have been heard
     /// within half of the time after which others may take the task for stopped. Returns `false`
     /// when the task is no longer wanted.
-    async fn hear_manager(&mut self, isolated: Millis) -> bool {
-        let (mut answered, mut wanted) = (self.answered.clone(), self.wanted.clone());
+    async fn wait_for_lease(&mut self, isolated: Millis) -> bool {
+        let (mut responded, mut wanted) = (self.last_acknowledged.clone(), self.wanted.clone());
         let clock = self.node.clock.clone();
         let is_fresh =
             |at: &Option<Millis>| at.is_some_and(|at| clock.monotonic().0 <= at.0 + isolated.0 / 2);
         tokio::select! {
             biased;
             _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => false,
-            heard = answered.wait_for(is_fresh) => heard.is_ok(),
+            received = responded.wait_for(is_fresh) => received.is_ok(),
         }
     }
 
     /// Extends the lease, counted from the last heartbeat that a manager has acknowledged.
-    async fn prolong(&self, isolated: Millis) {
-        let Some(at) = *self.answered.borrow() else { return };
-        self.node.runtime.prolong(&self.id(), Millis(at.0 + isolated.0)).await;
+    async fn extend_lease(&self, isolated: Millis) {
+        let Some(at) = *self.last_acknowledged.borrow() else { return };
+        self.node.runtime.extend_isolation_deadline(&self.id(), Millis(at.0 + isolated.0)).await;
     }
 
-    async fn stop(&mut self) -> Outcome {
+    async fn stop(&mut self) -> StepOutcome {
         if let Some(limit) = self.network.drain {
             // The balancers have let go of it: who is still connected may finish.
             let id = self.id();
@@ -420,34 +425,34 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         }
         let grace = self.spec.container.stop_grace();
         if let Err(error) = self.node.runtime.stop(&self.id(), grace).await {
-            return Outcome::Failed(error);
+            return StepOutcome::Failed(error);
         }
         self.observe().await
     }
 
-    async fn remove(&mut self) -> Outcome {
+    async fn remove(&mut self) -> StepOutcome {
         let id = self.id();
         let removed = self.node.runtime.remove(&id).await;
         let detached = self.node.network.detach(&id).await;
         match removed.and(detached) {
             Ok(()) => {
-                self.observed = Observation::Absent;
-                Outcome::Done
+                self.observed = TaskObservation::Absent;
+                StepOutcome::Done
             }
-            Err(error) => Outcome::Failed(error),
+            Err(error) => StepOutcome::Failed(error),
         }
     }
 
     /// Looks what has become of the container.
-    async fn observe(&mut self) -> Outcome {
+    async fn observe(&mut self) -> StepOutcome {
         let id = self.id();
         match self.node.runtime.observe().await {
             Ok(all) => {
-                let found = all.into_iter().find(|one| one.id == id);
-                self.observed = found.map_or(Observation::Absent, |one| observed(&one.state));
-                Outcome::Done
+                let found = all.into_iter().find(|item| item.id == id);
+                self.observed = found.map_or(TaskObservation::Absent, |item| observed(&item.state));
+                StepOutcome::Done
             }
-            Err(error) => Outcome::Failed(error),
+            Err(error) => StepOutcome::Failed(error),
         }
     }
 
@@ -483,12 +488,12 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     /// Waits for a new desired state or the container's exit. Returns `false` if the agent is gone.
     async fn wait(&mut self) -> bool {
         let id = self.id();
-        let running = matches!(self.observed, Observation::Running { .. });
+        let running = matches!(self.observed, TaskObservation::Running { .. });
         if let Some(failures) = self.unconnected.filter(|_| running) {
             return self.follow_connections(failures).await;
         }
         let health = match &self.observed {
-            Observation::Running { health, .. } => Some(*health),
+            TaskObservation::Running { health, .. } => Some(*health),
             _ => None,
         };
         let awaits_listening = self.awaits_listening();
@@ -497,12 +502,12 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         tokio::select! {
             biased;
             changed = self.wanted.changed() => changed.is_ok(),
-            changed = self.data_files.changed(), if renews => {
+            changed = self.secrets.changed(), if renews => {
                 self.renew_files().await;
                 changed.is_ok()
             }
-            changed = self.answered.changed(), if isolated.is_some() => {
-                self.prolong(isolated.unwrap_or_default()).await;
+            changed = self.last_acknowledged.changed(), if isolated.is_some() => {
+                self.extend_lease(isolated.unwrap_or_default()).await;
                 changed.is_ok()
             }
             () = health_changed(&self.node.runtime, &id, health), if running => {
@@ -520,7 +525,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
                     Err(error) => {
                         let task = self.identity.id;
                         tracing::warn!(task.id = %task, %error, "lost sight of container");
-                        self.observed = Observation::Lost;
+                        self.observed = TaskObservation::Lost;
                     }
                 }
                 true
@@ -531,14 +536,14 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
 
 /// Converts the runtime's health counts to the lifecycle's `Health`.
 fn health(counts: Option<HealthCounts>) -> Health {
-    counts.map_or(Health::Good, |counts| counts.health())
+    counts.map_or(Health::Healthy, |counts| counts.health())
 }
 
 /// Waits until checks say something else than before.
-async fn health_changed<R: Runtime>(runtime: &R, id: &str, known: Option<Health>) {
+async fn health_changed<R: ContainerBackend>(runtime: &R, id: &str, known: Option<Health>) {
     let mut seen = None;
     loop {
-        let counts = runtime.health_changed(id, seen).await;
+        let counts = runtime.wait_for_health_change(id, seen).await;
         if Some(health(Some(counts))) != known {
             return;
         }
@@ -551,17 +556,17 @@ fn is_wanted(wanted: DesiredTask) -> bool {
 }
 
 /// Converts the runtime's container state to the lifecycle's `Observation`.
-pub(crate) fn observed(state: &ContainerState) -> Observation {
+pub(crate) fn observed(state: &ContainerState) -> TaskObservation {
     match state {
-        ContainerState::Created => Observation::Created,
+        ContainerState::Created => TaskObservation::Created,
         ContainerState::Running { pid, health: counts, .. } => {
-            Observation::Running { pid: *pid, health: health(*counts) }
+            TaskObservation::Running { pid: *pid, health: health(*counts) }
         }
         // The kernel may have killed a child of the program, which then went on and did its work.
         ContainerState::Exited(exit) => {
-            Observation::Exited { code: exit.code, oom: exit.oom && exit.code != 0 }
+            TaskObservation::Exited { code: exit.code, oom: exit.oom && exit.code != 0 }
         }
-        ContainerState::Lost => Observation::Lost,
+        ContainerState::Lost => TaskObservation::Lost,
     }
 }
 
@@ -572,15 +577,16 @@ pub(crate) fn assigned(at: Timestamp) -> TaskStatus {
 
 #[cfg(test)]
 mod tests {
-    use interfaces::runtime::Exit;
+    use interfaces::runtime::ContainerExit;
 
     use super::*;
 
     #[test]
-    fn a_program_that_got_over_its_childs_end_has_done_its_work() {
-        let seen =
-            |code, oom| observed(&ContainerState::Exited(Exit { code, oom, at: Timestamp::ZERO }));
-        assert_eq!(seen(0, true), Observation::Exited { code: 0, oom: false });
-        assert_eq!(seen(137, true), Observation::Exited { code: 137, oom: true });
+    fn a_process_that_survives_an_oom_killed_child_can_succeed() {
+        let seen = |code, oom| {
+            observed(&ContainerState::Exited(ContainerExit { code, oom, at: Timestamp::ZERO }))
+        };
+        assert_eq!(seen(0, true), TaskObservation::Exited { code: 0, oom: false });
+        assert_eq!(seen(137, true), TaskObservation::Exited { code: 137, oom: true });
     }
 }

@@ -6,35 +6,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use interfaces::volumes::{HolderAnswer, VolumeLease, VolumeOrder};
+use interfaces::volumes::{StandbyAck, VolumeLease, VolumeOrder};
 use tokio::sync::watch;
 use types::volume_policy::LEASE;
 use types::{LossGuard, NodeId, NodeVolumes, ServiceId, Volume, VolumeId, loss_bound};
 
-/// The channels of [`interfaces::volumes::VolumeLinks`] that lead to the agent.
+/// The channels of [`interfaces::volumes::VolumeWorkerChannels`] that lead to the agent.
 #[derive(Clone, Debug)]
-pub struct VolumeEnds {
+pub struct VolumeChannels {
     pub orders: watch::Receiver<Vec<VolumeOrder>>,
     pub report: watch::Sender<Option<NodeVolumes>>,
-    pub answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
+    pub answers: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
 }
 
 /// All that task loops need to know of volumes.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Standings {
-    pub volumes: BTreeMap<String, Standing>,
+pub(crate) struct VolumeStatuses {
+    pub volumes: BTreeMap<String, VolumeStatus>,
     /// Volumes that tasks have which the restored managers do not know.
     pub of_survivors: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Standing {
+pub(crate) struct VolumeStatus {
     pub volume: Volume,
     pub is_open: bool,
     /// The newest question that was answered for this generation.
     pub asked: Option<Millis>,
     /// The newest answer of the present standby.
-    pub answer: Option<HolderAnswer>,
+    pub answer: Option<StandbyAck>,
 }
 
 /// The volumes of one task.
@@ -45,7 +45,7 @@ pub(crate) struct TaskVolumes {
     pub mounted: Vec<String>,
     /// Those that the managers have placed the task for.
     pub followed: Vec<String>,
-    pub standings: watch::Receiver<Standings>,
+    pub statuses: watch::Receiver<VolumeStatuses>,
     /// The lease as this daemon has last set it.
     pub given: Option<Lease>,
 }
@@ -53,19 +53,19 @@ pub(crate) struct TaskVolumes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lease {
     /// The volume has failed over.
-    Over,
+    Expired,
     /// This daemon has not had the answers that it needs yet.
     Unanswered,
     Until(VolumeLease),
-    Free,
+    Unlimited,
 }
 
 impl Lease {
     fn stricter(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Over, _) | (_, Self::Over) => Self::Over,
+            (Self::Expired, _) | (_, Self::Expired) => Self::Expired,
             (Self::Unanswered, _) | (_, Self::Unanswered) => Self::Unanswered,
-            (Self::Free, lease) | (lease, Self::Free) => lease,
+            (Self::Unlimited, lease) | (lease, Self::Unlimited) => lease,
             (Self::Until(a), Self::Until(b)) => Self::Until(VolumeLease {
                 kill_at: a.kill_at.min(b.kill_at),
                 pause_at: a.pause_at.into_iter().chain(b.pause_at).min(),
@@ -74,7 +74,7 @@ impl Lease {
     }
 }
 
-impl Standing {
+impl VolumeStatus {
     /// The lease of a replicated volume on its primary.
     fn lease(&self) -> Option<VolumeLease> {
         let kill_at = Millis(self.asked?.0 + LEASE.0);
@@ -82,47 +82,50 @@ impl Standing {
             return Some(VolumeLease { kill_at, pause_at: None });
         }
         // A manager's answer is not enough: the next leader would not know about it.
-        let HolderAnswer { synced, asked, .. } = self.answer?;
-        let pause_at = loss_bound::pause_at(self.volume.policy().max_loss, synced, asked);
+        let StandbyAck { synced, sent_at, .. } = self.answer?;
+        let pause_at = loss_bound::pause_at(self.volume.policy().max_loss, synced, sent_at);
         Some(VolumeLease { kill_at, pause_at: Some(pause_at) })
     }
 }
 
 impl TaskVolumes {
     pub(crate) fn lease(&self) -> Lease {
-        let standings = self.standings.borrow();
-        let one = |standing @ Standing { volume, .. }: &Standing| match volume.home
+        let standings = self.statuses.borrow();
+        let item = |status @ VolumeStatus { volume, .. }: &VolumeStatus| match volume.primary
             == Some(self.node)
         {
-            true if volume.is_leased() => standing.lease().map_or(Lease::Unanswered, Lease::Until),
-            false if volume.services.contains(&self.service) && volume.policy().is_copied => {
-                Lease::Over
+            true if volume.is_leased() => status.lease().map_or(Lease::Unanswered, Lease::Until),
+            false if volume.services.contains(&self.service) && volume.policy().is_replicated => {
+                Lease::Expired
             }
-            _ => Lease::Free,
+            _ => Lease::Unlimited,
         };
         self.mounted
             .iter()
             .filter_map(|name| standings.volumes.get(name))
-            .map(one)
-            .fold(Lease::Free, Lease::stricter)
+            .map(item)
+            .fold(Lease::Unlimited, Lease::stricter)
     }
 
     /// Explains why the task may not be created or started now.
-    pub(crate) fn obstacle(&self, now: Millis) -> Option<String> {
+    pub(crate) fn blocking_reason(&self, now: Millis) -> Option<String> {
         let is_leased = match self.lease() {
-            Lease::Over | Lease::Unanswered => false,
+            Lease::Expired | Lease::Unanswered => false,
             Lease::Until(VolumeLease { kill_at, pause_at }) => {
                 kill_at.0 >= now.0 + LEASE.0 / 2 && pause_at.is_none_or(|at| at > now)
             }
-            Lease::Free => true,
+            Lease::Unlimited => true,
         };
-        let standings = self.standings.borrow();
+        let standings = self.statuses.borrow();
         for name in &self.followed {
-            let is_usable =
-                standings.volumes.get(name).is_some_and(|Standing { volume, is_open, .. }| {
+            let is_usable = standings.volumes.get(name).is_some_and(
+                |VolumeStatus { volume, is_open, .. }| {
                     !volume.services.contains(&self.service)
-                        || *is_open && volume.home == Some(self.node) && volume.phase.admits_tasks()
-                });
+                        || *is_open
+                            && volume.primary == Some(self.node)
+                            && volume.phase.admits_tasks()
+                },
+            );
             if standings.of_survivors.contains(name) {
                 return Some(format!(
                     "waiting for volume {name}, which a task has that is unknown to the swarm"

@@ -7,29 +7,29 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use docker_api::object::{Actor, Event, familiar};
+use docker_api::object::{Actor, Event, familiar_name};
 use futures::Stream;
 use interfaces::runtime::Health;
-use runtime::{ContainerEvent, ContainerFacts, RuntimeEvent};
+use runtime::{ContainerEvent, ContainerInfo, RuntimeEvent};
 use tokio::sync::broadcast;
-use types::{Labels, container_id_of};
+use types::{Labels, container_id_for_name};
 
 pub type Attributes<'a> = &'a [(&'a str, &'a str)];
 
 /// The event log of a node. Clones share it.
 #[derive(Clone)]
-pub struct Events {
+pub struct EventLog {
     history: Arc<Mutex<VecDeque<Arc<Event>>>>,
     readers: broadcast::Sender<Arc<Event>>,
 }
 
-impl Default for Events {
+impl Default for EventLog {
     fn default() -> Self {
         Self { history: Arc::default(), readers: broadcast::Sender::new(BACKLOG_MAX) }
     }
 }
 
-impl Events {
+impl EventLog {
     /// The history, and all events after it.
     pub fn follow(&self) -> (Vec<Event>, impl Stream<Item = Event> + use<>) {
         let history = self.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -68,39 +68,45 @@ impl Events {
     }
 
     /// Emits an event of a container, with its labels, image and name.
-    pub fn container(&self, facts: &ContainerFacts, action: &str, more: Attributes<'_>) {
-        let image = if facts.standalone { &facts.image } else { familiar(&facts.image) };
+    pub fn container(&self, facts: &ContainerInfo, action: &str, more: Attributes<'_>) {
+        let image = if facts.standalone { &facts.image } else { familiar_name(&facts.image) };
         let own = [("image", image), ("name", &facts.name)];
-        self.labelled(&facts.id, action, &facts.labels, &[&own, more].concat());
+        self.container_with_labels(&facts.id, action, &facts.labels, &[&own, more].concat());
     }
 
     /// Emits an event of a container that the runtime may not know yet, or any more.
-    pub fn labelled(&self, id: &str, action: &str, labels: &Labels, more: Attributes<'_>) {
+    pub fn container_with_labels(
+        &self,
+        id: &str,
+        action: &str,
+        labels: &Labels,
+        more: Attributes<'_>,
+    ) {
         let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let all: Vec<(&str, &str)> = labels.chain(more.iter().copied()).collect();
-        self.emit("container", action, &container_id_of(id), &all);
+        self.emit("container", action, &container_id_for_name(id), &all);
     }
 
     /// Publishes the runtime's own events from now on.
     pub fn subscribe_to(&self, runtime: &runtime::ContainerRuntime) {
         let events = self.clone();
-        runtime.on_event(move |event| events.of_runtime(event));
+        runtime.on_event(move |event| events.publish_runtime_event(event));
     }
 
-    fn of_runtime(&self, event: RuntimeEvent) {
+    fn publish_runtime_event(&self, event: RuntimeEvent) {
         let volume = |action, name: &str| self.emit("volume", action, name, &[("driver", "local")]);
         match event {
             RuntimeEvent::VolumeCreated(name) => volume("create", &name),
             RuntimeEvent::VolumeRemoved(name) => volume("destroy", &name),
-            RuntimeEvent::Container(facts, event) => self.of_container(&facts, event),
+            RuntimeEvent::Container(facts, event) => self.publish_container_event(&facts, event),
         }
     }
 
-    fn of_container(&self, facts: &ContainerFacts, event: ContainerEvent) {
+    fn publish_container_event(&self, facts: &ContainerInfo, event: ContainerEvent) {
         let emit = |action: &str, more: Attributes<'_>| self.container(facts, action, more);
         match event {
             ContainerEvent::Oom => emit("oom", &[]),
-            ContainerEvent::Health(Health::Good) => emit("health_status: healthy", &[]),
+            ContainerEvent::Health(Health::Healthy) => emit("health_status: healthy", &[]),
             ContainerEvent::Health(Health::Unhealthy) => emit("health_status: unhealthy", &[]),
             ContainerEvent::Health(Health::Starting) => {}
             ContainerEvent::ExecExited { exec, code } => {
@@ -129,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     async fn history_is_bounded_and_a_slow_reader_is_cut_off() {
-        let events = Events::default();
+        let events = EventLog::default();
         let (_, slow) = events.follow();
         (0..=BACKLOG_MAX).for_each(|at| events.emit("image", "tag", &at.to_string(), &[]));
         let (past, coming) = events.follow();

@@ -61,14 +61,14 @@ fn advertise(
 /// Where packets of networks come from: one address, or that which a link or the host has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PathAddress {
+pub(crate) struct DataPathAddress {
     /// An address, a link, or empty for the only address of the host.
     named: String,
     /// The address at the time when it was named.
     address: IpAddr,
 }
 
-impl PathAddress {
+impl DataPathAddress {
     /// The address as the host is now. One that the host still has is kept, whatever came to it;
     /// while none can be told, it is the one before. It is always of the family that it was named
     /// in: a host that gets another IPv4 address may have only its IPv6 one for a moment, where no
@@ -98,7 +98,7 @@ fn data_path(
     text: &str,
     advertised: (&str, SocketAddr),
     interfaces: &[Interface],
-) -> Result<PathAddress, Fault> {
+) -> Result<DataPathAddress, Fault> {
     let (text, address) = match text.is_empty() {
         true => (advertised.0, advertised.1.ip()),
         false => {
@@ -114,14 +114,14 @@ fn data_path(
         Some(_) => address.to_string(),
         None => text.split(':').next().unwrap_or_default().to_owned(),
     };
-    Ok(PathAddress { named, address })
+    Ok(DataPathAddress { named, address })
 }
 
 /// Addresses of a node that a user gives: to listen on, to advertise, and for the data path.
 pub(crate) struct Addresses {
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: SocketAddr,
-    pub(crate) path: PathAddress,
+    pub(crate) path: DataPathAddress,
 }
 
 /// Reads all three, on this host.
@@ -147,7 +147,7 @@ fn parse(
         return Ok(address);
     }
     let (name, port) = match text.rsplit_once(':') {
-        Some((name, number)) => (name, number.parse().map_err(|_| bad(field, text))?),
+        Some((name, number)) => (name, number.parse().map_err(|_| invalid_address(field, text))?),
         None => (text, port),
     };
     let candidates: Vec<&Interface> = interfaces
@@ -156,9 +156,9 @@ fn parse(
         .collect();
     let v4: Vec<&&Interface> = candidates.iter().filter(|i| i.address.is_ipv4()).collect();
     match (v4.as_slice(), candidates.as_slice()) {
-        ([one], _) => Ok(SocketAddr::new(one.address, port)),
-        ([], [one]) => Ok(SocketAddr::new(one.address, port)),
-        ([], []) => Err(bad(field, text)),
+        ([item], _) => Ok(SocketAddr::new(item.address, port)),
+        ([], [item]) => Ok(SocketAddr::new(item.address, port)),
+        ([], []) => Err(invalid_address(field, text)),
         ([first, second, ..], _) => Err(ambiguous(field, first, second)),
         ([], [first, second, ..]) => Err(ambiguous(field, first, second)),
     }
@@ -170,7 +170,7 @@ fn literal(text: &str, port: u16) -> Option<SocketAddr> {
     text.parse().or_else(|_| ip()).ok()
 }
 
-fn bad(field: &str, text: &str) -> Fault {
+fn invalid_address(field: &str, text: &str) -> Fault {
     Fault::invalid(field, format!("`{text}` is neither an address nor an interface of this host"))
         .hint("write for example 192.168.1.10, 192.168.1.10:2377 or eth0")
 }
@@ -188,7 +188,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, Fault> {
     match candidates.as_slice() {
         [] => Err(Fault::invalid("--advertise-addr", "this host has no address to advertise")
             .hint("name one with --advertise-addr")),
-        [one] => Ok(one.address),
+        [item] => Ok(item.address),
         [first, second, ..] => Err(ambiguous("--advertise-addr", first, second)),
     }
 }
@@ -220,11 +220,11 @@ mod tests {
     use super::*;
 
     fn host(list: &[(&str, &str)]) -> Vec<Interface> {
-        let one = |(name, address): &(&str, &str)| Interface {
+        let item = |(name, address): &(&str, &str)| Interface {
             name: (*name).to_owned(),
             address: address.parse().unwrap(),
         };
-        list.iter().map(one).collect()
+        list.iter().map(item).collect()
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_named_as_an_address_follows_the_host() {
+    fn an_address_that_was_not_given_follows_the_host() {
         let before = host(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
         let after = host(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.6"), ("eth1", "10.1.0.6")]);
         let away = host(&[("lo", "127.0.0.1")]);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn several_addresses_are_not_guessed_among() {
+    fn several_candidate_addresses_are_an_error() {
         let host = host(&[("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
         let fault = advertise("", listen("", &host).unwrap(), &host).unwrap_err();
         assert!(fault.message.contains("10.0.0.5 on eth0 and 10.1.0.5 on eth1"), "{fault}");

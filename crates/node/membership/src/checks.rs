@@ -2,17 +2,17 @@
 
 use std::net::Ipv6Addr;
 
-use types::last_copy::{self, Deletion, LastCopy, Permit};
+use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
 use types::{ErrorCode, Fault};
 
 use super::{Active, Member};
-use crate::settings::SwarmDir;
+use crate::swarm_dir::SwarmDir;
 use crate::{address, udp_ports};
 
 const CLUSTER_EXISTS: &str = "This node is already part of a swarm. Use \"shoal swarm leave\" to \
                               leave this swarm and join another one.";
 
-pub(super) fn check_free(active: &Active) -> Result<(), Fault> {
+pub(super) fn check_not_member(active: &Active) -> Result<(), Fault> {
     match active.member.is_some() || active.error.is_some() || active.locked {
         true => Err(Fault::new(ErrorCode::FailedPrecondition, CLUSTER_EXISTS)),
         false => Ok(()),
@@ -24,7 +24,7 @@ pub(super) async fn check_joined_ports(ports: &[u16]) -> Result<(), Fault> {
     match ports {
         [path, encryption @ ..] => {
             let ports = udp_ports::of_cluster(*path, encryption);
-            udp_ports::check_free(&ports, udp_ports::PATIENCE).await
+            udp_ports::check_free(&ports, udp_ports::RELEASE_TIMEOUT).await
         }
         [] => Ok(()),
     }
@@ -51,15 +51,15 @@ pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
 }
 
 /// A manager that cannot start still has its log, which may be the cluster's only one.
-pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<Permit, Fault> {
+pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<DeletionPermit, Fault> {
     let deletion = match dir.has_log() {
         true => Deletion::RaftLog { is_forced, is_replaced: false },
         false => Deletion::NamedByUser,
     };
-    last_copy::check(deletion).map_err(|why| {
+    last_copy::check(deletion).map_err(|reason| {
         let message = format!(
             "You are attempting to leave the swarm on a node that has a manager's Raft log, and \
-             {why}. Leaving deletes it. Use `--force` to ignore this message."
+             {reason}. Leaving deletes it. Use `--force` to ignore this message."
         );
         Fault::new(ErrorCode::FailedPrecondition, message)
             .hint("`shoal info` shows why the manager is not running")
@@ -67,7 +67,7 @@ pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<Permit, Fault
 }
 
 /// The permit for the log of a manager that the leader has removed or given a new identity.
-pub(super) fn replaced_log() -> Result<Permit, LastCopy> {
+pub(super) fn replaced_log() -> Result<DeletionPermit, LastCopyError> {
     last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced: true })
 }
 
@@ -87,8 +87,8 @@ pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> Str
     )
 }
 
-pub(super) fn with_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {
-    let one = |remote: &String| {
+pub(super) fn add_default_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {
+    let item = |remote: &String| {
         // An IPv6 address has colons of its own, with brackets or without.
         let bare = remote.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(remote).parse::<Ipv6Addr>() {
@@ -107,7 +107,7 @@ pub(super) fn with_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {
     };
     match remotes.is_empty() {
         true => Err(Fault::invalid("HOST:PORT", "the address of a manager is missing")),
-        false => remotes.iter().map(one).collect(),
+        false => remotes.iter().map(item).collect(),
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_without_a_port_has_the_usual_one() {
+    fn a_manager_address_gets_the_default_port() {
         for (given, want) in [
             ("10.0.0.1", "10.0.0.1:2377"),
             ("10.0.0.1:99", "10.0.0.1:99"),
@@ -125,10 +125,10 @@ mod tests {
             ("[fd00::1]", "[fd00::1]:2377"),
             ("[fd00::1]:99", "[fd00::1]:99"),
         ] {
-            assert_eq!(with_ports(&[given.to_owned()]).unwrap(), [want]);
+            assert_eq!(add_default_ports(&[given.to_owned()]).unwrap(), [want]);
         }
         for wrong in ["", ":99", "host:", "host:http", "[fd00::1]:"] {
-            assert!(with_ports(&[wrong.to_owned()]).is_err(), "{wrong}");
+            assert!(add_default_ports(&[wrong.to_owned()]).is_err(), "{wrong}");
         }
     }
 }

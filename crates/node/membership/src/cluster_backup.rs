@@ -6,31 +6,30 @@ mod files;
 use std::io;
 use std::time::Duration;
 
-use manager::api::settings_of;
-use manager::{ClusterApi, Turn};
+use manager::api::cluster_record;
+use manager::{ClusterApi, ClusterRequest};
 use state::Snapshot;
-use types::{ClusterBackup, DataKind, ErrorCode, Fault, limits};
+use types::{ClusterBackup, ErrorCode, Fault, SecretOrConfigKind, limits};
 
 use self::files::Files;
 use crate::restore::parse_key;
-use crate::{Membership, Standing, export_cluster};
+use crate::{Membership, MembershipStatus, export_cluster};
 
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const POLL_PERIOD: Duration = Duration::from_secs(2);
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(300);
 /// A share that does not respond would block for ever.
 const TARGET_LIMIT: Duration = Duration::from_secs(1_800);
 
 impl Membership {
     /// Runs for as long as the node is a member.
-    pub(crate) async fn keep_cluster_backups(&self) {
+    pub(crate) async fn run_cluster_backups(&self) {
         loop {
-            tokio::time::sleep(LOOK_PERIOD).await;
-            let Standing::Manager(cluster) = self.status.standing_now() else { continue };
+            tokio::time::sleep(POLL_PERIOD).await;
+            let MembershipStatus::Manager(cluster) = self.status.get_now() else { continue };
             let now = cluster.now();
             let backup = cluster.snapshot().cluster().and_then(|known| known.backup.clone());
             let is_due = |backup: &ClusterBackup| backup.next(now).is_some_and(|next| next <= now);
-            let Some(backup) = backup.filter(|backup| cluster.is_led_here() && is_due(backup))
-            else {
+            let Some(backup) = backup.filter(|backup| cluster.is_leader() && is_due(backup)) else {
                 continue;
             };
             if let Err(fault) = attempt(&cluster, *backup).await {
@@ -47,12 +46,15 @@ impl Membership {
 
 /// Sets up the schedule and writes the first backup, whose path is returned. A target that cannot
 /// be written leaves the previous schedule in place.
-pub async fn schedule_cluster_backup(turn: &Turn, backup: ClusterBackup) -> Result<String, Fault> {
+pub async fn schedule_cluster_backup(
+    turn: &ClusterRequest,
+    backup: ClusterBackup,
+) -> Result<String, Fault> {
     turn.check_cluster_backup(&backup)?;
     parse_key(&backup.key.0)?;
     let mut backup = ClusterBackup { configured: turn.api.now(), ..backup };
     backup.attempts.last = backup.configured;
-    let previous = settings_of(&turn.view)?.backup.as_deref().filter(|previous| {
+    let previous = cluster_record(&turn.view)?.backup.as_deref().filter(|previous| {
         previous.target.trim_end_matches('/') == backup.target.trim_end_matches('/')
     });
     match previous {
@@ -127,8 +129,8 @@ async fn with_files<T: Send + 'static>(
     backup: &ClusterBackup,
     work: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Fault> {
-    let cluster = settings_of(view)?.id;
-    let secret = view.data_by_name(DataKind::Secret, &backup.secret);
+    let cluster = cluster_record(view)?.id;
+    let secret = view.secret_or_config_by_name(SecretOrConfigKind::Secret, &backup.secret);
     if secret.is_none() && !backup.secret.is_empty() {
         let message = format!("there is no secret {} with the S3 credentials", backup.secret);
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));

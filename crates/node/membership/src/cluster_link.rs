@@ -5,21 +5,24 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use image_sharing::{ImageReporter, no_leader};
 use interfaces::membership::not_a_member;
-use node_network::{NetworkManagers, Target};
+use node_network::{NetworkManagers, TargetNetwork};
 use peers::{LocalPeer, LocalPeerSource};
-use types::{Attachment, Fault, Guest, NetworkId, TaskId};
+use types::{Attachment, ExternalEndpoint, Fault, NetworkId, TaskId};
 use wire::v1;
 use wire::v1::image_report::Report;
 
 use crate::{StatusWatch, leader_calls};
 
 impl NetworkManagers for StatusWatch {
-    fn find_network<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Target, Fault>> {
+    fn find_network<'a>(
+        &'a self,
+        reference: &'a str,
+    ) -> BoxFuture<'a, Result<TargetNetwork, Fault>> {
         Box::pin(async move {
             let (tls, managers) = self.contact().await.ok_or_else(not_a_member)?;
             let found = leader_calls::find_network(&tls, &managers, reference).await?;
             let id = wire::id(&found.id, "network.id")?;
-            Ok(Target { id, name: found.name, of_cluster: true })
+            Ok(TargetNetwork { id, name: found.name, is_cluster: true })
         })
     }
 
@@ -33,7 +36,7 @@ impl NetworkManagers for StatusWatch {
         Box::pin(async move {
             let (tls, managers) = self.contact().await.ok_or_else(not_a_member)?;
             let request = v1::ConnectTaskRequest {
-                task: wire::bytes_of(task.0),
+                task: wire::id_bytes(task.0),
                 network: network.to_owned(),
                 wanted: Some((&wanted).into()),
                 aliases,
@@ -51,17 +54,20 @@ impl NetworkManagers for StatusWatch {
         Box::pin(async move {
             let (tls, managers) = self.contact().await.ok_or_else(not_a_member)?;
             let request = v1::DisconnectTaskRequest {
-                task: wire::bytes_of(task.0),
-                network: wire::bytes_of(network.0),
+                task: wire::id_bytes(task.0),
+                network: wire::id_bytes(network.0),
             };
             leader_calls::disconnect_task(&tls, &managers, &request).await
         })
     }
 
-    fn set_guest(&self, guest: Guest) -> BoxFuture<'_, Result<Guest, Fault>> {
+    fn set_external_endpoint(
+        &self,
+        guest: ExternalEndpoint,
+    ) -> BoxFuture<'_, Result<ExternalEndpoint, Fault>> {
         Box::pin(async move {
             let (tls, managers) = self.contact().await.ok_or_else(not_a_member)?;
-            leader_calls::set_guest(&tls, &managers, &(&guest).into()).await?.try_into()
+            leader_calls::set_external_endpoint(&tls, &managers, &(&guest).into()).await?.try_into()
         })
     }
 }

@@ -10,7 +10,7 @@ use types::{DataPath, NodeDescription};
 
 use super::Membership;
 use crate::address::interfaces;
-use crate::settings::Settings;
+use crate::swarm_dir::MemberSettings;
 
 impl Membership {
     /// Publishes a new description of this node, adding the current data path and trusted CAs.
@@ -29,7 +29,7 @@ impl Membership {
 
     /// Sets the source address of VXLAN packets and describes the data path, before the agent
     /// starts.
-    pub(super) async fn begin_data_path(&self, settings: &Settings) {
+    pub(super) async fn start_data_path(&self, settings: &MemberSettings) {
         let address = settings.data_path.now(&interfaces(), None);
         if let Err(error) = self.network().set_address(Some(address)).await {
             tracing::warn!(error = %chain(&error), "the data path has no address yet");
@@ -43,7 +43,7 @@ impl Membership {
     }
 
     /// `None`: this node is in no cluster.
-    async fn member_settings(&self) -> Option<Settings> {
+    async fn member_settings(&self) -> Option<MemberSettings> {
         self.active.lock().await.member.as_ref().map(|member| member.settings.clone())
     }
 
@@ -63,7 +63,11 @@ impl Membership {
 
     /// Keeps containers from reaching the managers' ports on any node. Managers known only by a
     /// host name are covered if another one has the same port.
-    pub(super) async fn guard(&self, settings: &Settings, managers: &[String]) -> bool {
+    pub(super) async fn block_manager_ports(
+        &self,
+        settings: &MemberSettings,
+        managers: &[String],
+    ) -> bool {
         let mut all: BTreeSet<SocketAddr> =
             managers.iter().filter_map(|text| text.parse().ok()).collect();
         let own = settings.advertise;
@@ -79,9 +83,9 @@ impl Membership {
     }
 
     /// The same for a member whose managers have changed.
-    pub(super) async fn guard_as_told(&self, managers: &[String]) -> bool {
+    pub(super) async fn update_blocked_ports(&self, managers: &[String]) -> bool {
         match self.member_settings().await {
-            Some(settings) => self.guard(&settings, managers).await,
+            Some(settings) => self.block_manager_ports(&settings, managers).await,
             None => true,
         }
     }

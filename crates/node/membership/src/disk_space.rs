@@ -1,7 +1,7 @@
 //! Reports when a worker's disk is full. On a manager, the Raft store does that.
 
 use nix::sys::statvfs::statvfs;
-use types::{Condition, ConditionCode};
+use types::{ConditionCode, NodeCondition};
 
 use crate::Membership;
 
@@ -11,7 +11,7 @@ const FLOOR_BYTES: u64 = 32 << 20;
 
 impl Membership {
     /// Says among the node's conditions when its disk is full.
-    pub(super) fn look_at_room(&self) {
+    pub(super) fn check_disk_space(&self) {
         let free = match statvfs(&self.options.data_dir) {
             Ok(stat) => stat.blocks_available().saturating_mul(stat.fragment_size()),
             Err(error) => {
@@ -22,8 +22,8 @@ impl Membership {
         self.parts.conditions.send_if_modified(|known| {
             let was_full = known.iter().any(|condition| condition.code == ConditionCode::DiskFull);
             let message = format!("disk full below {}", self.options.data_dir.display());
-            let found =
-                is_full(free, was_full).then(|| Condition::new(ConditionCode::DiskFull, message));
+            let found = is_full(free, was_full)
+                .then(|| NodeCondition::new(ConditionCode::DiskFull, message));
             node_network::set_conditions(known, CODES, found.into_iter().collect())
         });
     }
@@ -39,12 +39,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_has_room_again_with_a_margin() {
+    fn a_full_disk_recovers_only_with_a_margin() {
         let mut full = false;
-        let told = [100, 31, 40, 63, 64, 40, 31].map(|mebibytes| {
+        let reported = [100, 31, 40, 63, 64, 40, 31].map(|mebibytes| {
             full = is_full(mebibytes << 20, full);
             full
         });
-        assert_eq!(told, [false, true, true, true, false, false, true]);
+        assert_eq!(reported, [false, true, true, true, false, false, true]);
     }
 }

@@ -10,23 +10,23 @@ use super::{Member, Membership};
 use crate::{checks, leader_calls};
 
 /// Longer than an election, or than it takes to learn of a manager that has joined.
-const PATIENCE: Duration = Duration::from_secs(10);
+const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Since when the cluster's managers have not been the ones that this manager knows.
 #[derive(Default)]
-pub(super) struct StrayTimer(Option<Instant>);
+pub(super) struct ExclusionTimer(Option<Instant>);
 
-impl StrayTimer {
+impl ExclusionTimer {
     /// How long to wait until this manager has to begin anew; without a value there is no reason.
     pub(super) fn left(&mut self, is_strayed: bool, now: Instant) -> Option<Duration> {
         self.0 = if is_strayed { self.0.or(Some(now)) } else { None };
-        self.0.map(|since| PATIENCE.saturating_sub(now.duration_since(since)))
+        self.0.map(|since| EXCLUSION_TIMEOUT.saturating_sub(now.duration_since(since)))
     }
 }
 
 impl Membership {
     /// `true` if this node runs a manager that the cluster's managers do not count among them.
-    pub(super) async fn is_strayed(&self, managers: &[String]) -> bool {
+    pub(super) async fn is_excluded(&self, managers: &[String]) -> bool {
         let active = self.active.lock().await;
         let Some(member) = &active.member else { return false };
         if member.manager.is_none() {
@@ -37,7 +37,7 @@ impl Membership {
     }
 
     /// Takes part in the managers' log as a new member, in place of the one that is running.
-    pub(super) async fn join_anew(
+    pub(super) async fn rejoin_raft(
         self: &std::sync::Arc<Self>,
         member: &mut Member,
         managers: &[String],
@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_is_left_out_for_long_begins_anew() {
-        let begun = Instant::now();
-        let at = |seconds| begun + Duration::from_secs(seconds);
-        let mut strayed = StrayTimer::default();
+    fn only_a_manager_that_stays_excluded_rejoins() {
+        let started = Instant::now();
+        let at = |seconds| started + Duration::from_secs(seconds);
+        let mut strayed = ExclusionTimer::default();
         assert_eq!(strayed.left(false, at(0)), None);
-        assert_eq!(strayed.left(true, at(1)), Some(PATIENCE));
+        assert_eq!(strayed.left(true, at(1)), Some(EXCLUSION_TIMEOUT));
         assert_eq!(strayed.left(false, at(5)), None);
-        assert_eq!(strayed.left(true, at(6)), Some(PATIENCE));
+        assert_eq!(strayed.left(true, at(6)), Some(EXCLUSION_TIMEOUT));
         assert_eq!(strayed.left(true, at(10)), Some(Duration::from_secs(6)));
         assert_eq!(strayed.left(true, at(17)), Some(Duration::ZERO));
     }

@@ -11,42 +11,42 @@ use manager::ClusterApi;
 use pki::NodeTls;
 use types::{ErrorCode, Fault, NodeId};
 
-use super::{FirstManager, InitOptions, Membership, internal, lock, stop_member};
+use super::{FirstManager, InitOptions, Membership, internal, stop_member, unlock};
 use crate::address;
-use crate::settings::Settings;
+use crate::swarm_dir::MemberSettings;
 
 /// How long a leader may take to say that it is there.
-const LEADER_MAX: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Listen address that the command line sends when the user names no other.
 const LISTEN_DEFAULT: &str = "0.0.0.0:2377";
 
 impl Membership {
     /// Makes this node the only manager of the cluster that it is part of.
-    pub(super) async fn go_on_alone(
+    pub(super) async fn force_new_cluster(
         self: &Arc<Self>,
         request: &InitOptions,
     ) -> Result<FirstManager, Fault> {
         let mut active = self.change().await;
         let known = self.dir.load().map_err(|error| internal(&error))?;
         let known = known.ok_or_else(|| {
-            refusal("this node is not part of a swarm").hint("leave it out to begin a new one")
+            rejection("this node is not part of a swarm").hint("leave it out to begin a new one")
         })?;
         if active.locked {
-            return Err(lock::fault());
+            return Err(unlock::fault());
         }
         let tls = self.own_tls().map_err(|error| internal(&error))?;
-        if tls.identity().role != pki::Role::Manager {
-            return Err(refusal("this node is a worker").hint("run the command on a manager"));
+        if tls.identity().role != pki::CertificateRole::Manager {
+            return Err(rejection("this node is a worker").hint("run the command on a manager"));
         }
         if let Some(manager) = active.member.as_ref().and_then(|member| member.manager.as_ref()) {
-            check_lost(&manager.cluster, manager.store().members().len()).await?;
+            check_quorum_lost(&manager.cluster, manager.store().members().len()).await?;
         }
         let settings = addresses(request, &known)?;
-        active.begins();
+        active.mark_starting();
         if let Some(member) = active.member.take() {
             stop_member(member).await;
         }
-        let raft_id = store::fresh_raft_id(self.parts.ids.mint().as_u128() as u64);
+        let raft_id = store::new_raft_id(self.parts.ids.generate().as_u128() as u64);
         let parts = self.manager_parts(&settings, &tls, raft_id);
         let reformed = wiring::reform(parts).await;
         let settings = if reformed.is_ok() { settings } else { known };
@@ -60,7 +60,7 @@ impl Membership {
         if let Some(error) = &active.error {
             return Err(Fault::new(ErrorCode::Internal, error.clone()));
         }
-        active.until_it_counts().await?;
+        active.wait_until_ready().await?;
         tracing::info!("this node is the cluster's only manager now");
         let manager = active.member.as_ref().and_then(|member| member.manager.as_ref());
         let view = manager.map(|manager| manager.store().snapshot()).unwrap_or_default();
@@ -78,30 +78,30 @@ impl Membership {
 }
 
 /// Forcing a new cluster while there is a leader would create two clusters.
-async fn check_lost(cluster: &ClusterApi, members: usize) -> Result<(), Fault> {
-    let is_led = tokio::time::timeout(LEADER_MAX, cluster.leader().answers()).await;
+async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), Fault> {
+    let is_led = tokio::time::timeout(LEADER_TIMEOUT, cluster.leader().is_confirmed()).await;
     match is_led.unwrap_or(false) && members != 1 {
-        true => Err(refusal("the swarm has a leader: no manager needs to go on alone")
+        true => Err(rejection("the swarm has a leader: no manager needs to go on alone")
             .hint("take managers away with `shoal node demote`")),
         false => Ok(()),
     }
 }
 
 /// Those of before, unless others are named.
-fn addresses(request: &InitOptions, known: &Settings) -> Result<Settings, Fault> {
+fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
     let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
     let path = &request.data_path_addr;
     let is_named = !advertise.is_empty() || !path.is_empty() || listen != LISTEN_DEFAULT;
     let mut settings = known.clone();
     if is_named {
         let addresses = address::read(listen, advertise, path)?;
-        settings = Settings::new(addresses, Vec::new());
+        settings = MemberSettings::new(addresses, Vec::new());
     }
     settings.remotes = vec![settings.advertise.to_string()];
     Ok(settings)
 }
 
-fn refusal(message: &str) -> Fault {
+fn rejection(message: &str) -> Fault {
     let message = format!("--force-new-cluster: {message}");
     Fault::new(ErrorCode::FailedPrecondition, message)
 }

@@ -5,10 +5,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use agent::Call;
+use agent::ManagerCall;
 use futures::future::BoxFuture;
-use manager::Answerer as ForwardAnswerer;
-use peers::protocol::PeerAnswerer;
+use manager::ForwardedHandler as ForwardAnswerer;
+use peers::protocol::PeerHandler;
 use pki::{ExpectedPeer, NodeTls};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -20,21 +20,21 @@ use crate::Membership;
 pub type Connection = interfaces::peers::PeerStream;
 
 /// Answers what is asked on a connection, until it ends.
-pub type CallAnswerer = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type CallHandler = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The request handlers, once the API has registered them.
 #[derive(Clone, Default)]
-pub(crate) struct Answerers(Arc<OnceLock<(CallAnswerer, ForwardAnswerer)>>);
+pub(crate) struct Handlers(Arc<OnceLock<(CallHandler, ForwardAnswerer)>>);
 
 impl Membership {
     /// Registers the handlers for managers' requests about this node's containers, and for client
     /// requests that are forwarded here while this node leads.
-    pub fn answer_managers(&self, calls: CallAnswerer, forwarded: ForwardAnswerer) {
-        let _ = self.answerers.0.set((calls, forwarded));
+    pub fn set_handlers(&self, calls: CallHandler, forwarded: ForwardAnswerer) {
+        let _ = self.handlers.0.set((calls, forwarded));
     }
 
     /// Routes the streams that other nodes open to image sharing or to the volume workers.
-    pub(crate) fn peer_answerer(self: &Arc<Self>) -> PeerAnswerer {
+    pub(crate) fn peer_handler(self: &Arc<Self>) -> PeerHandler {
         let membership = Arc::downgrade(self);
         Arc::new(move |call, stream| {
             let membership = membership.upgrade();
@@ -61,7 +61,7 @@ impl Membership {
     }
 }
 
-impl Answerers {
+impl Handlers {
     /// Answers forwarded requests. Nothing is forwarded before this node serves its own clients.
     pub(crate) fn forwarded(&self) -> ForwardAnswerer {
         let answerers = self.clone();
@@ -76,13 +76,13 @@ impl Answerers {
     }
 
     /// Takes the calls of one membership; they end with the agent that passes them on.
-    pub(crate) fn of_member(
+    pub(crate) fn spawn_call_handler(
         &self,
         tls: &Arc<NodeTls>,
-        peers: PeerAnswerer,
-    ) -> Result<mpsc::Sender<Call>, pki::TlsError> {
+        peers: PeerHandler,
+    ) -> Result<mpsc::Sender<ManagerCall>, pki::TlsError> {
         let connector = pki::connector_for(tls, ExpectedPeer::default(), manager::CALL_PROTOCOL)?;
-        let (calls, mut wanted) = mpsc::channel::<Call>(WAITING_MAX);
+        let (calls, mut wanted) = mpsc::channel::<ManagerCall>(WAITING_MAX);
         let taker = self.clone();
         tokio::spawn(async move {
             let mut answering = JoinSet::new();
@@ -94,7 +94,7 @@ impl Answerers {
                 let (connector, taker, peers) =
                     (connector.clone(), taker.clone(), Arc::clone(&peers));
                 answering.spawn(async move {
-                    let Some((answer, _)) = taker.0.get() else { return };
+                    let Some((response, _)) = taker.0.get() else { return };
                     let opened = async {
                         let mut connection = connector.open(&call.manager).await?;
                         connection.write_all(&call.id).await?;
@@ -104,7 +104,7 @@ impl Answerers {
                     match opened.await {
                         Ok(connection) => match call.peer {
                             Some(peer) => peers(peer, Box::new(connection)).await,
-                            None => answer(Box::new(connection)).await,
+                            None => response(Box::new(connection)).await,
                         },
                         Err(error) => {
                             tracing::warn!(manager = call.manager, %error, "call not answered");

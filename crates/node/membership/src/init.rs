@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use anyhow::Result;
-use base::{IdSource, Timestamp};
+use base::{IdGenerator, Timestamp};
 use interfaces::Clock as _;
 use interfaces::store::Store as _;
 use ipnet::Ipv6Net;
 use pki::NodeTls;
 use pki::files::StoredIdentity;
-use pki::{JoinToken, NodeKey, RootCa, Subject};
-use state::{Author, Change, ChangeSet, Proposal};
+use pki::{CertificateSubject, JoinToken, NodeKey, RootCa};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use types::{Availability, Cluster, ClusterId, Fault, NetworkId, NodeId};
 use types::{ManagerStatus, NetworkSpec, NodeRole, NodeSpec, NodeState, NodeStatus};
-use wiring::ManagerPart;
+use wiring::RunningManager;
 
-use crate::checks::check_free;
-use crate::settings::Settings;
+use crate::checks::check_not_member;
+use crate::swarm_dir::MemberSettings;
 use crate::{
-    AGREEMENT_MAX, FirstManager, InitOptions, Member, Membership, address, internal, udp_ports,
+    FirstManager, InitOptions, JOIN_TIMEOUT, Member, Membership, address, internal, udp_ports,
 };
 
 /// A new cluster, before anything of it is on disk.
@@ -38,27 +38,27 @@ pub(super) struct InitPlan {
 impl InitPlan {
     pub(super) fn new(
         request: &InitOptions,
-        mut ids: IdSource,
+        mut ids: IdGenerator,
         now: Timestamp,
     ) -> Result<Self, Fault> {
         let spec = request.spec.clone();
-        types::check_cluster_spec(&spec, types::limits::FORMAT_LEVEL)?;
-        types::check_address_pools(&request.address_pools, request.address_pool_mask)?;
+        types::validate_cluster_spec(&spec, types::limits::FORMAT_LEVEL)?;
+        types::validate_address_pools(&request.address_pools, request.address_pool_mask)?;
         let (data_path_port, encryption_ports) =
-            types::check_udp_ports(request.data_path_port, &request.encryption_ports)?;
+            types::validate_udp_ports(request.data_path_port, &request.encryption_ports)?;
         let broken = |error: anyhow::Error| internal(&error);
         let root = RootCa::generate(now).map_err(|error| broken(error.into()))?;
         let token = || -> Result<String, Fault> {
-            let token = JoinToken::mint(root.digest()).map_err(|error| broken(error.into()))?;
+            let token = JoinToken::generate(root.digest()).map_err(|error| broken(error.into()))?;
             Ok(token.text().to_string())
         };
         let unlock_key = match spec.autolock {
-            true => manager::fresh_unlock_key()?,
+            true => manager::new_unlock_key()?,
             false => String::new(),
         };
         let cluster = Cluster {
-            id: ClusterId(ids.mint()),
-            meta: types::Meta::default(),
+            id: ClusterId(ids.generate()),
+            meta: types::ObjectMeta::default(),
             spec,
             ca_certificate: root.certificate_pem(),
             ca_key: root.key_pem().to_owned(),
@@ -66,9 +66,9 @@ impl InitPlan {
             manager_token: token()?,
             unlock_key,
             trust: String::new(),
-            succession: None,
+            ca_rotation: None,
             restored: None,
-            backup_key: types::Secret(manager::fresh_unlock_key()?),
+            backup_key: types::RedactedString(manager::new_unlock_key()?),
             backup: None,
             format_level: types::limits::FORMAT_LEVEL,
             epoch: 1,
@@ -84,13 +84,13 @@ impl InitPlan {
                 mask => mask,
             },
             next_node_number: 1,
-            ula_prefix: Some(ula_prefix(ids.mint().as_u128())),
+            ula_prefix: Some(ula_prefix(ids.generate().as_u128())),
             next_vni: types::limits::VNI_MIN,
             next_ports: std::collections::BTreeMap::new(),
         };
-        let ingress = NetworkId(ids.mint());
-        let node = NodeId(ids.mint());
-        let raft_id = store::fresh_raft_id(ids.mint().as_u128() as u64);
+        let ingress = NetworkId(ids.generate());
+        let node = NodeId(ids.generate());
+        let raft_id = store::new_raft_id(ids.generate().as_u128() as u64);
         Ok(Self { root, node, raft_id, availability: request.availability, cluster, ingress })
     }
 
@@ -98,16 +98,19 @@ impl InitPlan {
     pub(super) async fn check_ports(&self) -> Result<(), Fault> {
         let path = u16::try_from(self.cluster.data_path_port).unwrap_or_default();
         let ports = udp_ports::of_cluster(path, &self.cluster.encryption_ports);
-        udp_ports::check_free(&ports, udp_ports::PATIENCE).await
+        udp_ports::check_free(&ports, udp_ports::RELEASE_TIMEOUT).await
     }
 
     /// This node's key and certificate.
     pub(super) fn certificate(&self, now: Timestamp) -> Result<StoredIdentity> {
         let key = NodeKey::generate()?;
-        let subject =
-            Subject { node: self.node.0, role: pki::Role::Manager, cluster: self.cluster.id.0 };
+        let subject = CertificateSubject {
+            node: self.node.0,
+            role: pki::CertificateRole::Manager,
+            cluster: self.cluster.id.0,
+        };
         let expiry = self.cluster.spec.certificate_expiry;
-        let issued = self.root.issue(&key.request()?, &subject, expiry, now)?;
+        let issued = self.root.issue(&key.signing_request()?, &subject, expiry, now)?;
         Ok(StoredIdentity {
             key,
             chain_pem: issued.chain_pem,
@@ -122,19 +125,19 @@ impl Membership {
         // Outside of a cluster there is none to go on with: docker begins one then, too.
         let has_cluster = || self.dir.load().map(|known| known.is_some());
         if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
-            return self.go_on_alone(&request).await;
+            return self.force_new_cluster(&request).await;
         }
         let mut active = self.change().await;
-        check_free(&active)?;
+        check_not_member(&active)?;
         let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         let advertise = addresses.advertise;
         let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
-        let settings = Settings::new(addresses, vec![advertise.to_string()]);
+        let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);
         plan.check_ports().await?;
         self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        active.begins();
-        match self.found(&plan, settings).await {
+        active.mark_starting();
+        match self.create_cluster(&plan, settings).await {
             Ok(member) => active.member = Some(member),
             Err(error) => {
                 let _ = self.dir.abandon();
@@ -142,7 +145,7 @@ impl Membership {
             }
         }
         active.error = None;
-        active.until_it_counts().await?;
+        active.wait_until_ready().await?;
         Ok(FirstManager {
             node: plan.node,
             worker_token: plan.cluster.worker_token.clone(),
@@ -150,24 +153,28 @@ impl Membership {
         })
     }
 
-    async fn found(self: &Arc<Self>, plan: &InitPlan, settings: Settings) -> Result<Member> {
+    async fn create_cluster(
+        self: &Arc<Self>,
+        plan: &InitPlan,
+        settings: MemberSettings,
+    ) -> Result<Member> {
         let stored = plan.certificate(self.clock.now())?;
         self.dir.identity().save(&stored)?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         // The first networks must not collide with this host's.
-        self.begin_data_path(&settings).await;
+        self.start_data_path(&settings).await;
         let manager = self.open_manager(&settings, &tls, plan.raft_id).await?;
-        let begun = async {
+        let started = async {
             manager.store().raft().bootstrap().await.context("the store cannot begin")?;
             let mut leadership = manager.store().leadership();
             let leads = leadership.wait_for(|now| now.is_leader);
-            tokio::time::timeout(AGREEMENT_MAX, leads)
+            tokio::time::timeout(JOIN_TIMEOUT, leads)
                 .await
                 .context("this manager does not come to lead")??;
-            self.write_first(&manager, plan, &settings, &tls).await?;
+            self.write_initial_state(&manager, plan, &settings, &tls).await?;
             self.dir.keys().lock_with(&plan.cluster.unlock_key)
         };
-        if let Err(error) = begun.await {
+        if let Err(error) = started.await {
             manager.stop().await;
             return Err(error);
         }
@@ -175,11 +182,11 @@ impl Membership {
         self.start_agent(settings, tls, Some(manager)).await
     }
 
-    async fn write_first(
+    async fn write_initial_state(
         &self,
-        manager: &ManagerPart,
+        manager: &RunningManager,
         plan: &InitPlan,
-        settings: &Settings,
+        settings: &MemberSettings,
         tls: &NodeTls,
     ) -> Result<()> {
         let status = NodeStatus {
@@ -190,7 +197,7 @@ impl Membership {
         };
         let node = types::Node {
             id: plan.node,
-            meta: types::Meta::default(),
+            meta: types::ObjectMeta::default(),
             spec: NodeSpec {
                 role: NodeRole::Manager,
                 availability: plan.availability,
@@ -212,7 +219,7 @@ impl Membership {
             Change::CreateNode(Box::new(node)),
             Change::CreateNetwork { id: plan.ingress, spec: Arc::new(NetworkSpec::ingress()) },
         ];
-        let atoms = vec![ChangeSet { author: Author::Api, changes }];
+        let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
         let applied = manager.store().propose(Proposal::new(self.clock.now(), atoms)).await?;
         applied.results.into_iter().collect::<Result<Vec<()>, _>>()?;
         Ok(())

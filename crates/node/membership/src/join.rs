@@ -9,15 +9,15 @@ use pki::{JoinToken, NodeKey, NodeTls};
 use types::{Fault, NodeRole};
 use wire::v1;
 
-use crate::checks::{check_free, check_joined_ports, with_ports};
-use crate::settings::Settings;
+use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
+use crate::swarm_dir::MemberSettings;
 use crate::{JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls};
 
 impl Membership {
     /// Joins a cluster with a token.
     pub async fn join(self: &Arc<Self>, request: JoinOptions) -> Result<JoinedNode, Fault> {
         let mut active = self.change().await;
-        check_free(&active)?;
+        check_not_member(&active)?;
         if request.token.trim().is_empty() {
             let message = "a valid join token is necessary to join this cluster";
             let fault = Fault::invalid("--token", message);
@@ -26,7 +26,7 @@ impl Membership {
         let token: JoinToken = request.token.parse().map_err(|error: pki::TokenError| {
             Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))
         })?;
-        let remotes = with_ports(&request.remotes)?;
+        let remotes = add_default_ports(&request.remotes)?;
         let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
@@ -41,13 +41,13 @@ impl Membership {
         )
         .await?;
         let managers = issued.managers.clone();
-        let settings = Settings::new(addresses, managers);
+        let settings = MemberSettings::new(addresses, managers);
         let joined = JoinedNode {
             node: wire::id(&issued.node_id, "node_id")?,
             is_manager: issued.role == NodeRole::Manager as i32,
         };
-        active.begins();
-        match self.enter(settings, key, issued).await {
+        active.mark_starting();
+        match self.start_joined(settings, key, issued).await {
             Ok(member) => active.member = Some(member),
             Err(error) => {
                 let _ = self.dir.abandon();
@@ -55,13 +55,13 @@ impl Membership {
             }
         }
         active.error = None;
-        active.until_it_counts().await?;
+        active.wait_until_ready().await?;
         Ok(joined)
     }
 
-    async fn enter(
+    async fn start_joined(
         self: &Arc<Self>,
-        settings: Settings,
+        settings: MemberSettings,
         key: NodeKey,
         issued: v1::IssueResponse,
     ) -> Result<Member> {
@@ -69,11 +69,11 @@ impl Membership {
         self.dir.identity().save(&stored)?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         let manager = match tls.identity().role {
-            pki::Role::Manager => Some(self.start_manager(&settings, &tls).await?),
-            pki::Role::Worker => None,
+            pki::CertificateRole::Manager => Some(self.start_manager(&settings, &tls).await?),
+            pki::CertificateRole::Worker => None,
         };
         self.dir.save(&settings)?;
-        self.begin_data_path(&settings).await;
+        self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 use types::{Availability, ErrorCode, Fault};
-use wire::fault_of;
+use wire::status_to_fault;
 use wire::v1::bootstrap_client::BootstrapClient;
 use wire::v1::certificates_client::CertificatesClient;
 use wire::v1::dispatcher_client::DispatcherClient;
@@ -19,20 +19,20 @@ use wire::v1::membership_client::MembershipClient;
 use wire::v1::{self, IssueResponse};
 
 /// How long a call is repeated at all managers, and waits between rounds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// One call at one manager.
-const CALL_MAX: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls one manager after the other until the leader has answered.
-pub(crate) async fn ask_leader<T, F>(
+pub(crate) async fn call_leader<T, F>(
     addresses: &[String],
     call: impl Fn(String) -> F,
 ) -> Result<T, Fault>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     let mut last = Fault::new(ErrorCode::Unavailable, "no manager is known");
     loop {
         for address in addresses {
@@ -40,13 +40,13 @@ where
             // Follow the managers' word on who leads, but not for ever.
             for _ in 0..3 {
                 let Some(address) = next.take() else { break };
-                match tokio::time::timeout(CALL_MAX, call(address.clone())).await {
-                    Ok(Ok(answer)) => return Ok(answer),
+                match tokio::time::timeout(CALL_TIMEOUT, call(address.clone())).await {
+                    Ok(Ok(response)) => return Ok(response),
                     Ok(Err(status)) => {
-                        let fault = fault_of(&status);
+                        let fault = status_to_fault(&status);
                         if fault.field == "leader" && !fault.hint.is_empty() {
                             next = Some(fault.hint.clone());
-                        } else if !is_passing(&fault) {
+                        } else if !is_transient(&fault) {
                             return Err(fault);
                         }
                         last = unreachable(&address, &fault);
@@ -72,7 +72,7 @@ fn unreachable(address: &str, fault: &Fault) -> Fault {
     }
 }
 
-fn is_passing(fault: &Fault) -> bool {
+fn is_transient(fault: &Fault) -> bool {
     let lost = fault.code == ErrorCode::Internal && fault.message.contains("transport");
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }
@@ -85,14 +85,14 @@ pub(crate) async fn issue(
     availability: Availability,
     hostname: &str,
 ) -> Result<IssueResponse, Fault> {
-    let csr = key.request().map_err(|error| internal(error.to_string()))?;
+    let csr = key.signing_request().map_err(|error| internal(error.to_string()))?;
     let request = v1::IssueRequest {
         csr,
         token: token.text().to_string(),
         availability: availability as i32,
         hostname: hostname.to_owned(),
     };
-    let (issued, root) = ask_pinned(token, remotes, |channel| {
+    let (issued, root) = call_pinned(token, remotes, |channel| {
         let request = request.clone();
         async move { BootstrapClient::new(channel).issue(request).await }
     })
@@ -106,16 +106,16 @@ pub(crate) async fn issue(
 
 /// UDP ports that every node of the token's cluster must have free.
 pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<Vec<u16>, Fault> {
-    let (answer, _) = ask_pinned(token, remotes, |channel| async move {
+    let (response, _) = call_pinned(token, remotes, |channel| async move {
         BootstrapClient::new(channel).get_root(v1::GetRootRequest {}).await
     })
     .await?;
-    let ports = answer.udp_ports.iter().map(|port| u16::try_from(*port));
+    let ports = response.udp_ports.iter().map(|port| u16::try_from(*port));
     ports.collect::<Result<_, _>>().map_err(|_| internal("the manager names no ports".to_owned()))
 }
 
 /// Asks managers that show the root that the token names; gives it with the answer.
-async fn ask_pinned<T, F>(
+async fn call_pinned<T, F>(
     token: &JoinToken,
     remotes: &[String],
     call: impl Fn(Channel) -> F,
@@ -124,13 +124,13 @@ where
     F: Future<Output = Result<tonic::Response<T>, Status>>,
 {
     let pinned = PinnedConnector::new(token.digest).map_err(|error| internal(error.to_string()))?;
-    let result = ask_leader(remotes, |address| {
+    let result = call_leader(remotes, |address| {
         let called = dial(&address, pinned.connector()).map(&call);
         async move { called?.await.map(tonic::Response::into_inner) }
     })
     .await;
     match (result, pinned.root_pem()) {
-        (Ok(answer), Ok(root)) => Ok((answer, root)),
+        (Ok(response), Ok(root)) => Ok((response, root)),
         (Err(_), Err(pki::PinError::Refused(clock @ pki::PeerMismatch::Clock(_)))) => {
             let fault = Fault::new(ErrorCode::FailedPrecondition, clock.to_string());
             Err(fault.hint("set the clocks of this host and of the manager"))
@@ -148,9 +148,9 @@ fn internal(error: String) -> Fault {
     Fault::new(ErrorCode::Internal, error)
 }
 
-fn dial(address: &str, connector: pki::Connector) -> Result<Channel, Status> {
+fn dial(address: &str, connector: pki::TlsDialer) -> Result<Channel, Status> {
     pki::channel(address, connector)
-        .map_err(|error| wire::status_of(&Fault::invalid("HOST:PORT", error.to_string())))
+        .map_err(|error| wire::fault_to_status(&Fault::invalid("HOST:PORT", error.to_string())))
 }
 
 fn own_channel(address: &str, tls: &Arc<NodeTls>) -> Result<Channel, Status> {
@@ -160,7 +160,7 @@ fn own_channel(address: &str, tls: &Arc<NodeTls>) -> Result<Channel, Status> {
 }
 
 /// Asks the leader with this node's certificate.
-async fn ask_as_member<T, F>(
+async fn call_as_member<T, F>(
     tls: &Arc<NodeTls>,
     managers: &[String],
     call: impl Fn(Channel) -> F,
@@ -168,7 +168,7 @@ async fn ask_as_member<T, F>(
 where
     F: Future<Output = Result<tonic::Response<T>, Status>>,
 {
-    ask_leader(managers, |address| {
+    call_leader(managers, |address| {
         let called = own_channel(&address, tls).map(&call);
         async move { called?.await.map(tonic::Response::into_inner) }
     })
@@ -181,8 +181,8 @@ pub(crate) async fn renew(
     managers: &[String],
     key: &NodeKey,
 ) -> Result<IssueResponse, Fault> {
-    let csr = &key.request().map_err(|error| internal(error.to_string()))?;
-    ask_as_member(tls, managers, |channel| async move {
+    let csr = &key.signing_request().map_err(|error| internal(error.to_string()))?;
+    call_as_member(tls, managers, |channel| async move {
         CertificatesClient::new(channel).renew(v1::RenewRequest { csr: csr.clone() }).await
     })
     .await
@@ -194,7 +194,7 @@ pub(crate) async fn join_managers(
     managers: &[String],
     own_address: &str,
 ) -> Result<u64, Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         let format_level = types::limits::FORMAT_LEVEL;
         let request = v1::MembershipJoinRequest { address: own_address.to_owned(), format_level };
         MembershipClient::new(channel).join(request).await
@@ -205,7 +205,7 @@ pub(crate) async fn join_managers(
 
 /// Leaves the managers; returns once they have let this node go.
 pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         MembershipClient::new(channel).leave(v1::MembershipLeaveRequest {}).await
     })
     .await
@@ -218,7 +218,7 @@ pub(crate) async fn find_network(
     managers: &[String],
     text: &str,
 ) -> Result<v1::FoundNetwork, Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         let request = v1::FindNetworkRequest { r#ref: text.to_owned() };
         DispatcherClient::new(channel).find_network(request).await
     })
@@ -231,7 +231,7 @@ pub(crate) async fn connect_task(
     managers: &[String],
     request: &v1::ConnectTaskRequest,
 ) -> Result<v1::ConnectTaskResponse, Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         DispatcherClient::new(channel).connect_task(request.clone()).await
     })
     .await
@@ -243,7 +243,7 @@ pub(crate) async fn disconnect_task(
     managers: &[String],
     request: &v1::DisconnectTaskRequest,
 ) -> Result<(), Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         DispatcherClient::new(channel).disconnect_task(request.clone()).await
     })
     .await
@@ -251,12 +251,12 @@ pub(crate) async fn disconnect_task(
 }
 
 /// Puts a standalone container of this node on exactly the networks that the request names.
-pub(crate) async fn set_guest(
+pub(crate) async fn set_external_endpoint(
     tls: &Arc<NodeTls>,
     managers: &[String],
     request: &v1::Guest,
 ) -> Result<v1::Guest, Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         DispatcherClient::new(channel).set_guest(request.clone()).await
     })
     .await
@@ -268,7 +268,7 @@ pub(crate) async fn report_image(
     managers: &[String],
     report: &v1::ImageReport,
 ) -> Result<(), Fault> {
-    ask_as_member(tls, managers, |channel| async move {
+    call_as_member(tls, managers, |channel| async move {
         DispatcherClient::new(channel).report_image(report.clone()).await
     })
     .await
@@ -281,10 +281,11 @@ pub(crate) async fn leader_at(
     address: &str,
     limit: Duration,
 ) -> Result<String, String> {
-    let asked = async {
+    let requested = async {
         DispatcherClient::new(own_channel(address, tls)?).managers(v1::ManagersRequest {}).await
     };
-    let answer = tokio::time::timeout(limit, asked).await.map_err(|_| "it does not answer")?;
-    let leader = answer.map_err(|status| fault_of(&status).message)?.into_inner().leader;
+    let response =
+        tokio::time::timeout(limit, requested).await.map_err(|_| "it does not answer")?;
+    let leader = response.map_err(|status| status_to_fault(&status).message)?.into_inner().leader;
     if leader.is_empty() { Err("it knows no leader".to_owned()) } else { Ok(leader) }
 }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use agent::TaskDb;
 use base::Millis;
 use futures::StreamExt as _;
-use interfaces::network::Network as _;
-use interfaces::runtime::Runtime as _;
+use interfaces::network::NodeNetworking as _;
+use interfaces::runtime::ContainerBackend as _;
 use types::{ErrorCode, Fault, NetworkMapUpdate};
 
 use crate::checks::{self, check_leave};
-use crate::{Membership, internal, leader_calls, lock, stop_member};
+use crate::{Membership, internal, leader_calls, stop_member, unlock};
 
 /// Containers that are stopped side by side: more than a node has, as a rule.
-const STOPPED_AT_A_TIME: usize = 1_000;
+const CONCURRENT_STOPS_MAX: usize = 1_000;
 
 impl Membership {
     /// Leaves the cluster: stops the tasks and forgets everything of it.
@@ -27,14 +27,14 @@ impl Membership {
             return Err(interfaces::membership::not_a_member());
         }
         if active.locked && !force {
-            return Err(Fault::new(ErrorCode::FailedPrecondition, lock::LEAVES_LOCKED));
+            return Err(Fault::new(ErrorCode::FailedPrecondition, unlock::LEAVES_LOCKED));
         }
         active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
         let permit = checks::check_log(&self.dir, force)?;
         if let Some(member) = &active.member {
             self.parts.volumes.sync_volumes_before_stop().await;
             member.background.abort();
-            self.parts.networks.release_guests().await;
+            self.parts.networks.release_external_endpoints().await;
             if member.manager.is_some() {
                 // Best effort: the others may be away, which is why it is forced.
                 let others = member.settings.remotes.clone();
@@ -43,7 +43,7 @@ impl Membership {
             }
         }
         if let Some(member) = active.member.take() {
-            active.show();
+            active.publish();
             stop_member(member).await;
         }
         (active.error, active.locked) = (None, false);
@@ -51,7 +51,7 @@ impl Membership {
         let graces = self.stop_graces();
         // The file that makes this node a member goes first.
         self.dir.clear(permit).map_err(|error| internal(&error))?;
-        active.show();
+        active.publish();
         self.remove_tasks(&graces).await;
         Ok(())
     }
@@ -80,10 +80,10 @@ impl Membership {
                 tracing::warn!(task.id = id, %error, "network could not be removed");
             }
         };
-        futures::stream::iter(containers.into_iter().map(|one| one.id))
-            .for_each_concurrent(STOPPED_AT_A_TIME, remove)
+        futures::stream::iter(containers.into_iter().map(|item| item.id))
+            .for_each_concurrent(CONCURRENT_STOPS_MAX, remove)
             .await;
-        for id in self.network().observe().await.unwrap_or_default() {
+        for id in self.network().list_attached().await.unwrap_or_default() {
             if let Err(error) = self.network().detach(&id).await {
                 tracing::warn!(task.id = id, %error, "network could not be removed");
             }
@@ -103,7 +103,7 @@ impl Membership {
             tracing::warn!(%error, "networks could not be removed");
         }
         for id in self.parts.networks.standalone_attachments() {
-            if let Err(fault) = self.network().part_from_cluster(&id, Vec::new()).await {
+            if let Err(fault) = self.network().disconnect_from_cluster(&id, Vec::new()).await {
                 tracing::warn!(container.id = id, %fault, "links to the cluster's networks stay");
             }
         }
@@ -112,7 +112,7 @@ impl Membership {
     /// A node without containers leaves no groups and no rules on its machine; with containers
     /// everything stays as it is. Nothing may be started meanwhile.
     async fn release(&self) {
-        if let Err(error) = self.parts.runtime.release_groups().await {
+        if let Err(error) = self.parts.runtime.release_cgroups().await {
             tracing::warn!(%error, "unused control groups stay");
         }
     }
@@ -122,7 +122,7 @@ impl Membership {
         self.release().await;
         let idle = self.parts.runtime.observe().await.is_ok_and(|all| all.is_empty())
             && self.parts.networks.standalone_attachments().is_empty()
-            && self.network().observe().await.is_ok_and(|all| all.is_empty());
+            && self.network().list_attached().await.is_ok_and(|all| all.is_empty());
         if idle && let Err(error) = self.network().remove_all().await {
             tracing::warn!(%error, "the network's rules stay");
         }

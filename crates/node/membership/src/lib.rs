@@ -5,27 +5,27 @@
 //! restarts after a crash continues where the last one stopped.
 
 mod address;
-mod alone;
-#[cfg(test)]
-mod callers;
-mod calls;
 mod checks;
 mod cluster_backup;
 mod cluster_link;
 mod data_path;
-mod found;
+mod disk_space;
+mod excluded_manager;
+mod force_new_cluster;
+mod incoming_calls;
+mod init;
 mod join;
 mod leader_calls;
-mod lock;
+mod leave;
 mod renewal;
 mod requests;
 mod restore;
-mod room;
-mod settings;
+#[cfg(test)]
+mod rpc_access;
 mod status;
-mod strayed;
-mod teardown;
+mod swarm_dir;
 mod udp_ports;
+mod unlock;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,29 +43,29 @@ use pki::NodeTls;
 use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
-use types::{Condition, ErrorCode, Fault, NodeDescription, NodeId};
-use wiring::{ManagerPart, Parts};
+use types::{ErrorCode, Fault, NodeCondition, NodeDescription, NodeId};
+use wiring::{ManagerOptions, RunningManager};
 
-pub use calls::{CallAnswerer, Connection};
 pub use cluster_backup::{fetch_cluster_backup, schedule_cluster_backup};
+pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::export_cluster;
-pub use settings::SwarmDir;
-pub use status::{Standing, StatusWatch};
+pub use status::{MembershipStatus, StatusWatch};
+pub use swarm_dir::SwarmDir;
 
-use calls::Answerers;
-use renewal::keep_membership;
-use settings::Settings;
+use incoming_calls::Handlers;
+use renewal::run_renewal;
+use swarm_dir::MemberSettings;
 
 /// How long init and join wait for the managers to agree.
-const AGREEMENT_MAX: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The daemon's settings that a membership needs.
 #[derive(Clone, Debug)]
 pub struct MembershipOptions {
     pub data_dir: PathBuf,
     pub hostname: String,
-    pub raft_timing: store::Timing,
+    pub raft_timing: store::RaftTiming,
 }
 
 /// The parts of the node that take on more work while it is in a cluster.
@@ -77,7 +77,7 @@ pub struct MemberParts {
     pub peers: Arc<Peers>,
     pub ids: SharedIds,
     /// The problems that this node reports to the managers.
-    pub conditions: watch::Sender<Vec<Condition>>,
+    pub conditions: watch::Sender<Vec<NodeCondition>>,
 }
 
 /// Moves this node between being outside a cluster, a worker and a manager.
@@ -89,7 +89,7 @@ pub struct Membership {
     clock: SystemClock,
     description: watch::Sender<NodeDescription>,
     active: Mutex<Active>,
-    answerers: Answerers,
+    handlers: Handlers,
 }
 
 /// Running membership of this node, if there is one, and the error or lock that keeps it from
@@ -105,26 +105,26 @@ struct Active {
 
 impl Active {
     /// Waits until the managers know this node and, if it is a manager, until it can vote.
-    async fn until_it_counts(&self) -> Result<(), Fault> {
+    async fn wait_until_ready(&self) -> Result<(), Fault> {
         let Some(member) = &self.member else { return Ok(()) };
         if let Some(part) = &member.manager
-            && !part.until_it_answers(AGREEMENT_MAX).await
+            && !part.wait_until_ready(JOIN_TIMEOUT).await
         {
-            return Err(too_late());
+            return Err(join_timed_out());
         }
-        let mut orders = member.agent.orders.clone();
+        let mut orders = member.agent.directives.clone();
         let ready = orders.wait_for(|orders| orders.connected && orders.ready);
-        match tokio::time::timeout(AGREEMENT_MAX, ready).await {
+        match tokio::time::timeout(JOIN_TIMEOUT, ready).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(too_late()),
+            Err(_) => Err(join_timed_out()),
         }
     }
 }
 
 struct Member {
-    settings: Settings,
+    settings: MemberSettings,
     tls: Arc<NodeTls>,
-    manager: Option<ManagerPart>,
+    manager: Option<RunningManager>,
     agent: AgentHandle,
     agent_task: JoinHandle<()>,
     stop_agent: watch::Sender<bool>,
@@ -147,7 +147,7 @@ impl Membership {
             clock: SystemClock::new(),
             description: watch::Sender::new(description),
             active: Mutex::default(),
-            answerers: Answerers::default(),
+            handlers: Handlers::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Membership {
     /// Starts the membership that is stored on disk, if there is one.
     pub async fn resume(self: &Arc<Self>) {
         let mut active = self.change().await;
-        active.begins();
+        active.mark_starting();
         active.locked = false;
         let started = match self.dir.load() {
             // Outside of a cluster there is nothing of one to be kept.
@@ -168,7 +168,7 @@ impl Membership {
         };
         match started {
             Ok(member) => active.member = Some(member),
-            Err(error) if lock::is_locked(&error) => {
+            Err(error) if unlock::is_locked(&error) => {
                 tracing::warn!("this manager is locked: run `shoal swarm unlock`");
                 active.locked = true;
             }
@@ -182,23 +182,23 @@ impl Membership {
         }
     }
 
-    async fn start_member(self: &Arc<Self>, settings: Settings) -> Result<Member> {
+    async fn start_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {
         let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
         let manager = match tls.identity().role {
-            pki::Role::Manager => Some(self.start_manager(&settings, &tls).await?),
-            pki::Role::Worker => None,
+            pki::CertificateRole::Manager => Some(self.start_manager(&settings, &tls).await?),
+            pki::CertificateRole::Worker => None,
         };
-        self.begin_data_path(&settings).await;
+        self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }
 
     /// The manager of this node, with the Raft number it has or one that the leader gives it.
     async fn start_manager(
         self: &Arc<Self>,
-        settings: &Settings,
+        settings: &MemberSettings,
         tls: &Arc<NodeTls>,
-    ) -> Result<ManagerPart> {
+    ) -> Result<RunningManager> {
         let raft_id = match store::stored_raft_id(&self.dir.raft())? {
             Some(raft_id) => raft_id,
             None => {
@@ -213,20 +213,20 @@ impl Membership {
 
     async fn open_manager(
         self: &Arc<Self>,
-        settings: &Settings,
+        settings: &MemberSettings,
         tls: &Arc<NodeTls>,
         raft_id: u64,
-    ) -> Result<ManagerPart> {
-        ManagerPart::start(self.manager_parts(settings, tls, raft_id)).await
+    ) -> Result<RunningManager> {
+        RunningManager::start(self.manager_parts(settings, tls, raft_id)).await
     }
 
     fn manager_parts(
         self: &Arc<Self>,
-        settings: &Settings,
+        settings: &MemberSettings,
         tls: &Arc<NodeTls>,
         raft_id: u64,
-    ) -> Parts {
-        Parts {
+    ) -> ManagerOptions {
+        ManagerOptions {
             data_dir: self.options.data_dir.clone(),
             raft_dir: self.dir.raft(),
             keys: self.dir.keys(),
@@ -238,18 +238,18 @@ impl Membership {
             tls: Arc::clone(tls),
             ids: self.parts.ids.fork(),
             conditions: self.parts.conditions.clone(),
-            answerer: self.answerers.forwarded(),
-            peer_answerer: self.peer_answerer(),
+            forwarded_handler: self.handlers.forwarded(),
+            peer_handler: self.peer_handler(),
         }
     }
 
     async fn start_agent(
         self: &Arc<Self>,
-        settings: Settings,
+        settings: MemberSettings,
         tls: Arc<NodeTls>,
-        manager: Option<ManagerPart>,
+        manager: Option<RunningManager>,
     ) -> Result<Member> {
-        self.say_trust(&tls);
+        self.report_trusted_cas(&tls);
         let (stop_agent, stopped) = watch::channel(false);
         let options = wiring::AgentOptions {
             node: NodeId(tls.identity().node),
@@ -264,22 +264,22 @@ impl Membership {
             description: self.description.subscribe(),
             conditions: self.parts.conditions.subscribe(),
             paths: self.network().path_links(),
-            calls: self.answerers.of_member(&tls, self.peer_answerer())?,
+            calls: self.handlers.spawn_call_handler(&tls, self.peer_handler())?,
             images: Some(self.parts.image_sharing.agent_links()),
         };
         let (agent, handle) = wiring::agent(options, stopped)?;
-        let managers = handle.orders.borrow().managers.clone();
-        self.guard(&settings, &managers).await;
+        let managers = handle.directives.borrow().managers.clone();
+        self.block_manager_ports(&settings, &managers).await;
         let agent_task = tokio::spawn(agent);
         let this = Arc::clone(self);
-        let orders = handle.orders.clone();
+        let orders = handle.directives.clone();
         let volumes = self.parts.volumes.run(NodeId(tls.identity().node), handle.volumes.clone());
         let background = tokio::spawn(async move {
             tokio::join!(
-                keep_membership(Arc::clone(&this), orders),
-                this.parts.networks.keep_guests(),
+                run_renewal(Arc::clone(&this), orders),
+                this.parts.networks.reconcile_external_endpoints(),
                 this.parts.image_sharing.run(),
-                this.keep_cluster_backups(),
+                this.run_cluster_backups(),
                 volumes
             );
         });
@@ -299,11 +299,11 @@ impl Membership {
         let mut active = self.change().await;
         let Some(member) = active.member.as_mut() else { return Ok(()) };
         let role = member.tls.identity().role;
-        if begins_anew && role == pki::Role::Manager && member.manager.is_some() {
-            return self.join_anew(member, managers).await;
+        if begins_anew && role == pki::CertificateRole::Manager && member.manager.is_some() {
+            return self.rejoin_raft(member, managers).await;
         }
         match (role, member.manager.is_some()) {
-            (pki::Role::Manager, false) => {
+            (pki::CertificateRole::Manager, false) => {
                 member.settings.remotes = managers.to_vec();
                 self.dir.save(&member.settings)?;
                 self.dir.clear_raft(checks::replaced_log()?)?;
@@ -311,7 +311,7 @@ impl Membership {
                 member.manager = Some(part);
                 tracing::info!("this node is a manager now");
             }
-            (pki::Role::Worker, true) => {
+            (pki::CertificateRole::Worker, true) => {
                 if let Some(part) = member.manager.take() {
                     part.stop().await;
                 }
@@ -336,7 +336,7 @@ async fn stop_member(member: Member) {
 }
 
 /// Docker's message.
-fn too_late() -> Fault {
+fn join_timed_out() -> Fault {
     let message = "Timeout was reached before node joined. The attempt to join the swarm will \
                    continue in the background. Use the \"shoal info\" command to see the current \
                    swarm status of your node.";

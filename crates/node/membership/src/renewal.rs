@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::NodeOrders;
+use agent::NodeDirectives;
 use anyhow::Result;
 use interfaces::Clock;
 use pki::files::StoredIdentity;
@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use types::{NodeId, NodeRole};
 use wire::v1::IssueResponse;
 
-use crate::strayed::StrayTimer;
+use crate::excluded_manager::ExclusionTimer;
 use crate::{Member, Membership, leader_calls};
 
 impl Membership {
     /// Lets a manager sign itself a new certificate with the CA key. After months without power,
     /// every manager's certificate may have expired.
-    async fn revive(&self) -> Result<()> {
+    async fn self_sign_if_expired(&self) -> Result<()> {
         let active = self.active.lock().await;
         let Some(Member { tls, manager: Some(manager), .. }) = &active.member else {
             return Ok(());
@@ -31,23 +31,28 @@ impl Membership {
             return Ok(());
         }
         let key = NodeKey::generate()?;
-        let issued = manager.sign_for_itself(NodeId(identity.node), &key.request()?)?;
-        self.take(tls, key, issued)?;
+        let issued = manager.self_sign(NodeId(identity.node), &key.signing_request()?)?;
+        self.install_certificate(tls, key, issued)?;
         tracing::warn!("the certificate had ended: this manager has signed itself another one");
         Ok(())
     }
 
-    fn take(&self, tls: &NodeTls, key: NodeKey, issued: IssueResponse) -> Result<()> {
+    fn install_certificate(
+        &self,
+        tls: &NodeTls,
+        key: NodeKey,
+        issued: IssueResponse,
+    ) -> Result<()> {
         let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
         self.dir.identity().save(&stored)?;
         tls.replace(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
-        self.say_trust(tls);
+        self.report_trusted_cas(tls);
         Ok(())
     }
 
     /// Renews the certificate, and becomes what it says.
-    async fn renew(self: &Arc<Self>, orders: &NodeOrders) -> Result<()> {
-        self.revive().await?;
+    async fn renew(self: &Arc<Self>, orders: &NodeDirectives) -> Result<()> {
+        self.self_sign_if_expired().await?;
         let (tls, managers) = {
             let active = self.active.lock().await;
             let Some(member) = &active.member else { return Ok(()) };
@@ -59,19 +64,19 @@ impl Membership {
         };
         let key = NodeKey::generate()?;
         let issued = leader_calls::renew(&tls, &managers, &key).await?;
-        self.take(&tls, key, issued)?;
+        self.install_certificate(&tls, key, issued)?;
         tracing::info!(role = %tls.identity().role, "certificate renewed");
         let was_demoted = orders.role == Some(NodeRole::Worker);
         self.follow_role(&managers, was_demoted).await
     }
 
-    async fn certificate(&self) -> Option<pki::Identity> {
+    async fn certificate(&self) -> Option<pki::NodeIdentity> {
         self.active.lock().await.member.as_ref().map(|member| member.tls.identity())
     }
 
     /// A CA rotation waits until every node has reported that it trusts the new CA.
-    pub(super) fn say_trust(&self, tls: &NodeTls) {
-        let trust = tls.trust_name();
+    pub(super) fn report_trusted_cas(&self, tls: &NodeTls) {
+        let trust = tls.trust_digest();
         self.description.send_if_modified(|known| {
             let changed = known.trust != trust;
             known.trust = trust;
@@ -80,34 +85,34 @@ impl Membership {
     }
 
     /// Returns `true` if the managers want this node to trust different CAs.
-    fn mistrusts(&self, wanted: &NodeOrders) -> bool {
+    fn needs_other_cas(&self, wanted: &NodeDirectives) -> bool {
         !wanted.trust.is_empty() && wanted.trust != self.description.borrow().trust
     }
 }
 
 /// A clock that jumps and a disk that fills up are noticed within this time.
-const LOOK_PERIOD: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Renews the certificate in time, and whenever the managers want another role.
-pub(super) async fn keep_membership(
+pub(super) async fn run_renewal(
     node: Arc<Membership>,
-    mut orders: watch::Receiver<NodeOrders>,
+    mut orders: watch::Receiver<NodeDirectives>,
 ) {
     let mut failures: u32 = 0;
     let mut ids = node.parts.ids.fork();
-    let mut jitter = move || ids.below(1_000_000) as f64 / 1_000_000.0;
+    let mut jitter = move || ids.random_below(1_000_000) as f64 / 1_000_000.0;
     let mut share = jitter();
     let mut guarded = orders.borrow().managers.clone();
-    let mut strayed = StrayTimer::default();
+    let mut strayed = ExclusionTimer::default();
     loop {
         let wanted = orders.borrow_and_update().clone();
-        if guarded != wanted.managers && node.guard_as_told(&wanted.managers).await {
+        if guarded != wanted.managers && node.update_blocked_ports(&wanted.managers).await {
             guarded.clone_from(&wanted.managers);
         }
         let Some(identity) = node.certificate().await else { return };
         let role = match identity.role {
-            pki::Role::Manager => NodeRole::Manager,
-            pki::Role::Worker => NodeRole::Worker,
+            pki::CertificateRole::Manager => NodeRole::Manager,
+            pki::CertificateRole::Worker => NodeRole::Worker,
         };
         let due = pki::renew_at(identity.not_before, identity.not_after, share);
         let now = node.clock.now();
@@ -115,13 +120,13 @@ pub(super) async fn keep_membership(
         // One that begins in the future was made while this clock, or the managers', was ahead.
         let is_due =
             now >= due || identity.is_expired(now) || role_differs || wanted.renew_certificate;
-        if is_due || node.mistrusts(&wanted) {
+        if is_due || node.needs_other_cas(&wanted) {
             let renewed = node.renew(&wanted).await;
             if let Err(error) = &renewed {
                 tracing::warn!(error = format!("{error:#}"), "certificate not renewed yet");
             }
             // The manager that this node hears may be behind the one that signs.
-            if renewed.is_ok() && !node.mistrusts(&wanted) {
+            if renewed.is_ok() && !node.needs_other_cas(&wanted) {
                 (failures, share) = (0, jitter());
             } else {
                 failures += 1;
@@ -136,7 +141,7 @@ pub(super) async fn keep_membership(
             }
             continue;
         }
-        let left = strayed.left(node.is_strayed(&wanted.managers).await, Instant::now());
+        let left = strayed.left(node.is_excluded(&wanted.managers).await, Instant::now());
         let begins_anew = left == Some(Duration::ZERO);
         if let Err(error) = node.follow_role(&wanted.managers, begins_anew).await {
             tracing::warn!(error = format!("{error:#}"), "role not taken yet");
@@ -144,12 +149,12 @@ pub(super) async fn keep_membership(
             continue;
         }
         if begins_anew {
-            strayed = StrayTimer::default();
+            strayed = ExclusionTimer::default();
         }
         if role == NodeRole::Worker {
-            node.look_at_room();
+            node.check_disk_space();
         }
-        let wait = due.since(now).as_duration().min(left.unwrap_or(LOOK_PERIOD).min(LOOK_PERIOD));
+        let wait = due.since(now).as_duration().min(left.unwrap_or(POLL_PERIOD).min(POLL_PERIOD));
         tokio::select! {
             biased;
             changed = orders.changed() => if changed.is_err() { return },

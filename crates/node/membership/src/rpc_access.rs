@@ -10,20 +10,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::IdSource;
+use base::IdGenerator;
 use bytes::{Buf, BufMut, Bytes};
 use interfaces::store::Store as _;
-use pki::{Connector, ExpectedPeer, NodeKey, NodeTls, RootCa, Subject, wall_now};
+use pki::{CertificateSubject, ExpectedPeer, NodeKey, NodeTls, RootCa, TlsDialer, wall_now};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 use types::{Node, NodeDescription, NodeRole};
 
-use state::{Author, Change, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use types::{ManagerStatus, NodeSpec};
 use wire::v1;
 
 use super::*;
-use crate::found::InitPlan;
+use crate::init::InitPlan;
 
 /// To whom an RPC is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ enum Caller {
     /// A manager whose certificate has ended.
     ExpiredManager,
     /// A manager of another cluster.
-    Foreigner,
+    OtherCluster,
     /// Signed by the cluster's CA for a manager, but to be shown by servers only.
     ServerOnly,
     /// The same, to sign programs.
@@ -142,7 +142,7 @@ const CALLERS: [Caller; 9] = [
     Caller::FormerManager,
     Caller::RemovedManager,
     Caller::ExpiredManager,
-    Caller::Foreigner,
+    Caller::OtherCluster,
     Caller::ServerOnly,
     Caller::CodeSigner,
 ];
@@ -151,8 +151,8 @@ const CALLERS: [Caller; 9] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     /// Somebody looked at the request itself, whatever the answer was.
-    Answered,
-    Refused(Code),
+    Handled,
+    Rejected(Code),
     /// The connection was refused: nothing was answered at all.
     NoConnection,
 }
@@ -162,15 +162,15 @@ enum Outcome {
 fn expected(open: Access, caller: Caller, raft: bool) -> Outcome {
     use Caller as C;
     match (caller, open) {
-        (C::ExpiredManager | C::Foreigner | C::ServerOnly | C::CodeSigner, _) => {
+        (C::ExpiredManager | C::OtherCluster | C::ServerOnly | C::CodeSigner, _) => {
             Outcome::NoConnection
         }
-        (_, open) if raft != (open == Access::Raft) => Outcome::Refused(Code::Unimplemented),
-        (_, Access::Nobody) => Outcome::Refused(Code::Unimplemented),
-        (_, Access::Everybody) | (C::Manager, _) => Outcome::Answered,
-        (C::Nobody, _) => Outcome::Refused(Code::Unauthenticated),
-        (C::Worker | C::FormerManager, Access::Nodes) => Outcome::Answered,
-        _ => Outcome::Refused(Code::PermissionDenied),
+        (_, open) if raft != (open == Access::Raft) => Outcome::Rejected(Code::Unimplemented),
+        (_, Access::Nobody) => Outcome::Rejected(Code::Unimplemented),
+        (_, Access::Everybody) | (C::Manager, _) => Outcome::Handled,
+        (C::Nobody, _) => Outcome::Rejected(Code::Unauthenticated),
+        (C::Worker | C::FormerManager, Access::Nodes) => Outcome::Handled,
+        _ => Outcome::Rejected(Code::PermissionDenied),
     }
 }
 
@@ -206,7 +206,7 @@ fn the_table_has_every_rpc_of_the_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_rpc_is_open_to_those_that_the_table_says_and_to_nobody_else() {
+async fn each_rpc_is_open_only_to_the_callers_in_the_table() {
     let cluster = TestManager::start().await;
     let mut wrong = Vec::new();
     for caller in CALLERS {
@@ -232,7 +232,7 @@ async fn each_rpc_is_open_to_those_that_the_table_says_and_to_nobody_else() {
 
 /// A manager that is alone and leads, and certificates for all callers.
 struct TestManager {
-    part: ManagerPart,
+    part: RunningManager,
     address: SocketAddr,
     root: RootCa,
     plan: InitPlan,
@@ -245,31 +245,34 @@ impl TestManager {
         Self::start_with(None).await
     }
 
-    async fn start_with(restored: Option<types::Restoration>) -> Self {
+    async fn start_with(restored: Option<types::RestoreInfo>) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let plan = InitPlan::new(&InitOptions::default(), IdSource::new(7), wall_now());
+        let plan = InitPlan::new(&InitOptions::default(), IdGenerator::new(7), wall_now());
         let mut plan = plan.unwrap();
         plan.cluster.restored = restored;
         let root = RootCa::from_pem(&plan.cluster.ca_certificate, &plan.cluster.ca_key).unwrap();
-        let tls = issue(&root, plan.node.0, plan.cluster.id.0, pki::Role::Manager, wall_now());
+        let tls =
+            issue(&root, plan.node.0, plan.cluster.id.0, pki::CertificateRole::Manager, wall_now());
         let dir = SwarmDir::new(folder.path());
         dir.abandon().unwrap();
         std::fs::create_dir(dir.certificates()).unwrap();
         let address = free_address();
-        let part = ManagerPart::start(Parts {
-            peer_answerer: Arc::new(|_, _| Box::pin(async {})),
+        let part = RunningManager::start(ManagerOptions {
+            peer_handler: Arc::new(|_, _| Box::pin(async {})),
             data_dir: folder.path().to_owned(),
             raft_dir: dir.raft(),
             keys: dir.keys(),
-            raft_timing: store::Timing::LAN,
+            raft_timing: store::RaftTiming::LAN,
             node: plan.node,
             raft_id: plan.raft_id,
             listen: address,
             advertise: address,
             tls: Arc::clone(&tls),
-            ids: IdSource::new(8),
+            ids: IdGenerator::new(8),
             conditions: watch::Sender::new(Vec::new()),
-            answerer: Arc::new(|_, _| Box::pin(std::future::ready(http::Response::default()))),
+            forwarded_handler: Arc::new(|_, _| {
+                Box::pin(std::future::ready(http::Response::default()))
+            }),
         });
         let part = part.await.unwrap();
         part.store().raft().bootstrap().await.unwrap();
@@ -293,13 +296,13 @@ impl TestManager {
             Change::CreateNode(Box::new(node(REMOVED, NodeRole::Worker))),
             Change::RemoveNode(REMOVED),
         ];
-        let atoms = vec![ChangeSet { author: Author::Api, changes }];
+        let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
         let applied = self.part.store().propose(Proposal::new(wall_now(), atoms)).await.unwrap();
         assert_eq!(applied.results, vec![Ok(())]);
     }
 
     /// `None` where the caller cannot even ask for such a connection.
-    fn connector(&self, caller: Caller, raft: bool) -> Option<Connector> {
+    fn connector(&self, caller: Caller, raft: bool) -> Option<TlsDialer> {
         let own = self.plan.cluster.id.0;
         let of = |node: NodeId, role| issue(&self.root, node.0, own, role, wall_now());
         let tls = match caller {
@@ -307,15 +310,15 @@ impl TestManager {
                 let pinned = pki::PinnedConnector::new(self.root.digest()).unwrap();
                 return (!raft).then(|| pinned.connector());
             }
-            Caller::Worker => of(WORKER, pki::Role::Worker),
+            Caller::Worker => of(WORKER, pki::CertificateRole::Worker),
             Caller::Manager => Arc::clone(&self.tls),
-            Caller::FormerManager => of(FORMER, pki::Role::Manager),
-            Caller::RemovedManager => of(REMOVED, pki::Role::Manager),
+            Caller::FormerManager => of(FORMER, pki::CertificateRole::Manager),
+            Caller::RemovedManager => of(REMOVED, pki::CertificateRole::Manager),
             Caller::ExpiredManager => {
-                let begun = wall_now() - base::Millis::from_secs(3 * 3_600);
-                issue(&self.root, self.plan.node.0, own, pki::Role::Manager, begun)
+                let started = wall_now() - base::Millis::from_secs(3 * 3_600);
+                issue(&self.root, self.plan.node.0, own, pki::CertificateRole::Manager, started)
             }
-            Caller::Foreigner => {
+            Caller::OtherCluster => {
                 // It believes this cluster's root, so that it is the server who refuses.
                 let key = NodeKey::generate().unwrap();
                 let other = RootCa::generate(wall_now()).unwrap();
@@ -328,7 +331,7 @@ impl TestManager {
         self.shown(&tls, raft)
     }
 
-    fn shown(&self, tls: &Arc<NodeTls>, raft: bool) -> Option<Connector> {
+    fn shown(&self, tls: &Arc<NodeTls>, raft: bool) -> Option<TlsDialer> {
         let protocol: &[u8] = if raft { b"shoal-raft" } else { b"h2" };
         Some(pki::connector_for(tls, ExpectedPeer::default(), protocol).unwrap())
     }
@@ -341,7 +344,7 @@ impl TestManager {
         params.distinguished_name = rcgen::DistinguishedName::new();
         let name = &mut params.distinguished_name;
         name.push(DnType::OrganizationName, self.plan.cluster.id.to_string());
-        name.push(DnType::OrganizationalUnitName, MANAGER.unit());
+        name.push(DnType::OrganizationalUnitName, MANAGER.organizational_unit());
         name.push(DnType::CommonName, self.plan.node.to_string());
         params.extended_key_usages = vec![purpose];
         let issuer = KeyPair::from_pem(self.root.key_pem()).unwrap();
@@ -352,7 +355,7 @@ impl TestManager {
     }
 
     /// Calls with a message that says nothing, or for Raft with one that is meant for this member.
-    async fn call(&self, connector: Connector, path: &str) -> Outcome {
+    async fn call(&self, connector: TlsDialer, path: &str) -> Outcome {
         let channel = pki::channel(&self.address.to_string(), connector).unwrap();
         let mut client = tonic::client::Grpc::new(channel);
         if client.ready().await.is_err() {
@@ -361,10 +364,10 @@ impl TestManager {
         let body = if path.contains(".Raft/") { self.route(path) } else { Bytes::new() };
         let request = tonic::Request::new(futures::stream::iter([body]));
         let path = http::uri::PathAndQuery::try_from(path).unwrap();
-        let answer = client.streaming(request, path, Raw);
-        let answer = tokio::time::timeout(Duration::from_secs(20), answer).await;
-        match answer.expect("every call is answered") {
-            Ok(_) => Outcome::Answered,
+        let response = client.streaming(request, path, Raw);
+        let response = tokio::time::timeout(Duration::from_secs(20), response).await;
+        match response.expect("every call is answered") {
+            Ok(_) => Outcome::Handled,
             Err(status) => outcome(&status),
         }
     }
@@ -382,7 +385,7 @@ impl TestManager {
     }
 }
 
-const MANAGER: pki::Role = pki::Role::Manager;
+const MANAGER: pki::CertificateRole = pki::CertificateRole::Manager;
 const WORKER: NodeId = node_number(2);
 const FORMER: NodeId = node_number(3);
 const REMOVED: NodeId = node_number(4);
@@ -397,9 +400,9 @@ fn outcome(status: &Status) -> Outcome {
         // A status that the other side has sent has no cause on this one.
         _ if status.source().is_some() => Outcome::NoConnection,
         code @ (Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented) => {
-            Outcome::Refused(code)
+            Outcome::Rejected(code)
         }
-        _ => Outcome::Answered,
+        _ => Outcome::Handled,
     }
 }
 
@@ -418,31 +421,36 @@ fn chain(
     cluster: base::Id,
     now: base::Timestamp,
 ) -> String {
-    let subject = Subject { node, role: MANAGER, cluster };
+    let subject = CertificateSubject { node, role: MANAGER, cluster };
     signed(root, key, &subject, now)
 }
 
-fn signed(root: &RootCa, key: &NodeKey, subject: &Subject, now: base::Timestamp) -> String {
+fn signed(
+    root: &RootCa,
+    key: &NodeKey,
+    subject: &CertificateSubject,
+    now: base::Timestamp,
+) -> String {
     let expiry = base::Millis::from_secs(2 * 3_600);
-    root.issue(&key.request().unwrap(), subject, expiry, now).unwrap().chain_pem
+    root.issue(&key.signing_request().unwrap(), subject, expiry, now).unwrap().chain_pem
 }
 
 fn issue(
     root: &RootCa,
     node: base::Id,
     cluster: base::Id,
-    role: pki::Role,
+    role: pki::CertificateRole,
     now: base::Timestamp,
 ) -> Arc<NodeTls> {
     let key = NodeKey::generate().unwrap();
-    let chain = signed(root, &key, &Subject { node, role, cluster }, now);
+    let chain = signed(root, &key, &CertificateSubject { node, role, cluster }, now);
     NodeTls::new(&key, &chain, &root.certificate_pem()).unwrap()
 }
 
 fn node(id: NodeId, role: NodeRole) -> Node {
     Node {
         id,
-        meta: types::Meta::default(),
+        meta: types::ObjectMeta::default(),
         spec: NodeSpec { role, ..NodeSpec::default() },
         description: NodeDescription::default(),
         status: NodeStatus::default(),

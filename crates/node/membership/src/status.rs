@@ -8,7 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::NodeOrders;
+use agent::NodeDirectives;
 use futures::future::BoxFuture;
 use interfaces::Clock as _;
 use interfaces::membership::{MembershipInfo, MembershipView};
@@ -17,12 +17,12 @@ use pki::NodeTls;
 use tokio::sync::{MutexGuard, watch};
 use types::{ClusterId, ErrorCode, Fault, NodeId};
 
-use super::{Active, Member, Membership, lock};
-use crate::settings::Settings;
+use super::{Active, Member, Membership, unlock};
+use crate::swarm_dir::MemberSettings;
 
 /// How long a reader waits for a membership that is starting. A manager's store took 7 s to open on
 /// a busy disk.
-const BEGINNING_MAX: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Swarm's words.
 const CERTIFICATE_EXPIRED: &str = "Swarm certificates have expired. To replace them, leave the \
                                    swarm and join again.";
@@ -36,7 +36,7 @@ const STARTING: &str = "This node is not a swarm manager. Manager is being prepa
                         connecting to the cluster.";
 
 /// The state of this node's membership, which decides which requests it can serve.
-pub enum Standing {
+pub enum MembershipStatus {
     None,
     Worker,
     Starting,
@@ -47,12 +47,14 @@ pub enum Standing {
     Manager(Box<ClusterApi>),
 }
 
-impl Standing {
+impl MembershipStatus {
     /// Returns Docker's error for a node that is not a manager.
-    pub fn fault(&self) -> Fault {
+    pub fn not_a_manager(&self) -> Fault {
         let message = match self {
-            Self::Locked => return lock::fault(),
-            Self::Failed(why) => return Fault::new(ErrorCode::NotAManager, STARTING).hint(why),
+            Self::Locked => return unlock::fault(),
+            Self::Failed(reason) => {
+                return Fault::new(ErrorCode::NotAManager, STARTING).hint(reason);
+            }
             Self::Worker => WORKER,
             Self::None => NONE,
             Self::Starting | Self::Manager(_) => STARTING,
@@ -63,8 +65,8 @@ impl Standing {
 
 /// The status that readers see.
 #[derive(Clone)]
-pub(super) struct PublishedStanding {
-    begins: bool,
+pub(super) struct PublishedStatus {
+    is_starting: bool,
     member: Option<PublishedMember>,
     error: Option<String>,
     locked: bool,
@@ -72,59 +74,60 @@ pub(super) struct PublishedStanding {
 
 #[derive(Clone)]
 pub(super) struct PublishedMember {
-    pub settings: Settings,
+    pub settings: MemberSettings,
     pub tls: Arc<NodeTls>,
     manager: Option<ClusterApi>,
-    pub orders: watch::Receiver<NodeOrders>,
+    pub orders: watch::Receiver<NodeDirectives>,
 }
 
-impl PublishedStanding {
+impl PublishedStatus {
     /// A daemon that has not read yet what its node is.
-    pub(super) const BEGINS: Self = Self { begins: true, member: None, error: None, locked: false };
+    pub(super) const STARTING: Self =
+        Self { is_starting: true, member: None, error: None, locked: false };
 
     fn of(active: &Active) -> Self {
         let member = |member: &Member| PublishedMember {
             settings: member.settings.clone(),
             tls: Arc::clone(&member.tls),
             manager: member.manager.as_ref().map(|manager| manager.cluster.clone()),
-            orders: member.agent.orders.clone(),
+            orders: member.agent.directives.clone(),
         };
         let (member, error) = (active.member.as_ref().map(member), active.error.clone());
-        Self { begins: false, member, error, locked: active.locked }
+        Self { is_starting: false, member, error, locked: active.locked }
     }
 
-    fn standing(self) -> Standing {
+    fn status(self) -> MembershipStatus {
         match self.member {
-            None if self.locked => Standing::Locked,
-            None if self.begins => Standing::Starting,
-            None => self.error.map_or(Standing::None, Standing::Failed),
+            None if self.locked => MembershipStatus::Locked,
+            None if self.is_starting => MembershipStatus::Starting,
+            None => self.error.map_or(MembershipStatus::None, MembershipStatus::Failed),
             Some(PublishedMember { manager: Some(cluster), .. }) => {
-                Standing::Manager(Box::new(cluster))
+                MembershipStatus::Manager(Box::new(cluster))
             }
-            Some(_) => Standing::Worker,
+            Some(_) => MembershipStatus::Worker,
         }
     }
 }
 
 /// Holds the lock for one change, and publishes the resulting status when it is dropped.
-pub(super) struct Change<'a> {
+pub(super) struct MembershipChange<'a> {
     active: MutexGuard<'a, Active>,
-    shown: &'a watch::Sender<PublishedStanding>,
+    published: &'a watch::Sender<PublishedStatus>,
 }
 
-impl Change<'_> {
+impl MembershipChange<'_> {
     /// Makes readers wait for the membership that is starting.
-    pub(super) fn begins(&self) {
-        self.shown.send_replace(PublishedStanding::BEGINS);
+    pub(super) fn mark_starting(&self) {
+        self.published.send_replace(PublishedStatus::STARTING);
     }
 
     /// Publishes the current status before the change is over.
-    pub(super) fn show(&self) {
-        self.shown.send_replace(PublishedStanding::of(&self.active));
+    pub(super) fn publish(&self) {
+        self.published.send_replace(PublishedStatus::of(&self.active));
     }
 }
 
-impl Deref for Change<'_> {
+impl Deref for MembershipChange<'_> {
     type Target = Active;
 
     fn deref(&self) -> &Active {
@@ -132,81 +135,81 @@ impl Deref for Change<'_> {
     }
 }
 
-impl DerefMut for Change<'_> {
+impl DerefMut for MembershipChange<'_> {
     fn deref_mut(&mut self) -> &mut Active {
         &mut self.active
     }
 }
 
-impl Drop for Change<'_> {
+impl Drop for MembershipChange<'_> {
     fn drop(&mut self) {
-        self.show();
+        self.publish();
     }
 }
 
 impl Membership {
     /// Waits for the previous change to finish, and starts a new one.
-    pub(super) async fn change(&self) -> Change<'_> {
-        Change { active: self.active.lock().await, shown: &self.status.shown }
+    pub(super) async fn change(&self) -> MembershipChange<'_> {
+        MembershipChange { active: self.active.lock().await, published: &self.status.published }
     }
 }
 
 /// Gives the rest of the node read access to the membership, and a way to call the leader.
 pub struct StatusWatch {
-    shown: watch::Sender<PublishedStanding>,
+    published: watch::Sender<PublishedStatus>,
 }
 
 impl Default for StatusWatch {
     fn default() -> Self {
-        Self { shown: watch::Sender::new(PublishedStanding::BEGINS) }
+        Self { published: watch::Sender::new(PublishedStatus::STARTING) }
     }
 }
 
 impl MembershipView for StatusWatch {
     fn info(&self) -> BoxFuture<'_, MembershipInfo> {
-        Box::pin(async { self.facts_of(settled(&self.shown).await) })
+        Box::pin(async { self.info_of(settled(&self.published).await) })
     }
 
     fn info_now(&self) -> Option<MembershipInfo> {
-        let shown = self.shown.borrow().clone();
-        (!shown.begins).then(|| self.facts_of(shown))
+        let shown = self.published.borrow().clone();
+        (!shown.is_starting).then(|| self.info_of(shown))
     }
 
     fn cluster_state(&self) -> Option<state::Snapshot> {
-        let cluster = self.shown.borrow().member.as_ref()?.manager.clone()?;
+        let cluster = self.published.borrow().member.as_ref()?.manager.clone()?;
         Some(cluster.snapshot())
     }
 }
 
 impl StatusWatch {
     /// Returns the status, waiting for a limited time if the membership is starting.
-    pub async fn standing(&self) -> Standing {
-        settled(&self.shown).await.standing()
+    pub async fn get(&self) -> MembershipStatus {
+        settled(&self.published).await.status()
     }
 
     /// `None` outside a cluster.
     pub(super) async fn member(&self) -> Option<PublishedMember> {
-        settled(&self.shown).await.member
+        settled(&self.published).await.member
     }
 
     /// This node's certificate and the managers' addresses; `None` outside a cluster.
     pub(super) async fn contact(&self) -> Option<(Arc<NodeTls>, Vec<String>)> {
-        let shown = settled(&self.shown).await;
+        let shown = settled(&self.published).await;
         let tls = Arc::clone(&shown.member.as_ref()?.tls);
-        Some((tls, self.facts_of(shown).managers))
+        Some((tls, self.info_of(shown).managers))
     }
 
     /// Returns the status without waiting.
-    pub fn standing_now(&self) -> Standing {
-        self.shown.borrow().clone().standing()
+    pub fn get_now(&self) -> MembershipStatus {
+        self.published.borrow().clone().status()
     }
 
-    fn facts_of(&self, shown: PublishedStanding) -> MembershipInfo {
-        let (begins, error) = (shown.begins, shown.error.unwrap_or_default());
+    fn info_of(&self, shown: PublishedStatus) -> MembershipInfo {
+        let (is_starting, error) = (shown.is_starting, shown.error.unwrap_or_default());
         let Some(member) = shown.member else {
-            let error = if shown.locked { lock::fault().message } else { error };
+            let error = if shown.locked { unlock::fault().message } else { error };
             return MembershipInfo {
-                begins,
+                is_starting,
                 error,
                 locked: shown.locked,
                 ..MembershipInfo::default()
@@ -227,7 +230,7 @@ impl StatusWatch {
             manager: member.manager.is_some(),
             connected: orders.connected,
             removed: orders.removed,
-            begins,
+            is_starting,
             locked: false,
             address: member.settings.advertise.ip().to_string(),
             managers,
@@ -237,10 +240,10 @@ impl StatusWatch {
 }
 
 /// Returns the published standing once no membership begins, or after a limit while one does.
-async fn settled(shown: &watch::Sender<PublishedStanding>) -> PublishedStanding {
+async fn settled(shown: &watch::Sender<PublishedStatus>) -> PublishedStatus {
     let mut looks = shown.subscribe();
-    let settled = looks.wait_for(|now| !now.begins);
-    let settled = tokio::time::timeout(BEGINNING_MAX, settled).await;
+    let settled = looks.wait_for(|now| !now.is_starting);
+    let settled = tokio::time::timeout(START_TIMEOUT, settled).await;
     let settled = settled.ok().and_then(Result::ok).map(|now| now.clone());
     settled.unwrap_or_else(|| shown.borrow().clone())
 }
@@ -252,24 +255,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_waits_for_a_membership_that_begins() {
-        let shown = watch::Sender::new(PublishedStanding::BEGINS);
-        let asked = Instant::now();
+    async fn a_reader_waits_for_a_starting_membership() {
+        let shown = watch::Sender::new(PublishedStatus::STARTING);
+        let requested = Instant::now();
         let opens = async {
             sleep(Duration::from_secs(10)).await;
-            shown.send_replace(PublishedStanding { begins: false, ..PublishedStanding::BEGINS });
+            shown.send_replace(PublishedStatus { is_starting: false, ..PublishedStatus::STARTING });
         };
-        let (answer, ()) = tokio::join!(settled(&shown), opens);
-        assert!(matches!(answer.standing(), Standing::None));
-        assert_eq!(asked.elapsed(), Duration::from_secs(10));
+        let (response, ()) = tokio::join!(settled(&shown), opens);
+        assert!(matches!(response.status(), MembershipStatus::None));
+        assert_eq!(requested.elapsed(), Duration::from_secs(10));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_is_answered_though_a_membership_never_begins() {
-        let shown = watch::Sender::new(PublishedStanding::BEGINS);
-        let asked = Instant::now();
-        let answer = settled(&shown).await.standing();
-        assert_eq!(asked.elapsed(), BEGINNING_MAX);
-        assert_eq!(answer.fault().message, STARTING);
+    async fn a_reader_does_not_wait_for_ever() {
+        let shown = watch::Sender::new(PublishedStatus::STARTING);
+        let requested = Instant::now();
+        let response = settled(&shown).await.status();
+        assert_eq!(requested.elapsed(), START_TIMEOUT);
+        assert_eq!(response.not_a_manager().message, STARTING);
     }
 }

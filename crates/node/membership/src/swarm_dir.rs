@@ -10,29 +10,29 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use pki::{DiskLock, IdentityFiles};
 use serde::{Deserialize, Serialize};
-use types::last_copy::{self, Deletion, Permit};
+use types::last_copy::{self, Deletion, DeletionPermit};
 use wiring::ManagerKeys;
 
-use crate::address::{Addresses, PathAddress};
+use crate::address::{Addresses, DataPathAddress};
 
 const FORMAT: u32 = 1;
 
 /// Addresses of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Settings {
+pub(crate) struct MemberSettings {
     pub format: u32,
     /// Where this node listens when it is a manager.
     pub listen: SocketAddr,
     /// Where others reach it.
     pub advertise: SocketAddr,
     /// Address of the data path.
-    pub data_path: PathAddress,
+    pub data_path: DataPathAddress,
     /// Managers that were named when it joined.
     pub remotes: Vec<String>,
 }
 
-impl Settings {
+impl MemberSettings {
     pub(crate) fn new(addresses: Addresses, remotes: Vec<String>) -> Self {
         let Addresses { listen, advertise, path: data_path } = addresses;
         Self { format: FORMAT, listen, advertise, data_path, remotes }
@@ -88,14 +88,14 @@ impl SwarmDir {
     }
 
     /// `None` when this node is part of no cluster.
-    pub(crate) fn load(&self) -> Result<Option<Settings>> {
+    pub(crate) fn load(&self) -> Result<Option<MemberSettings>> {
         let path = self.settings();
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
         };
-        let settings: Settings = serde_json::from_str(&text)
+        let settings: MemberSettings = serde_json::from_str(&text)
             .with_context(|| format!("{} is damaged", path.display()))?;
         if settings.format != FORMAT {
             bail!("{}: format {} is not known, only {FORMAT}", path.display(), settings.format);
@@ -104,7 +104,7 @@ impl SwarmDir {
     }
 
     /// Makes this node a member.
-    pub(crate) fn save(&self, settings: &Settings) -> Result<()> {
+    pub(crate) fn save(&self, settings: &MemberSettings) -> Result<()> {
         let text = serde_json::to_string_pretty(settings).context("settings as JSON")?;
         pki::write_atomic(&self.settings(), text.as_bytes(), 0o600).context("node.json")?;
         Ok(())
@@ -136,7 +136,7 @@ impl SwarmDir {
     }
 
     /// Removes the membership with its Raft log.
-    pub(crate) fn clear(&self, _: Permit) -> Result<()> {
+    pub(crate) fn clear(&self, _: DeletionPermit) -> Result<()> {
         let removed = |result: std::io::Result<()>, path: &Path| match result {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", path.display()))
@@ -147,12 +147,12 @@ impl SwarmDir {
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         removed(fs::remove_dir_all(&self.path), &self.path)?;
         self.lock.reset();
-        Ok(pki::private_dir(&self.path)?)
+        Ok(pki::create_private_dir(&self.path)?)
     }
 
     /// Forgets the managers' log, when this node is no longer one of them.
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-    pub(crate) fn clear_raft(&self, _: Permit) -> Result<()> {
+    pub(crate) fn clear_raft(&self, _: DeletionPermit) -> Result<()> {
         match fs::remove_dir_all(self.raft()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", self.raft().display()))

@@ -36,26 +36,26 @@ pub(crate) fn of_cluster(data_path: u16, encryption: &[u16]) -> Vec<UdpPort> {
 pub(crate) async fn check_free(ports: &[UdpPort], patience: Duration) -> Result<(), Fault> {
     let deadline = Instant::now() + patience;
     loop {
-        let Some((port, holder)) = ports.iter().find_map(|port| Some((port, holder(*port)?)))
+        let Some((port, holder)) = ports.iter().find_map(|port| Some((port, port_owner(*port)?)))
         else {
             return Ok(());
         };
         if Instant::now() >= deadline {
-            return Err(refusal(*port, &holder));
+            return Err(port_in_use(*port, &holder));
         }
         tokio::time::sleep(RETRY_PERIOD).await;
     }
 }
 
 /// How long what a membership before had may take to go.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PERIOD: Duration = Duration::from_millis(100);
 
-fn refusal(port: UdpPort, holder: &Holder) -> Fault {
+fn port_in_use(port: UdpPort, holder: &PortOwner) -> Fault {
     let UdpPort { number, option, .. } = port;
     let by = match holder {
-        Holder::Program { name, pid } => format!("the program {name} (process {pid})"),
-        Holder::Kernel => "a device of this host's kernel".to_owned(),
+        PortOwner::Process { name, pid } => format!("the program {name} (process {pid})"),
+        PortOwner::Kernel => "a device of this host's kernel".to_owned(),
     };
     let message =
         format!("UDP port {number}, which the cluster needs on every node, is held by {by}");
@@ -65,8 +65,8 @@ fn refusal(port: UdpPort, holder: &Holder) -> Fault {
 
 /// Holder of a UDP port that is in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Holder {
-    Program {
+enum PortOwner {
+    Process {
         name: String,
         pid: u32,
     },
@@ -75,7 +75,7 @@ enum Holder {
 }
 
 /// `None`: it is free, or held by who shares it.
-fn holder(port: UdpPort) -> Option<Holder> {
+fn port_owner(port: UdpPort) -> Option<PortOwner> {
     let all = (Ipv6Addr::UNSPECIFIED, port.number);
     let tried = match UdpSocket::bind(all) {
         // A host without IPv6.
@@ -85,8 +85,9 @@ fn holder(port: UdpPort) -> Option<Holder> {
         tried => tried,
     };
     let in_use = tried.err().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
-    let holder = in_use.then(|| program_with(&sockets_on(port.number)).unwrap_or(Holder::Kernel));
-    holder.filter(|holder| !port.shared || *holder != Holder::Kernel)
+    let holder =
+        in_use.then(|| process_with(&sockets_on(port.number)).unwrap_or(PortOwner::Kernel));
+    holder.filter(|holder| !port.shared || *holder != PortOwner::Kernel)
 }
 
 /// The inodes of sockets that are bound to a port.
@@ -98,20 +99,20 @@ fn sockets_on(port: u16) -> Vec<String> {
 
 /// Of one of the kernel's tables: `sl local_address rem_address st … inode`.
 fn inodes(table: &str, port: u16) -> Vec<String> {
-    let one = |line: &str| {
+    let item = |line: &str| {
         let mut words = line.split_whitespace();
         let (_, number) = words.nth(1)?.rsplit_once(':')?;
         let same = u16::from_str_radix(number, 16).is_ok_and(|number| number == port);
         let inode = words.nth(INODE_BEHIND_ADDRESS)?;
         same.then(|| inode.to_owned())
     };
-    table.lines().skip(1).filter_map(one).collect()
+    table.lines().skip(1).filter_map(item).collect()
 }
 
 /// Words between the local address and the inode.
 const INODE_BEHIND_ADDRESS: usize = 7;
 
-fn program_with(inodes: &[String]) -> Option<Holder> {
+fn process_with(inodes: &[String]) -> Option<PortOwner> {
     let links: Vec<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     for process in fs::read_dir("/proc").ok()?.flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else {
@@ -124,7 +125,7 @@ fn program_with(inodes: &[String]) -> Option<Holder> {
         };
         if files.flatten().any(is_one) {
             let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            return Some(Holder::Program { name: name.trim().to_owned(), pid });
+            return Some(PortOwner::Process { name: name.trim().to_owned(), pid });
         }
     }
     None
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_that_a_program_holds_is_refused_with_its_name() {
+    async fn a_port_in_use_is_rejected_with_the_process_name() {
         for address in ["[::]:0", "127.0.0.1:0"] {
             let taken = UdpSocket::bind(address).unwrap();
             let number = taken.local_addr().unwrap().port();
@@ -147,15 +148,15 @@ mod tests {
                 assert!(fault.message.ends_with(&own), "{}", fault.message);
             }
             drop(taken);
-            check_free(&of_cluster(number, &[]), PATIENCE).await.unwrap();
+            check_free(&of_cluster(number, &[]), RELEASE_TIMEOUT).await.unwrap();
         }
     }
 
     #[tokio::test]
-    async fn one_that_is_given_back_is_waited_for() {
+    async fn a_port_that_is_being_released_is_waited_for() {
         let taken = UdpSocket::bind("[::]:0").unwrap();
         let ports = of_cluster(0, &[taken.local_addr().unwrap().port()]);
-        let (looked, freed) = tokio::join!(check_free(&ports, PATIENCE), async {
+        let (looked, freed) = tokio::join!(check_free(&ports, RELEASE_TIMEOUT), async {
             tokio::task::yield_now().await;
             drop(taken);
         });
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_the_kernel_is_read() {
+    fn the_kernel_socket_table_is_parsed() {
         let line = |port: &str, inode: &str| {
             let queues = "07 00000000:00000000 00:00000000 00000000";
             format!(" 123: 00000000:{port} 00000000:0000 {queues} 0 0 {inode} 2 0000 0\n")

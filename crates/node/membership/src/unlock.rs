@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use pki::{DataKeyError, FilesError, UnlockKey};
+use pki::{DataKeyError, IdentityFilesError, UnlockKey};
 use types::{ErrorCode, Fault};
 
 use super::{Membership, internal};
@@ -24,9 +24,9 @@ pub(super) fn is_locked(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let files = match cause.downcast_ref::<DataKeyError>() {
             Some(DataKeyError::Files(files)) => Some(files),
-            _ => cause.downcast_ref::<FilesError>(),
+            _ => cause.downcast_ref::<IdentityFilesError>(),
         };
-        matches!(files, Some(FilesError::Locked(_)))
+        matches!(files, Some(IdentityFilesError::Locked(_)))
     })
 }
 
@@ -38,15 +38,15 @@ impl Membership {
     pub async fn unlock(self: &Arc<Self>, key: &str) -> Result<(), Fault> {
         let active = self.change().await;
         if !active.locked {
-            let standing = self.status.standing_now();
-            return Err(match standing {
-                super::Standing::Manager(_) => {
+            let status = self.status.get_now();
+            return Err(match status {
+                super::MembershipStatus::Manager(_) => {
                     Fault::new(ErrorCode::Conflict, "swarm is not locked")
                 }
-                other => other.fault(),
+                other => other.not_a_manager(),
             });
         }
-        let key: UnlockKey = key.parse().map_err(|error: pki::NoUnlockKey| {
+        let key: UnlockKey = key.parse().map_err(|error: pki::InvalidUnlockKey| {
             Fault::new(ErrorCode::Invalid, format!("{WRONG_KEY}: {error}"))
         })?;
         if !self.dir.keys().unlock(key).map_err(|error| internal(&error))? {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use interfaces::runtime::Runtime as _;
+use interfaces::runtime::ContainerBackend as _;
 use node_network::NodeNetwork;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use types::Condition;
+use types::NodeCondition;
 
 use crate::Node;
 
@@ -24,7 +24,7 @@ pub struct NodeTasks {
 impl NodeTasks {
     pub(crate) fn start_network(
         network: NodeNetwork,
-        conditions: watch::Sender<Vec<Condition>>,
+        conditions: watch::Sender<Vec<NodeCondition>>,
     ) -> Self {
         let (stop_network, stopped) = watch::channel(false);
         let network = tokio::spawn(async move {
@@ -34,9 +34,9 @@ impl NodeTasks {
                 async move { drop(stopped.wait_for(|stop| *stop).await) }
             };
             tokio::join!(
-                network.clone().keep(conditions, stopped.clone()),
-                network.suspect(until()),
-                network.keep_encryption(until()),
+                network.clone().run(conditions, stopped.clone()),
+                network.run_suspicion(until()),
+                network.run_encryption(until()),
                 path.run(until()),
                 path.watch_peers(until()),
             );
@@ -79,6 +79,6 @@ async fn refresh_description(node: Arc<Node>) {
         let description = node.machine.description(&node.options, references, devices);
         node.membership.update_description(description).await;
         // A new encryption key must not wait for the period, because peers are waiting for it.
-        let _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.news()).await;
+        let _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.description_changed()).await;
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use builder::BuildHost;
-use events::Events;
+use events::EventLog;
 use image_sharing::ImageSharing;
 use interfaces::{Clock as _, SharedIds};
 use membership::{MemberParts, Membership, MembershipOptions, StatusWatch};
@@ -21,12 +21,12 @@ use node_network::{NetworkAttacher, NodeNetwork};
 use node_volumes::VolumeService;
 use peers::Peers;
 use runtime::ContainerRuntime;
-use standalone::Keeper;
+use standalone::Supervisor;
 use tokio::sync::watch;
 
 pub use crate::background::NodeTasks;
-pub use crate::machine::Machine;
-pub use crate::usage::Sampler;
+pub use crate::machine::HostInfo;
+pub use crate::usage::UsageSampler;
 
 /// The daemon's settings for this node.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct NodeOptions {
     pub labels: types::Labels,
     /// Generic resources, such as GPUs.
     pub resources: types::GenericResources,
-    pub raft_timing: store::Timing,
+    pub raft_timing: store::RaftTiming,
     /// The address of the Prometheus endpoint.
     pub metrics_addr: Option<SocketAddr>,
     /// The commit that this binary was built from.
@@ -48,19 +48,19 @@ pub struct NodeOptions {
 /// All parts of a running node.
 pub struct Node {
     pub options: NodeOptions,
-    pub machine: Machine,
+    pub machine: HostInfo,
     pub ids: SharedIds,
-    pub events: Events,
+    pub events: EventLog,
     pub runtime: ContainerRuntime,
     /// The standalone containers.
-    pub containers: Keeper,
+    pub containers: Supervisor,
     pub image_sharing: Arc<ImageSharing>,
     pub network: NodeNetwork,
     pub attacher: Arc<NetworkAttacher>,
     pub volumes: Arc<VolumeService>,
     pub status: Arc<StatusWatch>,
     pub membership: Arc<Membership>,
-    pub usage: Arc<Sampler>,
+    pub usage: Arc<UsageSampler>,
 }
 
 impl Node {
@@ -75,7 +75,7 @@ impl Node {
         runtime: ContainerRuntime,
         network: NodeNetwork,
     ) -> Result<(Arc<Self>, NodeTasks)> {
-        let machine = Machine::read();
+        let machine = HostInfo::read();
         let status = Arc::new(StatusWatch::default());
         let peers = Arc::new(Peers::new(status.clone()));
         let attacher = Arc::new(NetworkAttacher::new(network.clone(), status.clone(), ids.clone()));
@@ -102,14 +102,14 @@ impl Node {
         let description = machine.description(&options, Vec::new(), Vec::new());
         let membership =
             Membership::new(options.membership(), parts, Arc::clone(&status), description);
-        let events = Events::default();
+        let events = EventLog::default();
         events.subscribe_to(&runtime);
         let containers =
-            Keeper::open(runtime.clone(), Arc::clone(&attacher), events.clone(), ids.clone())
+            Supervisor::open(runtime.clone(), Arc::clone(&attacher), events.clone(), ids.clone())
                 .await
                 .context("standalone containers")?;
         let node = Arc::new(Self {
-            usage: Arc::new(Sampler::open(runtime.clone(), options.data_dir.clone())),
+            usage: Arc::new(UsageSampler::open(runtime.clone(), options.data_dir.clone())),
             membership: Arc::new(membership),
             options,
             machine,

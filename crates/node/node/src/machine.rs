@@ -8,7 +8,7 @@ use crate::NodeOptions;
 
 /// Facts of the machine.
 #[derive(Clone, Debug, Default)]
-pub struct Machine {
+pub struct HostInfo {
     pub cpus: u64,
     pub memory_bytes: u64,
     pub kernel: String,
@@ -17,7 +17,7 @@ pub struct Machine {
     pub cgroup_version: String,
 }
 
-impl Machine {
+impl HostInfo {
     pub(crate) fn read() -> Self {
         let uname = nix::sys::utsname::uname().ok();
         let release = uname.as_ref().map(|u| u.release().to_string_lossy().into_owned());

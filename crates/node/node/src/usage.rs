@@ -9,13 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ::usage::{Counters, History, HostLoad, Meter, NodeReport, Sample, Span};
+use ::usage::{
+    ContainerCounters, HostLoad, NodeReport, Span, UsageHistory, UsageMeter, UsageSample,
+};
 use interfaces::Clock as _;
 use interfaces::runtime::ContainerState;
-use runtime::{ContainerFacts, ContainerRuntime};
+use runtime::{ContainerInfo, ContainerRuntime};
 use tokio::task::spawn_blocking;
 
-pub struct Sampler {
+pub struct UsageSampler {
     runtime: ContainerRuntime,
     data_dir: PathBuf,
     path: PathBuf,
@@ -23,22 +25,24 @@ pub struct Sampler {
 }
 
 struct State {
-    day: History,
-    hour: History,
-    newest: Sample,
+    day: UsageHistory,
+    hour: UsageHistory,
+    newest: UsageSample,
     host: HostLoad,
     /// Tasks have run since the day was saved; a node without any leaves its disk alone.
     is_dirty: bool,
 }
 
-impl Sampler {
+impl UsageSampler {
     pub(crate) fn open(runtime: ContainerRuntime, data_dir: PathBuf) -> Self {
         let path = data_dir.join("usage.json");
         let stored = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let state = State {
-            day: stored.filter(History::is_whole).unwrap_or_else(|| History::new(Span::Day)),
-            hour: History::new(Span::Hour),
-            newest: Sample::default(),
+            day: stored
+                .filter(UsageHistory::is_valid)
+                .unwrap_or_else(|| UsageHistory::new(Span::Day)),
+            hour: UsageHistory::new(Span::Hour),
+            newest: UsageSample::default(),
             host: HostLoad::default(),
             is_dirty: false,
         };
@@ -47,16 +51,16 @@ impl Sampler {
 
     /// Samples until it is dropped.
     pub async fn run(self: Arc<Self>) {
-        let (mut meter, mut ticks) = (Meter::default(), (0, 0));
+        let (mut meter, mut ticks) = (UsageMeter::default(), (0, 0));
         for round in 1_u64.. {
             let (at, mut containers) = (clock::SystemClock.now(), BTreeMap::new());
             for facts in self.runtime.containers() {
                 containers.extend(self.counters(&facts).await.map(|read| (facts.id, read)));
             }
-            let folder = self.data_dir.clone();
+            let dir = self.data_dir.clone();
             let host;
             (host, ticks) =
-                spawn_blocking(move || observe_host(&folder, ticks)).await.unwrap_or_default();
+                spawn_blocking(move || observe_host(&dir, ticks)).await.unwrap_or_default();
             self.record(meter.read(at, containers), host);
             if round % ROUNDS_PER_SAVE == 0 {
                 self.save().await;
@@ -88,7 +92,7 @@ impl Sampler {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record(&self, sample: Option<Sample>, host: HostLoad) {
+    fn record(&self, sample: Option<UsageSample>, host: HostLoad) {
         let mut state = self.state();
         state.host = host;
         let Some(sample) = sample else { return };
@@ -98,14 +102,14 @@ impl Sampler {
         state.newest = sample;
     }
 
-    async fn counters(&self, facts: &ContainerFacts) -> Option<Counters> {
+    async fn counters(&self, facts: &ContainerInfo) -> Option<ContainerCounters> {
         let service =
             facts.labels.get("com.docker.swarm.service.id").filter(|_| !facts.standalone)?;
         let ContainerState::Running { pid, started_at, .. } = facts.state else { return None };
         let usage = self.runtime.usage(&facts.id).await.ok()??;
         let connections = spawn_blocking(move || observe_connections(pid)).await.ok()?;
-        let traffic = usage.interfaces.values().map(|one| one.received[0] + one.sent[0]);
-        Some(Counters {
+        let traffic = usage.interfaces.values().map(|item| item.received[0] + item.sent[0]);
+        Some(ContainerCounters {
             service: service.clone(),
             started: started_at,
             cpu_ns: usage.cpu_ns,

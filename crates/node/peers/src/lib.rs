@@ -22,12 +22,12 @@ use tokio::time::{Instant, timeout};
 use types::NodeId;
 use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
-use crate::protocol::{PROTOCOL, ask};
+use crate::protocol::{PROTOCOL, send_request};
 
 /// For a manager to find and call the other node, and for the two to agree on a way.
-const AGREEMENT_MAX: Duration = Duration::from_secs(20);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A firewall that drops the direct connection costs this long, once in `RELAYED_FOR`.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RELAYED_FOR: Duration = Duration::from_secs(600);
 
 /// The parts of this node's membership that peer streams need.
@@ -106,7 +106,7 @@ impl Peers {
         Box::pin(async move {
             let from: NodeId = wire::id(&call.from, "from").map_err(io::Error::other)?;
             let direct = match call.relayed {
-                true => timeout(AGREEMENT_MAX, self.offer_port(from, &mut stream)).await??,
+                true => timeout(SETUP_TIMEOUT, self.offer_port(from, &mut stream)).await??,
                 false => None,
             };
             Ok((from, PeerLink::new(stream, direct)))
@@ -128,7 +128,7 @@ impl Peers {
         let connector = pki::connector_for(&member.tls, ExpectedPeer::default(), PROTOCOL);
         let mut stream: PeerStream =
             Box::new(connector.map_err(io::Error::other)?.open(&address).await?);
-        let reply = timeout(AGREEMENT_MAX, ask(&mut stream, request)).await??;
+        let reply = timeout(SETUP_TIMEOUT, send_request(&mut stream, request)).await??;
         Ok((reply, stream))
     }
 
@@ -140,7 +140,7 @@ impl Peers {
             return Ok(PeerLink::new(stream, None));
         }
         let node: NodeId = wire::id(&reply.node, "node").map_err(io::Error::other)?;
-        let port = timeout(AGREEMENT_MAX, stream.read_u16()).await??;
+        let port = timeout(SETUP_TIMEOUT, stream.read_u16()).await??;
         self.relayed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
         let mut direct = None;
         if !self.relayed.lock().await.contains_key(&node) {
@@ -164,7 +164,7 @@ impl Peers {
         port: u16,
     ) -> io::Result<PeerStream> {
         let host: IpAddr = host.parse().map_err(io::Error::other)?;
-        let tcp = timeout(CONNECT_MAX, TcpStream::connect((host, port))).await??;
+        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
         Ok(Box::new(pki::direct::connect(tcp, &self.local_peer().await?.tls, node.0).await?))
     }
 
@@ -182,7 +182,7 @@ impl Peers {
         let direct = tokio::select! {
             biased;
             direct = &mut accepted => (stream.read_u8().await? != 0).then_some(direct?),
-            said = stream.read_u8() => if said? == 0 { None } else { Some(accepted.await?) },
+            output = stream.read_u8() => if output? == 0 { None } else { Some(accepted.await?) },
         };
         Ok(direct.map(|direct| Box::new(direct) as PeerStream))
     }

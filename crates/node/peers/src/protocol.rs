@@ -15,10 +15,10 @@ pub const PROTOCOL: &[u8] = b"shoal-peer";
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 /// Serves a stream that another node has opened to this one.
-pub type PeerAnswerer = Arc<dyn Fn(PeerCall, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type PeerHandler = Arc<dyn Fn(PeerCall, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The caller's side of the first two messages.
-pub async fn ask(stream: &mut PeerStream, request: &PeerRequest) -> io::Result<PeerReply> {
+pub async fn send_request(stream: &mut PeerStream, request: &PeerRequest) -> io::Result<PeerReply> {
     write_frame(stream, &request.encode_to_vec()).await?;
     Ok(PeerReply::decode(&*read_frame(stream, MESSAGE_BYTES_MAX).await?)?)
 }

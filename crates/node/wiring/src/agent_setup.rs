@@ -8,7 +8,7 @@ use node_network::NodeNetwork;
 use runtime::ContainerRuntime;
 use tokio::sync::watch;
 
-pub type AgentOptions = agent::Options<ContainerRuntime, NodeNetwork, SystemClock, GrpcDialer>;
+pub type AgentOptions = agent::AgentOptions<ContainerRuntime, NodeNetwork, SystemClock, GrpcDialer>;
 
 /// An agent that begins when the future is polled, and runs until `stopped`.
 ///

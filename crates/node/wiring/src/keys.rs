@@ -26,7 +26,7 @@ impl ManagerKeys {
     }
 
     /// Generates the key for the Raft log.
-    pub(crate) fn make_data(&self) -> Result<DataKey> {
+    pub(crate) fn generate_data(&self) -> Result<DataKey> {
         let key = DataKey::generate()?;
         key.save_new(&self.data, &self.lock)?;
         Ok(key)
@@ -46,8 +46,8 @@ impl ManagerKeys {
     /// When the text is no key, or a file cannot be written.
     pub fn lock_with(&self, text: &str) -> Result<()> {
         let key = (!text.is_empty()).then(|| text.parse::<UnlockKey>()).transpose()?;
-        if !self.lock.is(key.as_ref()) {
-            self.lock.change(key, &self.files())?;
+        if !self.lock.uses_key(key.as_ref()) {
+            self.lock.change_key(key, &self.files())?;
             tracing::info!(is_locked = !text.is_empty(), "this manager's keys have another lock");
         }
         Ok(())

@@ -3,10 +3,10 @@
 //! The public functions return boxed futures. An `async fn` is compiled where it is awaited, so the
 //! box keeps the manager and the agent from being compiled again in every crate above this one.
 
-mod agent_part;
+mod agent_setup;
 mod keys;
-mod manager_part;
+mod manager_setup;
 
-pub use crate::agent_part::{AgentOptions, agent};
+pub use crate::agent_setup::{AgentOptions, agent};
 pub use crate::keys::ManagerKeys;
-pub use crate::manager_part::{ManagerPart, Parts, reform, seed};
+pub use crate::manager_setup::{ManagerOptions, RunningManager, reform, seed};

@@ -8,25 +8,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use base::IdSource;
+use base::IdGenerator;
 use clock::SystemClock;
 use futures::Stream;
 use futures::future::BoxFuture;
 use interfaces::{AnyClock, AnyStore, Clock as _, Store as _};
-use manager::{Answerer, CertificateApi, ClusterApi, Dispatcher, LogBroker, Managers, Timing};
-use pki::{DataKey, Divert, NodeTls, TlsConn};
+use manager::{
+    CertificateApi, ClusterApi, Dispatcher, ForwardedHandler, LogBroker, ManagerServices,
+    ManagerTiming,
+};
+use pki::{DataKey, NodeTls, ProtocolDivert, TlsConn};
 use state::Snapshot;
-use store::{Machine, OnApply, Options, Replicated, StateMachine, Tuning};
+use store::{Machine, OnApply, ReplicatedStore, StateMachine, StoreOptions, StoreTuning};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
-use types::{Condition, Fault, ManagerStatus, NodeId};
+use types::{Fault, ManagerStatus, NodeCondition, NodeId};
 use wire::v1::{self};
 
 use crate::ManagerKeys;
 
 /// How long the loops may take to end.
-const STOP_MAX: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pings on idle connections, and how long one may go unanswered.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Connections of one protocol that wait to be taken over.
@@ -35,54 +38,54 @@ const DIVERTED_MAX: usize = 64;
 const ANSWER_POLL: Duration = Duration::from_millis(20);
 
 /// A running manager.
-pub struct ManagerPart {
+pub struct RunningManager {
     pub cluster: ClusterApi,
-    store: Replicated,
+    store: ReplicatedStore,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
 }
 
 /// Settings, keys and identity that a manager is made from.
-pub struct Parts {
+pub struct ManagerOptions {
     /// The daemon's directory, whose disk must not be full.
     pub data_dir: PathBuf,
     /// Of the managers' log.
     pub raft_dir: PathBuf,
     pub keys: ManagerKeys,
-    pub raft_timing: store::Timing,
+    pub raft_timing: store::RaftTiming,
     pub node: NodeId,
     pub raft_id: u64,
     pub listen: SocketAddr,
     pub advertise: SocketAddr,
     pub tls: Arc<NodeTls>,
-    pub ids: IdSource,
+    pub ids: IdGenerator,
     /// Faults of this manager; kept up to date while it runs.
-    pub conditions: watch::Sender<Vec<Condition>>,
+    pub conditions: watch::Sender<Vec<NodeCondition>>,
     /// Answers the requests that other managers forward.
-    pub answerer: Answerer,
+    pub forwarded_handler: ForwardedHandler,
     /// Serves the streams that other nodes open to this one.
-    pub peer_answerer: peers::protocol::PeerAnswerer,
+    pub peer_handler: peers::protocol::PeerHandler,
 }
 
-impl ManagerPart {
+impl RunningManager {
     /// Opens the store and serves the managers' port.
     ///
     /// # Errors
     /// When somebody else listens there, or the store cannot be opened.
-    pub fn start(parts: Parts) -> BoxFuture<'static, Result<Self>> {
+    pub fn start(parts: ManagerOptions) -> BoxFuture<'static, Result<Self>> {
         Box::pin(Self::start_with(parts))
     }
 
-    async fn start_with(parts: Parts) -> Result<Self> {
+    async fn start_with(parts: ManagerOptions) -> Result<Self> {
         let listener = pki::listen(parts.listen)
             .await
             .with_context(|| format!("--listen-addr {}: cannot listen", parts.listen))?;
         let store = open_store(&parts).await?;
         let clock = SystemClock::new();
         let (stop, stopped) = watch::channel(false);
-        let timing = Timing::default();
+        let timing = ManagerTiming::default();
         let mut ids = parts.ids.clone();
-        let mut source = || IdSource::new(ids.mint().as_u128());
+        let mut source = || IdGenerator::new(ids.generate().as_u128());
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock, timing);
         let broker = LogBroker::default();
         let cluster = ClusterApi::new(
@@ -94,18 +97,14 @@ impl ManagerPart {
             parts.conditions.subscribe(),
         )?;
         let certificates = CertificateApi::new(store.clone(), clock, source());
-        let managers = Managers {
+        let managers = ManagerServices {
             store: store.clone(),
             clock,
             certificates,
             dispatcher: handle,
             broker,
-            answerer: parts.answerer,
-            exchange: manager::peers::Exchange::new(
-                cluster.clone(),
-                parts.node,
-                parts.peer_answerer,
-            ),
+            forwarded_handler: parts.forwarded_handler,
+            relay: manager::relay::PeerRelay::new(cluster.clone(), parts.node, parts.peer_handler),
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(manager::reconcile::run(
@@ -124,15 +123,15 @@ impl ManagerPart {
         ));
         tasks.spawn(dispatcher.run(stopped.clone()));
         follow_settings(&mut tasks, &store, parts.keys.clone(), timing, &stopped);
-        let (data_dir, told) = (parts.data_dir.clone(), parts.conditions.clone());
-        tasks.spawn(conditions::keep(store.clone(), data_dir, told, stopped.clone()));
+        let (data_dir, reported) = (parts.data_dir.clone(), parts.conditions.clone());
+        tasks.spawn(conditions::run(store.clone(), data_dir, reported, stopped.clone()));
         tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
         open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
         Ok(Self { cluster, store, stop, tasks })
     }
 
     #[must_use]
-    pub fn store(&self) -> &Replicated {
+    pub fn store(&self) -> &ReplicatedStore {
         &self.store
     }
 
@@ -145,7 +144,7 @@ impl ManagerPart {
     async fn stop_all(mut self) {
         self.stop.send_replace(true);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(STOP_MAX, all).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
             self.tasks.abort_all();
         }
         self.store().raft().shutdown().await;
@@ -154,12 +153,12 @@ impl ManagerPart {
     /// Waits until this manager can serve a request and can vote. Without the vote, losing another
     /// manager could lose the quorum.
     #[must_use]
-    pub fn until_it_answers(&self, wait: Duration) -> BoxFuture<'_, bool> {
+    pub fn wait_until_ready(&self, wait: Duration) -> BoxFuture<'_, bool> {
         let answers = async {
-            while !self.cluster.leader().answers().await {
+            while !self.cluster.leader().is_confirmed().await {
                 tokio::time::sleep(ANSWER_POLL).await;
             }
-            while !self.store().raft().votes() {
+            while !self.store().raft().is_voter() {
                 tokio::time::sleep(ANSWER_POLL).await;
             }
         };
@@ -171,7 +170,7 @@ impl ManagerPart {
     ///
     /// # Errors
     /// When its copy of the state does not have the cluster, or this node.
-    pub fn sign_for_itself(&self, node: NodeId, csr: &str) -> Result<v1::IssueResponse, Fault> {
+    pub fn self_sign(&self, node: NodeId, csr: &str) -> Result<v1::IssueResponse, Fault> {
         let now = SystemClock::new().now();
         manager::sign_for_itself(&self.store().snapshot(), node, csr, now)
     }
@@ -182,16 +181,19 @@ fn open_port(
     tasks: &mut JoinSet<()>,
     listener: tokio::net::TcpListener,
     tls: &Arc<NodeTls>,
-    managers: Managers<Replicated, SystemClock>,
+    managers: ManagerServices<ReplicatedStore, SystemClock>,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
     let (taker, passed_on) = diverted(tls, manager::ENGINE_PROTOCOL)?;
-    tasks.spawn(until(stopped.clone(), manager::serve_managers(passed_on, managers.clone())));
+    tasks.spawn(run_until_stopped(
+        stopped.clone(),
+        manager::serve_managers(passed_on, managers.clone()),
+    ));
     let (called, answers) = diverted(tls, manager::CALL_PROTOCOL)?;
-    let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
-    tasks.spawn(until(stopped.clone(), answers));
+    let answers = manager::accept_callbacks(answers, managers.dispatcher.calls().clone());
+    tasks.spawn(run_until_stopped(stopped.clone(), answers));
     let (met, streams) = diverted(tls, peers::protocol::PROTOCOL)?;
-    tasks.spawn(until(stopped.clone(), managers.exchange.clone().serve(streams)));
+    tasks.spawn(run_until_stopped(stopped.clone(), managers.relay.clone().serve(streams)));
     let incoming = pki::accept_stream(listener, tls)?;
     let incoming =
         incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
@@ -200,7 +202,7 @@ fn open_port(
 }
 
 /// Answers on the managers' port until the manager stops.
-async fn serve(services: Routes, incoming: pki::Incoming, mut stopped: watch::Receiver<bool>) {
+async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch::Receiver<bool>) {
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
@@ -215,14 +217,14 @@ async fn serve(services: Routes, incoming: pki::Incoming, mut stopped: watch::Re
 fn diverted(
     tls: &Arc<NodeTls>,
     protocol: &'static [u8],
-) -> Result<(Divert, impl Stream<Item = std::io::Result<TlsConn>> + Send + use<>)> {
+) -> Result<(ProtocolDivert, impl Stream<Item = std::io::Result<TlsConn>> + Send + use<>)> {
     let (taker, diverted) = mpsc::channel(DIVERTED_MAX);
     let connections = pki::diverted_stream(diverted, tls, protocol)?;
-    Ok((Divert::new(protocol, taker), connections))
+    Ok((ProtocolDivert::new(protocol, taker), connections))
 }
 
 /// Does it until the manager stops.
-async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
+async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
     tokio::select! {
         biased;
         _ = stopped.wait_for(|stop| *stop) => {}
@@ -235,7 +237,7 @@ async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()
 ///
 /// # Errors
 /// When the store or its key cannot be used.
-pub fn reform(parts: Parts) -> BoxFuture<'static, Result<()>> {
+pub fn reform(parts: ManagerOptions) -> BoxFuture<'static, Result<()>> {
     Box::pin(reform_with(parts))
 }
 
@@ -243,33 +245,33 @@ pub fn reform(parts: Parts) -> BoxFuture<'static, Result<()>> {
 ///
 /// # Errors
 /// When the store or its key cannot be written.
-pub fn seed(parts: Parts, view: Snapshot) -> BoxFuture<'static, Result<()>> {
+pub fn seed(parts: ManagerOptions, view: Snapshot) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let options =
-            options(&parts, parts.keys.make_data()?, StateMachine::default(), Box::new(|_| {}));
+            options(&parts, parts.keys.generate_data()?, StateMachine::default(), Box::new(|_| {}));
         let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
         let alone = view.with_one_manager(view.index(), parts.node, &status);
-        store::seed(options, alone, view.index())
+        store::seed_store(options, alone, view.index())
             .await
             .context("the managers' store cannot be made")
     })
 }
 
-async fn reform_with(parts: Parts) -> Result<()> {
+async fn reform_with(parts: ManagerOptions) -> Result<()> {
     let key = parts.keys.load_data()?.context("this manager's data key is missing")?;
     let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
     let options = options(&parts, key, StateMachine::default(), Box::new(|_| {}));
     let begin = |view: &Snapshot, index| view.with_one_manager(index, parts.node, &status);
-    store::reform(options, begin).await.context("the managers' store cannot be used")
+    store::force_new_cluster(options, begin).await.context("the managers' store cannot be used")
 }
 
 fn options<M: Machine>(
-    parts: &Parts,
+    parts: &ManagerOptions,
     key: DataKey,
     machine: M,
     on_apply: OnApply<M::Reply>,
-) -> Options<M> {
-    Options {
+) -> StoreOptions<M> {
+    StoreOptions {
         dir: parts.raft_dir.clone(),
         key,
         raft_id: parts.raft_id,
@@ -278,7 +280,7 @@ fn options<M: Machine>(
         tls: Arc::clone(&parts.tls),
         machine,
         on_apply,
-        tuning: Tuning { timing: parts.raft_timing, ..Tuning::default() },
+        tuning: StoreTuning { timing: parts.raft_timing, ..StoreTuning::default() },
     }
 }
 
@@ -286,15 +288,15 @@ fn options<M: Machine>(
 /// settings of its store.
 fn follow_settings(
     tasks: &mut JoinSet<()>,
-    store: &Replicated,
+    store: &ReplicatedStore,
     keys: ManagerKeys,
-    timing: Timing,
+    timing: ManagerTiming,
     stopped: &watch::Receiver<bool>,
 ) {
     let clock = SystemClock::new();
     let raft = store.raft().clone();
-    let stand = move |stands| raft.set_stands(stands);
-    tasks.spawn(manager::standing::run(store.clone(), clock, timing, stand, stopped.clone()));
+    let stand = move |stands| raft.set_may_lead(stands);
+    tasks.spawn(manager::may_lead::run(store.clone(), clock, timing, stand, stopped.clone()));
     let raft = store.raft().clone();
     let tell = move |cluster: &types::Cluster| {
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
@@ -303,14 +305,15 @@ fn follow_settings(
             tracing::warn!(error = format!("{error:#}"), "this manager's keys keep their lock");
         }
     };
-    tasks.spawn(manager::tuning::run(store.clone(), clock, timing, tell, stopped.clone()));
+    tasks.spawn(manager::raft_settings::run(store.clone(), clock, timing, tell, stopped.clone()));
 }
 
-async fn open_store(parts: &Parts) -> Result<Replicated> {
+async fn open_store(parts: &ManagerOptions) -> Result<ReplicatedStore> {
     let key = match parts.keys.load_data()? {
         Some(key) => key,
-        None => parts.keys.make_data()?,
+        None => parts.keys.generate_data()?,
     };
-    let store = Replicated::open(|machine, on_apply| options(parts, key, machine, on_apply)).await;
+    let store =
+        ReplicatedStore::open(|machine, on_apply| options(parts, key, machine, on_apply)).await;
     store.context("the managers' store cannot be opened")
 }

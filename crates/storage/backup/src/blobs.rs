@@ -6,22 +6,22 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::crypto::Id;
-use crate::index::{Blob, BlobKey, INDEX, Index, IndexFile, Kind, Pack, pack_path};
+use crate::crypto::ContentId;
+use crate::index::{Blob, BlobKey, BlobKind, INDEX, Index, IndexFile, Pack, pack_path};
 use crate::target::FILE_BYTES_MAX;
-use crate::{Repository, bad};
+use crate::{Repository, invalid_data};
 
-pub(crate) struct Blobs<'a> {
+pub(crate) struct BlobWriter<'a> {
     repository: &'a Repository,
     /// Includes the packs that were uploaded here.
     pub(crate) index: Index,
     /// The packs that are being filled, by kind.
-    open: [(Vec<u8>, BTreeMap<Id, Blob>); 2],
+    open: [(Vec<u8>, BTreeMap<ContentId, Blob>); 2],
     unindexed: Vec<Pack>,
     pub(crate) added_bytes: u64,
 }
 
-impl<'a> Blobs<'a> {
+impl<'a> BlobWriter<'a> {
     pub(crate) fn new(repository: &'a Repository, index: Index) -> Self {
         Self { repository, index, open: Default::default(), unindexed: Vec::new(), added_bytes: 0 }
     }
@@ -34,19 +34,20 @@ impl<'a> Blobs<'a> {
             return blob
                 .open(&self.repository.key, &bytes[range.start as usize..range.end as usize]);
         }
-        let lacking = || bad(format!("the repository lacks blob {}", key.1));
+        let lacking = || invalid_data(format!("the repository lacks blob {}", key.1));
         let (pack, blob) = self.index.places(key).next().ok_or_else(lacking)?;
         let path = pack_path(pack);
         let sealed = self.repository.target.get(&path, Some(blob.range()))?;
-        let plain = self.repository.target.about(&path, blob.open(&self.repository.key, &sealed));
+        let plain =
+            self.repository.target.with_path(&path, blob.open(&self.repository.key, &sealed));
         plain.inspect_err(|_| _ = self.index.damaged.insert(pack))
     }
 
     /// Adds a blob unless the repository has it.
-    pub(crate) fn put(&mut self, kind: Kind, plain: &[u8]) -> io::Result<Id> {
-        let id = Id::of(plain);
+    pub(crate) fn put(&mut self, kind: BlobKind, plain: &[u8]) -> io::Result<ContentId> {
+        let id = ContentId::of(plain);
         let is_open = self.open[kind as usize].1.contains_key(&id);
-        if !is_open && self.index.sound_pack((kind, id)).is_none() {
+        if !is_open && self.index.intact_pack((kind, id)).is_none() {
             self.add((kind, id), plain)?;
         }
         Ok(id)
@@ -55,7 +56,7 @@ impl<'a> Blobs<'a> {
     /// Adds a blob that is not in an open pack yet.
     pub(crate) fn add(&mut self, (kind, id): BlobKey, plain: &[u8]) -> io::Result<()> {
         if plain.len() as u64 > FILE_BYTES_MAX {
-            return Err(bad("a directory has too many entries"));
+            return Err(invalid_data("a directory has too many entries"));
         }
         let sealed = self.repository.key.seal(&zstd::bulk::compress(plain, 1)?)?;
         let (bytes, blobs) = &mut self.open[kind as usize];
@@ -83,8 +84,8 @@ impl<'a> Blobs<'a> {
 
     /// Uploads everything that has been added.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        self.close_pack(Kind::Data)?;
-        self.close_pack(Kind::Tree)?;
+        self.close_pack(BlobKind::Data)?;
+        self.close_pack(BlobKind::Tree)?;
         if self.unindexed.is_empty() { Ok(()) } else { self.write_index() }
     }
 
@@ -94,7 +95,7 @@ impl<'a> Blobs<'a> {
         self.repository.document::<IndexFile>(INDEX, id).map(drop)
     }
 
-    fn close_pack(&mut self, kind: Kind) -> io::Result<()> {
+    fn close_pack(&mut self, kind: BlobKind) -> io::Result<()> {
         let (mut bytes, blobs) = std::mem::take(&mut self.open[kind as usize]);
         if blobs.is_empty() {
             return Ok(());
@@ -105,7 +106,7 @@ impl<'a> Blobs<'a> {
         let header = self.repository.key.seal(&header)?;
         bytes.extend_from_slice(&header);
         bytes.extend((header.len() as u32).to_le_bytes());
-        let pack = Pack { id: Id::of(&bytes), blobs };
+        let pack = Pack { id: ContentId::of(&bytes), blobs };
         let size = bytes.len() as u64;
         self.repository.target.put(&pack_path(pack.id), bytes)?;
         self.added_bytes += size;

@@ -3,23 +3,26 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::crypto::{Id, random};
+use crate::crypto::{ContentId, random};
 use crate::index::{Index, pack_path};
-use crate::{Proceed, Repository, is_outage, parallel};
+use crate::{CancelCheck, Repository, is_outage, parallel};
 
 /// A sample is a twentieth of the packs, but small backups are read in full.
 const SAMPLE_DIVISOR: u64 = 20;
 const SAMPLE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// Picks packs at random, so that successive backups cover all of them.
-pub(crate) fn sample(index: &Index, packs: &BTreeSet<Id>) -> io::Result<BTreeSet<Id>> {
-    let size = |pack: &Id| index.sizes.get(pack).copied().unwrap_or(0);
+pub(crate) fn sample(
+    index: &Index,
+    packs: &BTreeSet<ContentId>,
+) -> io::Result<BTreeSet<ContentId>> {
+    let size = |pack: &ContentId| index.sizes.get(pack).copied().unwrap_or(0);
     let budget = (packs.iter().map(size).sum::<u64>() / SAMPLE_DIVISOR).max(SAMPLE_BYTES_MIN);
     let seed = random::<16>()?;
-    let mut shuffled: Vec<Id> = packs.iter().copied().collect();
-    shuffled.sort_by_cached_key(|pack| Id::of(&[&seed[..], &pack.0].concat()));
+    let mut shuffled: Vec<ContentId> = packs.iter().copied().collect();
+    shuffled.sort_by_cached_key(|pack| ContentId::of(&[&seed[..], &pack.0].concat()));
     let mut taken = 0;
-    let fits = |pack: &Id| {
+    let fits = |pack: &ContentId| {
         let has_room = taken < budget;
         taken += size(pack);
         has_room
@@ -30,15 +33,15 @@ pub(crate) fn sample(index: &Index, packs: &BTreeSet<Id>) -> io::Result<BTreeSet
 /// Returns the packs that are missing, unreadable or changed.
 pub(crate) fn find_damaged(
     repository: &Repository,
-    packs: &BTreeSet<Id>,
-    proceed: Proceed<'_>,
-) -> io::Result<Vec<Id>> {
-    let packs: Vec<Id> = packs.iter().copied().collect();
+    packs: &BTreeSet<ContentId>,
+    proceed: CancelCheck<'_>,
+) -> io::Result<Vec<ContentId>> {
+    let packs: Vec<ContentId> = packs.iter().copied().collect();
     let damaged = parallel::map(&packs, |pack| {
         proceed()?;
         match repository.target.get_uncached(&pack_path(*pack)) {
             Err(error) if is_outage(&error) => Err(error),
-            Ok(bytes) if Id::of(&bytes) == *pack => Ok(None),
+            Ok(bytes) if ContentId::of(&bytes) == *pack => Ok(None),
             _ => Ok(Some(*pack)),
         }
     })?;
@@ -52,7 +55,8 @@ mod tests {
     #[test]
     fn small_backups_are_read_in_full_and_large_ones_in_changing_parts() {
         let sampled = |count: u32| {
-            let packs: BTreeSet<Id> = (0..count).map(|at| Id::of(&at.to_le_bytes())).collect();
+            let packs: BTreeSet<ContentId> =
+                (0..count).map(|at| ContentId::of(&at.to_le_bytes())).collect();
             let mut index = Index::default();
             index.sizes = packs.iter().map(|pack| (*pack, 16 << 20)).collect();
             sample(&index, &packs).unwrap()

@@ -2,14 +2,14 @@
 
 use std::io;
 
-use crate::{CLOCK_MARGIN_MS, Snapshot, Snapshots, bad, some_of};
+use crate::{BackupList, BackupSnapshot, CLOCK_MARGIN_MS, invalid_data, summarize_names};
 
 #[derive(Debug)]
-pub struct Choice {
+pub struct RestoreChoice {
     /// The backup of the volume that was asked for.
-    pub snapshot: Snapshot,
+    pub snapshot: BackupSnapshot,
     /// For each of the other volumes, its backup of the same moment, if it was in the group then.
-    pub others: Vec<Option<Snapshot>>,
+    pub others: Vec<Option<BackupSnapshot>>,
     pub notes: Vec<String>,
 }
 
@@ -27,25 +27,26 @@ const EXACT_MS: u64 = 1_000;
 
 /// Chooses the newest sound backup of `own` up to `at_ms`, together with the backups of `others`
 /// from the same moment. A backup whose exact time is given is taken despite a doubtful history.
-pub fn choose(
-    own: &Snapshots,
-    others: &[Snapshots],
+pub fn choose_snapshot(
+    own: &BackupList,
+    others: &[BackupList],
     at_ms: Option<u64>,
     now_ms: u64,
-) -> io::Result<Choice> {
-    let flaw = |snapshot: &Snapshot| {
+) -> io::Result<RestoreChoice> {
+    let flaw = |snapshot: &BackupSnapshot| {
         let is_named = at_ms.is_some_and(|at| at - snapshot.time_ms < EXACT_MS);
         let flaw = find_flaw(snapshot, others, now_ms);
         flaw.filter(|flaw| !is_named || matches!(flaw, Flaw::Incomplete(_)))
     };
-    let in_time = own.all.iter().rev().filter(|one| at_ms.is_none_or(|at| one.time_ms <= at));
-    let candidates: Vec<(&Snapshot, Option<Flaw>)> = in_time.map(|one| (one, flaw(one))).collect();
+    let in_time = own.all.iter().rev().filter(|item| at_ms.is_none_or(|at| item.time_ms <= at));
+    let candidates: Vec<(&BackupSnapshot, Option<Flaw>)> =
+        in_time.map(|item| (item, flaw(item))).collect();
     let best = candidates.iter().enumerate().min_by_key(|(_, (_, flaw))| flaw);
     let Some((position, (snapshot, flaw))) = best else { return Err(none_found(own)) };
     let mut notes = describe_skipped(&candidates[..position]);
     match flaw {
         Some(Flaw::Incomplete(other)) => {
-            return Err(bad(format!(
+            return Err(invalid_data(format!(
                 "{other} has no backup from the same moment as one of {0}: `--only` restores {0} \
                  alone",
                 own.volume
@@ -56,18 +57,18 @@ pub fn choose(
         None => {}
     }
     if !own.unreadable.is_empty() {
-        notes.push(format!("skipped the unreadable {}", some_of(&own.unreadable)));
+        notes.push(format!("skipped the unreadable {}", summarize_names(&own.unreadable)));
     }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
-    Ok(Choice { snapshot: (*snapshot).clone(), others, notes })
+    Ok(RestoreChoice { snapshot: (*snapshot).clone(), others, notes })
 }
 
-fn same_moment<'a>(snapshot: &Snapshot, other: &'a Snapshots) -> Option<&'a Snapshot> {
-    let found = other.all.iter().find(|one| one.time_ms == snapshot.time_ms);
+fn same_moment<'a>(snapshot: &BackupSnapshot, other: &'a BackupList) -> Option<&'a BackupSnapshot> {
+    let found = other.all.iter().find(|item| item.time_ms == snapshot.time_ms);
     found.filter(|_| snapshot.group.contains(&other.volume))
 }
 
-fn find_flaw(snapshot: &Snapshot, others: &[Snapshots], now_ms: u64) -> Option<Flaw> {
+fn find_flaw(snapshot: &BackupSnapshot, others: &[BackupList], now_ms: u64) -> Option<Flaw> {
     let mut is_after_empty_start = snapshot.is_after_empty_start;
     for other in others.iter().filter(|other| snapshot.group.contains(&other.volume)) {
         match same_moment(snapshot, other) {
@@ -79,31 +80,31 @@ fn find_flaw(snapshot: &Snapshot, others: &[Snapshots], now_ms: u64) -> Option<F
     is_after_empty_start.then_some(Flaw::AfterEmptyStart).or(is_future.then_some(Flaw::Future))
 }
 
-fn describe_skipped(skipped: &[(&Snapshot, Option<Flaw>)]) -> Vec<String> {
-    let describe = |same: &[(&Snapshot, Option<Flaw>)]| {
+fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> {
+    let describe = |same: &[(&BackupSnapshot, Option<Flaw>)]| {
         let (newest, flaw) = &same[0];
-        let why = match flaw.as_ref()? {
+        let reason = match flaw.as_ref()? {
             Flaw::Future => "dated in the future".to_owned(),
             Flaw::AfterEmptyStart => "made after an empty start (--at TIME restores it)".to_owned(),
             Flaw::Incomplete(other) => format!("with no backup of {other} from the same moment"),
         };
         Some(match same.len() - 1 {
-            0 => format!("skipped backup {newest}, {why}"),
-            more => format!("skipped backup {newest} and {more} before it, {why}"),
+            0 => format!("skipped backup {newest}, {reason}"),
+            more => format!("skipped backup {newest} and {more} before it, {reason}"),
         })
     };
     skipped.chunk_by(|a, b| a.1 == b.1).filter_map(describe).take(3).collect()
 }
 
-fn none_found(own: &Snapshots) -> io::Error {
-    bad(match own.all.first() {
+fn none_found(own: &BackupList) -> io::Error {
+    invalid_data(match own.all.first() {
         Some(first) => format!("--at: the oldest backup is {first}"),
         None if own.unreadable.is_empty() => format!("{} has no backup", own.volume),
         None => {
             format!(
                 "{} has no readable backup: cannot read {}",
                 own.volume,
-                some_of(&own.unreadable)
+                summarize_names(&own.unreadable)
             )
         }
     })
@@ -116,29 +117,36 @@ mod tests {
     const HOUR: u64 = 3_600_000;
     const NOW: u64 = 10 * HOUR;
 
-    fn backups(volume: &str, all: &[(u64, bool, &[&str])]) -> Snapshots {
-        let all =
-            all.iter().map(|(hour, empty, group)| Snapshot::example(hour * HOUR, *empty, group));
-        Snapshots { volume: volume.into(), all: all.collect(), unreadable: Vec::new() }
+    fn backups(volume: &str, all: &[(u64, bool, &[&str])]) -> BackupList {
+        let all = all
+            .iter()
+            .map(|(hour, empty, group)| BackupSnapshot::example(hour * HOUR, *empty, group));
+        BackupList { volume: volume.into(), all: all.collect(), unreadable: Vec::new() }
     }
 
     #[test]
     fn doubtful_backups_are_skipped_unless_they_are_named() {
         let own =
             backups("data", &[(1, false, &[]), (2, false, &[]), (3, true, &[]), (99, false, &[])]);
-        let hour = |at| choose(&own, &[], at, NOW).unwrap().snapshot.time_ms / HOUR;
+        let hour = |at| choose_snapshot(&own, &[], at, NOW).unwrap().snapshot.time_ms / HOUR;
         assert_eq!(
             [None, Some(4 * HOUR), Some(3 * HOUR + 999), Some(99 * HOUR)].map(hour),
             [2, 2, 3, 99]
         );
-        let notes = choose(&own, &[], None, NOW).unwrap().notes;
+        let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes;
         assert!(notes[0].contains("future") && notes[1].contains("empty start"), "{notes:?}");
-        assert!(choose(&own, &[], Some(1), NOW).unwrap_err().to_string().contains("the oldest"));
+        assert!(
+            choose_snapshot(&own, &[], Some(1), NOW)
+                .unwrap_err()
+                .to_string()
+                .contains("the oldest")
+        );
     }
 
     #[test]
     fn a_doubtful_backup_is_better_than_none() {
-        let choice = choose(&backups("data", &[(1, true, &[]), (2, true, &[])]), &[], None, NOW);
+        let choice =
+            choose_snapshot(&backups("data", &[(1, true, &[]), (2, true, &[])]), &[], None, NOW);
         let choice = choice.unwrap();
         assert_eq!(choice.snapshot.time_ms, 2 * HOUR);
         assert_eq!(choice.notes, ["it was made after an empty start"]);
@@ -148,11 +156,13 @@ mod tests {
     fn a_group_goes_back_to_the_last_moment_that_all_members_have() {
         let own = backups("data", &[(1, false, &[]), (2, false, &["log"]), (3, false, &["log"])]);
         let log = [backups("log", &[(1, false, &[]), (2, false, &["data"])])];
-        let choice = choose(&own, &log, None, NOW).unwrap();
+        let choice = choose_snapshot(&own, &log, None, NOW).unwrap();
         assert_eq!(choice.snapshot.time_ms, 2 * HOUR);
         assert_eq!(choice.others[0].as_ref().unwrap().time_ms, 2 * HOUR);
-        assert_eq!(choose(&own, &log, Some(HOUR), NOW).unwrap().others, [None]);
+        assert_eq!(choose_snapshot(&own, &log, Some(HOUR), NOW).unwrap().others, [None]);
         let lone = backups("data", &[(3, false, &["log"])]);
-        assert!(choose(&lone, &log, None, NOW).unwrap_err().to_string().contains("--only"));
+        assert!(
+            choose_snapshot(&lone, &log, None, NOW).unwrap_err().to_string().contains("--only")
+        );
     }
 }

@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
-use crate::bad;
+use crate::invalid_data;
 
 /// The SHA-256 of a blob's plaintext, or of a file as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Id(pub(crate) [u8; 32]);
+pub(crate) struct ContentId(pub(crate) [u8; 32]);
 
-impl Id {
+impl ContentId {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let mut id = [0; 32];
         id.copy_from_slice(digest::digest(&digest::SHA256, bytes).as_ref());
@@ -29,19 +29,19 @@ impl Id {
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for ContentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
     }
 }
 
-impl From<Id> for String {
-    fn from(id: Id) -> Self {
+impl From<ContentId> for String {
+    fn from(id: ContentId) -> Self {
         id.to_string()
     }
 }
 
-impl TryFrom<String> for Id {
+impl TryFrom<String> for ContentId {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -52,9 +52,9 @@ impl TryFrom<String> for Id {
 }
 
 /// 32 bytes for AES-256, followed by the MAC's `k` and `r`.
-pub(crate) struct Key([u8; 64]);
+pub(crate) struct MasterKey([u8; 64]);
 
-impl Key {
+impl MasterKey {
     /// Derives the master key of a new repository from the cluster's random password, so that two
     /// nodes that create a repository at the same time choose the same key.
     pub(crate) fn derive(password: &str, place: &str) -> Self {
@@ -64,7 +64,7 @@ impl Key {
     }
 
     /// Encrypts this key with the password.
-    pub(crate) fn wrap(&self, password: &str) -> io::Result<Vec<u8>> {
+    pub(crate) fn to_key_file(&self, password: &str) -> io::Result<Vec<u8>> {
         let [encrypt, k, r] = [0..32, 32..48, 48..64].map(|part| STANDARD.encode(&self.0[part]));
         let master = json!({ "mac": { "k": k, "r": r }, "encrypt": encrypt }).to_string();
         let mut file = json!({
@@ -72,29 +72,30 @@ impl Key {
             "kdf": "scrypt", "N": 32_768, "r": 8, "p": 1, "salt": STANDARD.encode(random::<64>()?),
         });
         file["data"] =
-            STANDARD.encode(Self::of_user(&file, password)?.seal(master.as_bytes())?).into();
+            STANDARD.encode(Self::from_password(&file, password)?.seal(master.as_bytes())?).into();
         Ok(file.to_string().into_bytes())
     }
 
     /// Decrypts the key in a key file.
-    pub(crate) fn unwrap(file: &[u8], password: &str) -> io::Result<Self> {
+    pub(crate) fn from_key_file(file: &[u8], password: &str) -> io::Result<Self> {
         let file: Value = serde_json::from_slice(file)?;
-        let master = Self::of_user(&file, password)?.open(&decoded(&file["data"]))?;
+        let master = Self::from_password(&file, password)?.open(&decode_base64(&file["data"]))?;
         let master: Value = serde_json::from_slice(&master)?;
-        let parts = [&master["encrypt"], &master["mac"]["k"], &master["mac"]["r"]].map(decoded);
-        parts.concat().try_into().map(Self).map_err(|_| bad("a key of another length"))
+        let parts =
+            [&master["encrypt"], &master["mac"]["k"], &master["mac"]["r"]].map(decode_base64);
+        parts.concat().try_into().map(Self).map_err(|_| invalid_data("a key of another length"))
     }
 
-    fn of_user(file: &Value, password: &str) -> io::Result<Self> {
+    fn from_password(file: &Value, password: &str) -> io::Result<Self> {
         let [n, r, p] = ["N", "r", "p"].map(|name| file[name].as_u64().unwrap_or(0));
-        let unfit = || bad("a key with other parameters than restic's");
+        let unfit = || invalid_data("a key with other parameters than restic's");
         // At most 256 MiB of memory, and some seconds.
         if !n.is_power_of_two() || n < 1024 || n.saturating_mul(r) > 1 << 21 || p > 64 {
             return Err(unfit());
         }
         let params = scrypt::Params::new(n.ilog2() as u8, r as u32, p as u32, 64);
         let (mut key, params, salt) =
-            ([0; 64], params.map_err(|_| unfit())?, decoded(&file["salt"]));
+            ([0; 64], params.map_err(|_| unfit())?, decode_base64(&file["salt"]));
         scrypt::scrypt(password.as_bytes(), &salt, &params, &mut key).map_err(|_| unfit())?;
         Ok(Self(key))
     }
@@ -109,7 +110,7 @@ impl Key {
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> io::Result<Vec<u8>> {
-        let damaged = || bad("it is damaged, or of another key");
+        let damaged = || invalid_data("it is damaged, or of another key");
         let (iv, rest) = sealed.split_first_chunk::<16>().ok_or_else(damaged)?;
         let (text, mac) = rest.split_last_chunk::<16>().ok_or_else(damaged)?;
         if !bool::from(self.mac(iv, text).ct_eq(mac)) {
@@ -131,7 +132,7 @@ impl Key {
     }
 }
 
-fn decoded(text: &Value) -> Vec<u8> {
+fn decode_base64(text: &Value) -> Vec<u8> {
     STANDARD.decode(text.as_str().unwrap_or_default()).unwrap_or_default()
 }
 

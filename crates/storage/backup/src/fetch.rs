@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
-use crate::crypto::Id;
-use crate::index::{Blob, BlobKey, Index, Kind, pack_path};
-use crate::node::{Node, parse_directory};
-use crate::{Repository, bad, is_outage, parallel};
+use crate::crypto::ContentId;
+use crate::index::{Blob, BlobKey, BlobKind, Index, pack_path};
+use crate::tree_node::{TreeNode, parse_directory};
+use crate::{Repository, invalid_data, is_outage, parallel};
 
 /// Takes the contents of a blob. It is called from several threads.
-pub(crate) type Each<'a> = &'a (dyn Fn(BlobKey, Vec<u8>) -> io::Result<()> + Sync);
+pub(crate) type BlobHandler<'a> = &'a (dyn Fn(BlobKey, Vec<u8>) -> io::Result<()> + Sync);
 
 /// Blobs that could not be read from any pack, each with the reason.
-pub(crate) type Unread = BTreeMap<BlobKey, String>;
+pub(crate) type UnreadableBlobs = BTreeMap<BlobKey, String>;
 
 /// Unwanted bytes up to this length are cheaper to download than another request.
 const GAP_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -25,14 +25,14 @@ pub(crate) fn fetch(
     repository: &Repository,
     index: &Index,
     wanted: impl IntoIterator<Item = BlobKey>,
-    each: Each<'_>,
-) -> io::Result<Unread> {
-    let mut unread = Unread::new();
+    each: BlobHandler<'_>,
+) -> io::Result<UnreadableBlobs> {
+    let mut unread = UnreadableBlobs::new();
     let mut waiting: Vec<(BlobKey, Option<String>)> =
         wanted.into_iter().map(|key| (key, None)).collect();
     let mut attempt = 0;
     while !waiting.is_empty() {
-        let mut by_pack = BTreeMap::<Id, Vec<Blob>>::new();
+        let mut by_pack = BTreeMap::<ContentId, Vec<Blob>>::new();
         for (key, reason) in waiting {
             if let Some((pack, blob)) = index.places(key).nth(attempt) {
                 by_pack.entry(pack).or_default().push(blob);
@@ -44,26 +44,26 @@ pub(crate) fn fetch(
         let failed = parallel::map(&plan_requests(by_pack), |(pack, blobs)| {
             read_blobs(repository, *pack, blobs, each)
         })?;
-        waiting = failed.into_iter().flatten().map(|(key, why)| (key, Some(why))).collect();
+        waiting = failed.into_iter().flatten().map(|(key, cause)| (key, Some(cause))).collect();
         attempt += 1;
     }
     Ok(unread)
 }
 
 /// Turns the first unread blob into an error.
-pub(crate) fn require_all(unread: Unread) -> io::Result<()> {
-    unread.into_values().next().map_or(Ok(()), |reason| Err(bad(reason)))
+pub(crate) fn require_all(unread: UnreadableBlobs) -> io::Result<()> {
+    unread.into_values().next().map_or(Ok(()), |reason| Err(invalid_data(reason)))
 }
 
 /// Reads tree blobs. The result lacks those that are unread.
 pub(crate) fn fetch_directories(
     repository: &Repository,
     index: &Index,
-    trees: &BTreeSet<Id>,
-) -> io::Result<(BTreeMap<Id, Vec<Node>>, Unread)> {
+    trees: &BTreeSet<ContentId>,
+) -> io::Result<(BTreeMap<ContentId, Vec<TreeNode>>, UnreadableBlobs)> {
     let found = Mutex::new(BTreeMap::new());
     let unread =
-        fetch(repository, index, trees.iter().map(|id| (Kind::Tree, *id)), &|key, bytes| {
+        fetch(repository, index, trees.iter().map(|id| (BlobKind::Tree, *id)), &|key, bytes| {
             let nodes = parse_directory(&bytes)?;
             found.lock().unwrap_or_else(PoisonError::into_inner).insert(key.1, nodes);
             Ok(())
@@ -71,8 +71,8 @@ pub(crate) fn fetch_directories(
     Ok((found.into_inner().unwrap_or_else(PoisonError::into_inner), unread))
 }
 
-fn plan_requests(by_pack: BTreeMap<Id, Vec<Blob>>) -> Vec<(Id, Vec<Blob>)> {
-    let mut requests: Vec<(Id, Vec<Blob>)> = Vec::new();
+fn plan_requests(by_pack: BTreeMap<ContentId, Vec<Blob>>) -> Vec<(ContentId, Vec<Blob>)> {
+    let mut requests: Vec<(ContentId, Vec<Blob>)> = Vec::new();
     for (pack, mut blobs) in by_pack {
         blobs.sort_by_key(|blob| blob.offset);
         for blob in blobs {
@@ -93,9 +93,9 @@ fn plan_requests(by_pack: BTreeMap<Id, Vec<Blob>>) -> Vec<(Id, Vec<Blob>)> {
 /// Returns the blobs that could not be read. `blobs` is sorted by offset, and not empty.
 fn read_blobs(
     repository: &Repository,
-    pack: Id,
+    pack: ContentId,
     blobs: &[Blob],
-    each: Each<'_>,
+    each: BlobHandler<'_>,
 ) -> io::Result<Vec<(BlobKey, String)>> {
     let path = pack_path(pack);
     let start = blobs[0].range().start;
@@ -112,7 +112,7 @@ fn read_blobs(
         let range = blob.range();
         let sealed = bytes.get((range.start - start) as usize..(range.end - start) as usize);
         let plain = blob.open(&repository.key, sealed.unwrap_or_default());
-        match repository.target.about(&path, plain) {
+        match repository.target.with_path(&path, plain) {
             Ok(plain) => each(blob.key(), plain)?,
             Err(error) => failed.push((blob.key(), error.to_string())),
         }

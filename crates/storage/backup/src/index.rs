@@ -9,25 +9,25 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::crypto::{Id, Key};
-use crate::repository::files;
+use crate::crypto::{ContentId, MasterKey};
+use crate::repository::list_files;
 use crate::target::FILE_BYTES_MAX;
-use crate::{Repository, bad, is_outage, parallel};
+use crate::{Repository, invalid_data, is_outage, parallel};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub(crate) enum BlobKind {
     Data = 0,
     Tree = 1,
 }
 
-pub(crate) type BlobKey = (Kind, Id);
+pub(crate) type BlobKey = (BlobKind, ContentId);
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Blob {
-    pub(crate) id: Id,
+    pub(crate) id: ContentId,
     #[serde(rename = "type")]
-    pub(crate) kind: Kind,
+    pub(crate) kind: BlobKind,
     pub(crate) offset: u32,
     pub(crate) length: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +36,7 @@ pub(crate) struct Blob {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Pack {
-    pub(crate) id: Id,
+    pub(crate) id: ContentId,
     pub(crate) blobs: Vec<Blob>,
 }
 
@@ -48,17 +48,17 @@ pub(crate) struct IndexFile {
 #[derive(Default)]
 pub(crate) struct Index {
     /// All index files, including the unreadable ones.
-    pub(crate) files: Vec<Id>,
-    pub(crate) unreadable: Vec<Id>,
+    pub(crate) files: Vec<ContentId>,
+    pub(crate) unreadable: Vec<ContentId>,
     /// The size of every pack file, indexed or not.
-    pub(crate) sizes: BTreeMap<Id, u64>,
+    pub(crate) sizes: BTreeMap<ContentId, u64>,
     /// The indexed packs that exist.
-    pub(crate) packs: BTreeMap<Id, Vec<Blob>>,
+    pub(crate) packs: BTreeMap<ContentId, Vec<Blob>>,
     /// Packs with a wrong size or wrong contents. Some of their blobs may still be readable.
-    pub(crate) damaged: BTreeSet<Id>,
+    pub(crate) damaged: BTreeSet<ContentId>,
     /// Indexed packs that do not exist.
-    pub(crate) missing: BTreeSet<Id>,
-    places: BTreeMap<BlobKey, Vec<(Id, Blob)>>,
+    pub(crate) missing: BTreeSet<ContentId>,
+    places: BTreeMap<BlobKey, Vec<(ContentId, Blob)>>,
 }
 
 impl Blob {
@@ -76,13 +76,14 @@ impl Blob {
     }
 
     /// Returns the blob's contents only if they match its ID.
-    pub(crate) fn open(&self, key: &Key, sealed: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn open(&self, key: &MasterKey, sealed: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = key.open(sealed)?;
         if let Some(length) = self.uncompressed_length {
             plain = zstd::bulk::decompress(&plain, FILE_BYTES_MAX.min(length.into()) as usize)?;
         }
-        let is_sound = Id::of(&plain) == self.id && plain.len() as u64 == self.plain_length();
-        if is_sound { Ok(plain) } else { Err(bad(format!("blob {} is damaged", self.id))) }
+        let is_sound =
+            ContentId::of(&plain) == self.id && plain.len() as u64 == self.plain_length();
+        if is_sound { Ok(plain) } else { Err(invalid_data(format!("blob {} is damaged", self.id))) }
     }
 
     /// The blob's entry in the header of its pack.
@@ -103,12 +104,12 @@ impl Index {
             // A prune writes its new index files before it removes the old ones.
             documents = repository.documents(INDEX)?;
         }
-        let sizes = files(&repository.target, "data")?.into_iter();
+        let sizes = list_files(&repository.target, "data")?.into_iter();
         let mut index =
             Self { sizes: sizes.map(|(id, file)| (id, file.size)).collect(), ..Self::default() };
         index.unreadable = documents.unreadable.iter().map(|(id, _)| *id).collect();
         index.files.clone_from(&index.unreadable);
-        let mut packs = BTreeMap::<Id, Vec<Blob>>::new();
+        let mut packs = BTreeMap::<ContentId, Vec<Blob>>::new();
         for (id, _, file) in documents.read {
             index.files.push(id);
             for pack in file.packs.into_iter().flatten() {
@@ -144,7 +145,7 @@ impl Index {
     /// Adds the packs that no readable index file names, from their own headers.
     pub(crate) fn recover(&mut self, repository: &Repository) -> io::Result<()> {
         let unindexed = self.sizes.iter().filter(|(id, _)| !self.packs.contains_key(id));
-        let unindexed: Vec<(Id, u64)> = unindexed.map(|(id, size)| (*id, *size)).collect();
+        let unindexed: Vec<(ContentId, u64)> = unindexed.map(|(id, size)| (*id, *size)).collect();
         let headers =
             parallel::map(&unindexed, |(id, size)| match read_header(repository, *id, *size) {
                 Err(error) if is_outage(&error) => Err(error),
@@ -157,20 +158,20 @@ impl Index {
     }
 
     /// Every place of a blob, those in damaged packs last.
-    pub(crate) fn places(&self, key: BlobKey) -> impl Iterator<Item = (Id, Blob)> + '_ {
+    pub(crate) fn places(&self, key: BlobKey) -> impl Iterator<Item = (ContentId, Blob)> + '_ {
         let all = self.places.get(&key).into_iter().flatten().copied();
         let sound = all.clone().filter(|(pack, _)| !self.damaged.contains(pack));
         sound.chain(all.filter(|(pack, _)| self.damaged.contains(pack)))
     }
 
     /// A pack that has the blob and is not known to be damaged.
-    pub(crate) fn sound_pack(&self, key: BlobKey) -> Option<Id> {
+    pub(crate) fn intact_pack(&self, key: BlobKey) -> Option<ContentId> {
         self.places(key).next().map(|(pack, _)| pack).filter(|pack| !self.damaged.contains(pack))
     }
 }
 
-fn read_header(repository: &Repository, id: Id, size: u64) -> io::Result<Vec<Blob>> {
-    let damaged = || bad("the pack's header is damaged");
+fn read_header(repository: &Repository, id: ContentId, size: u64) -> io::Result<Vec<Blob>> {
+    let damaged = || invalid_data("the pack's header is damaged");
     let path = pack_path(id);
     let end = size.checked_sub(TRAILER_BYTES).ok_or_else(damaged)?;
     let trailer = repository.target.get(&path, Some(end..size))?;
@@ -189,19 +190,25 @@ fn parse_header(mut header: &[u8]) -> Option<Vec<Blob>> {
     let mut blobs = Vec::new();
     let mut offset = 0_u32;
     while let Some([flags]) = take(&mut header) {
-        let kind = *[Kind::Data, Kind::Tree].get(usize::from(flags & !COMPRESSED))?;
+        let kind = *[BlobKind::Data, BlobKind::Tree].get(usize::from(flags & !COMPRESSED))?;
         let length = u32::from_le_bytes(take(&mut header)?);
         let uncompressed_length = match flags & COMPRESSED {
             0 => None,
             _ => Some(u32::from_le_bytes(take(&mut header)?)),
         };
-        blobs.push(Blob { id: Id(take(&mut header)?), kind, offset, length, uncompressed_length });
+        blobs.push(Blob {
+            id: ContentId(take(&mut header)?),
+            kind,
+            offset,
+            length,
+            uncompressed_length,
+        });
         offset = offset.checked_add(length)?;
     }
     Some(blobs)
 }
 
-pub(crate) fn pack_path(id: Id) -> String {
+pub(crate) fn pack_path(id: ContentId) -> String {
     format!("data/{:02x}/{id}", id.0[0])
 }
 

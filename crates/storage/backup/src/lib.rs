@@ -12,37 +12,37 @@ mod crypto;
 mod deadline;
 mod fetch;
 mod index;
-mod keep;
 mod lock;
-mod node;
 mod parallel;
 mod prune;
 mod repository;
 mod restore;
+mod retention;
 mod s3;
 mod save;
 mod snapshot;
 mod spool;
 mod target;
+mod tree_node;
 
 use std::io;
 
-pub use crate::choose::{Choice, choose};
-pub use crate::keep::decide_kept;
-pub use crate::node::check_directory;
+pub use crate::choose::{RestoreChoice, choose_snapshot};
 pub use crate::repository::Repository;
-pub use crate::s3::{Bucket, BucketAccess};
-pub use crate::save::{Saved, Source, save};
-pub use crate::snapshot::{Snapshot, Snapshots};
-pub use crate::target::{Listed, Target};
+pub use crate::retention::select_retained;
+pub use crate::s3::{S3Bucket, S3Credentials};
+pub use crate::save::{BackupSource, SavedBackup, save};
+pub use crate::snapshot::{BackupList, BackupSnapshot};
+pub use crate::target::{BackupTarget, ListedFile};
+pub use crate::tree_node::validate_directory;
 
 /// Called between the steps of long work, also from other threads. An error cancels the work.
-pub type Proceed<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
+pub type CancelCheck<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// A time that is further ahead than this comes from a clock that was wrong.
 pub const CLOCK_MARGIN_MS: u64 = 5 * 60 * 1_000;
 
-fn bad(problem: impl Into<String>) -> io::Error {
+fn invalid_data(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
 
@@ -53,7 +53,7 @@ fn is_outage(error: &io::Error) -> bool {
 
 /// Joins the first few names, for a message.
 #[must_use]
-pub fn some_of(names: &[String]) -> String {
+pub fn summarize_names(names: &[String]) -> String {
     const SHOWN: usize = 3;
     let shown = names[..names.len().min(SHOWN)].join(", ");
     match names.len().saturating_sub(SHOWN) {

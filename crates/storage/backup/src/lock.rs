@@ -1,6 +1,6 @@
 //! Restic's locks. A thread renews a lock for as long as it is held.
 //!
-//! The holder calls [`Lock::check`] before each step that relies on the lock, so that its work ends
+//! The holder calls [`RepositoryLock::check`] before each step that relies on the lock, so that its work ends
 //! before others may take the lock for stale.
 
 use std::io;
@@ -12,14 +12,14 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::Repository;
-use crate::crypto::{Id, random};
-use crate::target::Listed;
+use crate::crypto::{ContentId, random};
+use crate::target::ListedFile;
 
 /// Released when it is dropped.
-pub(crate) struct Lock {
+pub(crate) struct RepositoryLock {
     repository: Repository,
     /// The present lock file and when it was written; `None` once the lock is released.
-    held: Arc<Mutex<Option<(Id, Timestamp)>>>,
+    held: Arc<Mutex<Option<(ContentId, Timestamp)>>>,
     /// Dropping this ends the renewals.
     _renewing: SyncSender<()>,
 }
@@ -34,7 +34,7 @@ struct LockFile {
     pid: u32,
 }
 
-impl Lock {
+impl RepositoryLock {
     /// For adding and reading. Fails with `ResourceBusy` while somebody prunes.
     pub(crate) fn shared(repository: &Repository) -> io::Result<Self> {
         Self::take(repository, false)
@@ -52,13 +52,13 @@ impl Lock {
         let lock = Self { repository: repository.clone(), held, _renewing: renewing };
         // Twice, because a lock that is being renewed may escape one listing.
         for _ in 0..2 {
-            std::thread::sleep(SETTLE);
+            std::thread::sleep(SETTLE_TIME);
             check_others(repository, own, exclusive)?;
         }
         let repository = repository.clone();
         let held = Arc::clone(&lock.held);
         std::thread::Builder::new().spawn(move || {
-            while released.recv_timeout(LOOK_PERIOD) == Err(RecvTimeoutError::Timeout) {
+            while released.recv_timeout(POLL_PERIOD) == Err(RecvTimeoutError::Timeout) {
                 renew(&repository, &held, exclusive);
             }
         })?;
@@ -73,7 +73,7 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
+impl Drop for RepositoryLock {
     fn drop(&mut self) {
         let held = guard(&self.held).take();
         held.into_iter().for_each(|(id, _)| remove(&self.repository, id));
@@ -81,7 +81,7 @@ impl Drop for Lock {
 }
 
 /// Tries again while something is busy, for up to `limit` after the first failure.
-pub(crate) fn insist<T>(
+pub(crate) fn retry_while_busy<T>(
     limit: Duration,
     mut attempt: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -107,10 +107,10 @@ fn age(time: Timestamp) -> SignedDuration {
 }
 
 fn is_fresh(written: Timestamp) -> bool {
-    age(written) <= STALE - RENEWAL
+    age(written) <= STALE_AFTER - RENEWAL_PERIOD
 }
 
-fn write(repository: &Repository, exclusive: bool) -> io::Result<(Id, Timestamp)> {
+fn write(repository: &Repository, exclusive: bool) -> io::Result<(ContentId, Timestamp)> {
     let now = Timestamp::now();
     let file = LockFile {
         time: now.to_string(),
@@ -123,8 +123,8 @@ fn write(repository: &Repository, exclusive: bool) -> io::Result<(Id, Timestamp)
 }
 
 /// An expired lock is not renewed, because others may have ignored it in the meantime.
-fn renew(repository: &Repository, held: &Mutex<Option<(Id, Timestamp)>>, exclusive: bool) {
-    let is_due = guard(held).is_some_and(|(_, at)| age(at).abs() > RENEWAL && is_fresh(at));
+fn renew(repository: &Repository, held: &Mutex<Option<(ContentId, Timestamp)>>, exclusive: bool) {
+    let is_due = guard(held).is_some_and(|(_, at)| age(at).abs() > RENEWAL_PERIOD && is_fresh(at));
     let Some(next) = is_due.then(|| write(repository, exclusive).ok()).flatten() else { return };
     let obsolete = match guard(held).as_mut() {
         Some(present) if is_fresh(present.1) => std::mem::replace(present, next).0,
@@ -133,14 +133,14 @@ fn renew(repository: &Repository, held: &Mutex<Option<(Id, Timestamp)>>, exclusi
     remove(repository, obsolete);
 }
 
-fn check_others(repository: &Repository, own: Id, exclusive: bool) -> io::Result<()> {
+fn check_others(repository: &Repository, own: ContentId, exclusive: bool) -> io::Result<()> {
     let busy = |message: String| Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
-    let is_old = |file: &Listed| file.modified.is_some_and(|time| age(time) > STALE);
+    let is_old = |file: &ListedFile| file.modified.is_some_and(|time| age(time) > STALE_AFTER);
     let locks = repository.documents::<LockFile>(LOCKS)?;
     for (id, file, other) in locks.read.into_iter().filter(|(id, ..)| *id != own) {
         // A lock from a clock that was ahead would never become stale by its own time.
-        let time = other.time.parse().ok().filter(|time| age(*time) > -RENEWAL);
-        if time.map_or_else(|| is_old(&file), |time| age(time) > STALE) {
+        let time = other.time.parse().ok().filter(|time| age(*time) > -RENEWAL_PERIOD);
+        if time.map_or_else(|| is_old(&file), |time| age(time) > STALE_AFTER) {
             remove(repository, id);
         } else if other.exclusive || exclusive {
             return busy(format!("{} has locked the repository at {}", other.hostname, other.time));
@@ -158,17 +158,17 @@ fn check_others(repository: &Repository, own: Id, exclusive: bool) -> io::Result
 }
 
 /// A lock that cannot be removed becomes stale.
-fn remove(repository: &Repository, id: Id) {
+fn remove(repository: &Repository, id: ContentId) {
     let _ = repository.target.remove(&format!("{LOCKS}/{id}"));
 }
 
 const LOCKS: &str = "locks";
 
 /// This and the renewal period are the same as in restic.
-const STALE: SignedDuration = SignedDuration::from_mins(30);
-const RENEWAL: SignedDuration = SignedDuration::from_mins(5);
+const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
+const RENEWAL_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 
-const LOOK_PERIOD: Duration = Duration::from_secs(30);
+const POLL_PERIOD: Duration = Duration::from_secs(30);
 
 /// Long enough for a lock that was written at the same time to become visible.
-const SETTLE: Duration = Duration::from_millis(100);
+const SETTLE_TIME: Duration = Duration::from_millis(100);

@@ -9,17 +9,17 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use types::last_copy::{self, Deletion, Permit};
-use types::volume_policy::BackupKeep;
+use types::last_copy::{self, Deletion, DeletionPermit};
+use types::volume_policy::BackupRetention;
 
-use crate::blobs::Blobs;
+use crate::blobs::BlobWriter;
 use crate::check::find_damaged;
-use crate::crypto::Id;
+use crate::crypto::ContentId;
 use crate::fetch::{fetch, fetch_directories, require_all};
-use crate::index::{Blob, BlobKey, INDEX, Index, Kind, Pack, pack_path};
-use crate::keep::decide_expired;
-use crate::lock::{Lock, insist};
-use crate::{Proceed, Repository, Saved, Snapshot, bad, snapshot};
+use crate::index::{Blob, BlobKey, BlobKind, INDEX, Index, Pack, pack_path};
+use crate::lock::{RepositoryLock, retry_while_busy};
+use crate::retention::select_expired;
+use crate::{BackupSnapshot, CancelCheck, Repository, SavedBackup, invalid_data, snapshot};
 
 /// Long enough for volumes that were backed up together to take turns.
 const LOCK_LIMIT: Duration = Duration::from_secs(3);
@@ -30,30 +30,39 @@ const TREES_AT_ONCE: usize = 4_096;
 impl Repository {
     /// Removes the volume's backups that `keep` does not ask for, and returns their number. They
     /// stay if `newest` has not been read back in full.
-    pub fn expire(&self, volume: &str, keep: BackupKeep, newest: &Saved) -> io::Result<usize> {
+    pub fn expire(
+        &self,
+        volume: &str,
+        keep: BackupRetention,
+        newest: &SavedBackup,
+    ) -> io::Result<usize> {
         let deletion = Deletion::ExpiredBackups { is_newer_verified: newest.is_read_back };
         let Ok(permit) = last_copy::check(deletion) else { return Ok(0) };
-        let expired = decide_expired(self.snapshots(volume)?.all, keep, &newest.snapshot);
+        let expired = select_expired(self.snapshots(volume)?.all, keep, &newest.snapshot);
         self.forget(&expired, permit).map(|()| expired.len())
     }
 
     /// Removes snapshots. Their data stays until [`Self::prune`].
-    pub fn forget(&self, old: &[Snapshot], _permit: Permit) -> io::Result<()> {
-        old.iter().try_for_each(|one| self.target.remove(&snapshot::path(one.id)))
+    pub fn forget(&self, old: &[BackupSnapshot], _permit: DeletionPermit) -> io::Result<()> {
+        old.iter().try_for_each(|item| self.target.remove(&snapshot::path(item.id)))
     }
 
     /// Removes the data that no snapshot uses, and replaces damaged packs and index files.
     ///
     /// # Errors
     /// `ResourceBusy` while somebody else uses the repository.
-    pub fn prune(&self, proceed: Proceed<'_>) -> io::Result<()> {
-        let lock = insist(LOCK_LIMIT, || proceed().and_then(|()| Lock::exclusive(self)))?;
+    pub fn prune(&self, proceed: CancelCheck<'_>) -> io::Result<()> {
+        let lock = retry_while_busy(LOCK_LIMIT, || {
+            proceed().and_then(|()| RepositoryLock::exclusive(self))
+        })?;
         let step = || proceed().and_then(|()| lock.check());
         let roots = self.roots()?;
         // Retention always keeps a backup, so the listing is wrong, and all data would look unused.
         if roots.is_empty() {
             let target = self.target.name();
-            return Err(bad(format!("{target} lists no snapshots: check the share or the bucket")));
+            return Err(invalid_data(format!(
+                "{target} lists no snapshots: check the share or the bucket"
+            )));
         }
         let mut index = Index::load(self)?;
         index.recover(self)?;
@@ -66,7 +75,7 @@ impl Repository {
         index.damaged.extend(damaged);
 
         let (mut staying, moving) = plan(&index, &used);
-        let blobs = Mutex::new(Blobs::new(self, Index::default()));
+        let blobs = Mutex::new(BlobWriter::new(self, Index::default()));
         let unread = fetch(self, &index, moving, &|key, plain| {
             step()?;
             blobs.lock().unwrap_or_else(PoisonError::into_inner).add(key, &plain)
@@ -80,7 +89,7 @@ impl Repository {
         blobs.flush()?;
         let written = blobs.index.packs.into_keys().collect();
         if let Some(pack) = find_damaged(self, &written, &step)?.first() {
-            return Err(bad(format!(
+            return Err(invalid_data(format!(
                 "{} was damaged right after it was written",
                 pack_path(*pack)
             )));
@@ -88,8 +97,9 @@ impl Repository {
 
         // A blob without a place may be in one of the packs whose contents are unknown.
         let is_complete = used.iter().all(|key| index.places(*key).next().is_some());
-        let is_obsolete =
-            |id: &&Id| !staying.contains(id) && (is_complete || index.packs.contains_key(id));
+        let is_obsolete = |id: &&ContentId| {
+            !staying.contains(id) && (is_complete || index.packs.contains_key(id))
+        };
         let packs = index.sizes.keys().filter(is_obsolete).map(|id| pack_path(*id));
         let mut paths = index.files.iter().map(|id| format!("{INDEX}/{id}")).chain(packs);
         paths.try_for_each(|path| step().and_then(|()| self.target.remove(&path)))
@@ -98,23 +108,23 @@ impl Repository {
     fn used_blobs(
         &self,
         index: &Index,
-        mut waiting: Vec<Id>,
-        step: Proceed<'_>,
+        mut waiting: Vec<ContentId>,
+        step: CancelCheck<'_>,
     ) -> io::Result<BTreeSet<BlobKey>> {
         let mut used = BTreeSet::new();
         while !waiting.is_empty() {
             step()?;
             let batch = waiting.drain(waiting.len().saturating_sub(TREES_AT_ONCE)..);
-            let batch = batch.filter(|tree| used.insert((Kind::Tree, *tree))).collect();
+            let batch = batch.filter(|tree| used.insert((BlobKind::Tree, *tree))).collect();
             let (directories, unread) = fetch_directories(self, index, &batch)?;
             require_all(unread).map_err(|error| {
-                bad(format!(
+                invalid_data(format!(
                     "{error}: find the damaged snapshot with `restic check`, and forget it"
                 ))
             })?;
             for node in directories.into_values().flatten() {
                 waiting.extend(node.subtree);
-                used.extend(node.content.into_iter().flatten().map(|id| (Kind::Data, id)));
+                used.extend(node.content.into_iter().flatten().map(|id| (BlobKind::Data, id)));
             }
         }
         Ok(used)
@@ -122,8 +132,8 @@ impl Repository {
 }
 
 /// Returns the packs that stay as they are, and the blobs to move out of the others.
-fn plan(index: &Index, used: &BTreeSet<BlobKey>) -> (BTreeSet<Id>, Vec<BlobKey>) {
-    let mut needed = BTreeMap::<Id, Vec<Blob>>::new();
+fn plan(index: &Index, used: &BTreeSet<BlobKey>) -> (BTreeSet<ContentId>, Vec<BlobKey>) {
+    let mut needed = BTreeMap::<ContentId, Vec<Blob>>::new();
     for (pack, blob) in used.iter().filter_map(|key| index.places(*key).next()) {
         needed.entry(pack).or_default().push(blob);
     }

@@ -9,22 +9,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::crypto::{Id, Key, random};
-use crate::target::{FILE_BYTES_MAX, Listed};
-use crate::{Target, bad, is_outage, parallel};
+use crate::crypto::{ContentId, MasterKey, random};
+use crate::target::{FILE_BYTES_MAX, ListedFile};
+use crate::{BackupTarget, invalid_data, is_outage, parallel};
 
 #[derive(Clone)]
 pub struct Repository {
-    pub(crate) target: Arc<Target>,
-    pub(crate) key: Arc<Key>,
+    pub(crate) target: Arc<BackupTarget>,
+    pub(crate) key: Arc<MasterKey>,
     id: Option<String>,
     has_key_file: bool,
 }
 
 /// The files of one directory of a repository.
 pub(crate) struct Documents<T> {
-    pub(crate) read: Vec<(Id, Listed, T)>,
-    pub(crate) unreadable: Vec<(Id, Listed)>,
+    pub(crate) read: Vec<(ContentId, ListedFile, T)>,
+    pub(crate) unreadable: Vec<(ContentId, ListedFile)>,
     /// A file was removed between the listing and the reading.
     pub(crate) has_changed: bool,
 }
@@ -32,14 +32,15 @@ pub(crate) struct Documents<T> {
 impl Repository {
     /// # Errors
     /// `NotFound` where there is no repository.
-    pub fn open(target: Target, password: &str) -> io::Result<Self> {
+    pub fn open(target: BackupTarget, password: &str) -> io::Result<Self> {
         let config = target.get(CONFIG, None)?;
         let found = find_key(&target, password)?;
         let has_key_file = found.is_some();
         let key = found.or_else(|| {
             // The key of a repository that Shoal created follows from the password, so a damaged
             // key file does not lock us out.
-            Some(Key::derive(password, &target.name())).filter(|key| key.open(&config).is_ok())
+            Some(MasterKey::derive(password, &target.name()))
+                .filter(|key| key.open(&config).is_ok())
         });
         let key = key.ok_or_else(|| other_password(&target))?;
         let id = read_id(&target, &key, &config)?;
@@ -47,13 +48,15 @@ impl Repository {
     }
 
     /// Also replaces a damaged configuration, which gives the repository a new ID.
-    pub fn open_or_create(target: Target, password: &str) -> io::Result<Self> {
+    pub fn open_or_create(target: BackupTarget, password: &str) -> io::Result<Self> {
         // Listed first, because another node may be creating the repository just now.
         let has_data = !target.list("data")?.is_empty();
         let config = match target.get(CONFIG, None) {
             Ok(config) => Some(config),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Err(_) if has_data => return target.about("data", Err(bad("files of no repository"))),
+            Err(_) if has_data => {
+                return target.with_path("data", Err(invalid_data("files of no repository")));
+            }
             Err(_) => None,
         };
         let mut repository = match config {
@@ -62,7 +65,7 @@ impl Repository {
         };
         // Deriving a key takes long enough for another volume to write the configuration.
         if repository.id.is_none() && repository.read_id()?.is_none() {
-            let id = Id(random()?);
+            let id = ContentId(random()?);
             let config = json!({ "version": 2, "id": id, "chunker_polynomial": POLYNOMIAL });
             repository.target.put(CONFIG, repository.key.seal(config.to_string().as_bytes())?)?;
         }
@@ -70,7 +73,7 @@ impl Repository {
         Ok(repository)
     }
 
-    fn create_key(target: Target, password: &str) -> io::Result<Self> {
+    fn create_key(target: BackupTarget, password: &str) -> io::Result<Self> {
         let key = match find_key(&target, password)? {
             Some(key) => key,
             None if !key_files(&target)?.is_empty() => {
@@ -78,9 +81,9 @@ impl Repository {
                 find_key(&target, password)?.ok_or_else(|| other_password(&target))?
             }
             None => {
-                let key = Key::derive(password, &target.name());
-                let file = key.wrap(password)?;
-                target.put(&format!("{KEYS}/{}", Id::of(&file)), file)?;
+                let key = MasterKey::derive(password, &target.name());
+                let file = key.to_key_file(password)?;
+                target.put(&format!("{KEYS}/{}", ContentId::of(&file)), file)?;
                 key
             }
         };
@@ -92,8 +95,8 @@ impl Repository {
         if self.has_key_file {
             return Ok(());
         }
-        let file = self.key.wrap(password)?;
-        self.target.put(&format!("{KEYS}/{}", Id::of(&file)), file)
+        let file = self.key.to_key_file(password)?;
+        self.target.put(&format!("{KEYS}/{}", ContentId::of(&file)), file)
     }
 
     /// The ID that the repository had when it was opened; `None` if its configuration is damaged.
@@ -110,14 +113,18 @@ impl Repository {
         }
     }
 
-    pub(crate) fn put_document(&self, dir: &str, document: &impl Serialize) -> io::Result<Id> {
+    pub(crate) fn put_document(
+        &self,
+        dir: &str,
+        document: &impl Serialize,
+    ) -> io::Result<ContentId> {
         let packed = zstd::bulk::compress(&serde_json::to_vec(document)?, 0)?;
         let sealed = self.key.seal(&[&[COMPRESSED], &packed[..]].concat())?;
-        let id = Id::of(&sealed);
+        let id = ContentId::of(&sealed);
         self.target.put(&format!("{dir}/{id}"), sealed).map(|()| id)
     }
 
-    pub(crate) fn document<T: DeserializeOwned>(&self, dir: &str, id: Id) -> io::Result<T> {
+    pub(crate) fn document<T: DeserializeOwned>(&self, dir: &str, id: ContentId) -> io::Result<T> {
         let path = format!("{dir}/{id}");
         let sealed = self.target.get(&path, None)?;
         let document = self.key.open(&sealed).and_then(|plain| match &plain[..] {
@@ -127,7 +134,7 @@ impl Repository {
             }
             text => Ok(serde_json::from_slice(text)?),
         });
-        self.target.about(&path, document)
+        self.target.with_path(&path, document)
     }
 
     /// Reads what can be read. Fails only if the target as a whole does.
@@ -135,7 +142,7 @@ impl Repository {
         &self,
         dir: &str,
     ) -> io::Result<Documents<T>> {
-        let files = files(&self.target, dir)?;
+        let files = list_files(&self.target, dir)?;
         let results = parallel::map(&files, |(id, _)| match self.document::<T>(dir, *id) {
             Err(error) if is_outage(&error) => Err(error),
             result => Ok(result),
@@ -153,30 +160,34 @@ impl Repository {
 }
 
 /// Files with other names do not belong to the repository.
-pub(crate) fn files(target: &Target, dir: &str) -> io::Result<Vec<(Id, Listed)>> {
-    let with_id = |file: Listed| Some((file.name.clone().try_into().ok()?, file));
+pub(crate) fn list_files(
+    target: &BackupTarget,
+    dir: &str,
+) -> io::Result<Vec<(ContentId, ListedFile)>> {
+    let with_id = |file: ListedFile| Some((file.name.clone().try_into().ok()?, file));
     Ok(target.list(dir)?.into_iter().filter_map(with_id).collect())
 }
 
-fn read_id(target: &Target, key: &Key, sealed: &[u8]) -> io::Result<Option<String>> {
+fn read_id(target: &BackupTarget, key: &MasterKey, sealed: &[u8]) -> io::Result<Option<String>> {
     let Ok(plain) = key.open(sealed) else { return Ok(None) };
     let config: Value = serde_json::from_slice(&plain)?;
     if config["version"] != 2 {
-        return target.about(CONFIG, Err(bad(format!("version {}, not 2", config["version"]))));
+        return target
+            .with_path(CONFIG, Err(invalid_data(format!("version {}, not 2", config["version"]))));
     }
-    let id = config["id"].as_str().and_then(|id| Id::try_from(id.to_owned()).ok());
+    let id = config["id"].as_str().and_then(|id| ContentId::try_from(id.to_owned()).ok());
     Ok(id.map(String::from))
 }
 
-fn key_files(target: &Target) -> io::Result<Vec<Id>> {
-    let written = files(target, KEYS)?.into_iter().filter(|(_, file)| file.size > 0);
+fn key_files(target: &BackupTarget) -> io::Result<Vec<ContentId>> {
+    let written = list_files(target, KEYS)?.into_iter().filter(|(_, file)| file.size > 0);
     Ok(written.map(|(id, _)| id).take(KEYS_MAX).collect())
 }
 
-fn find_key(target: &Target, password: &str) -> io::Result<Option<Key>> {
+fn find_key(target: &BackupTarget, password: &str) -> io::Result<Option<MasterKey>> {
     for id in key_files(target)? {
         let file = target.get(&format!("{KEYS}/{id}"), None);
-        match file.and_then(|file| Key::unwrap(&file, password)) {
+        match file.and_then(|file| MasterKey::from_key_file(&file, password)) {
             Ok(key) => return Ok(Some(key)),
             Err(error) if is_outage(&error) => return Err(error),
             Err(_) => {}
@@ -185,8 +196,8 @@ fn find_key(target: &Target, password: &str) -> io::Result<Option<Key>> {
     Ok(None)
 }
 
-fn other_password(target: &Target) -> io::Error {
-    bad(format!(
+fn other_password(target: &BackupTarget) -> io::Error {
+    invalid_data(format!(
         "{} has another password: add that of `shoal volume backups --key` with `restic key add`",
         target.name()
     ))

@@ -9,34 +9,34 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replication::{Entry, Tree};
+use replication::{FileTree, TreeEntry};
 
-use crate::crypto::Id;
-use crate::fetch::{Unread, fetch, fetch_directories, require_all};
-use crate::index::{BlobKey, Index, Kind};
-use crate::lock::Lock;
-use crate::node::Node;
-use crate::{Proceed, Repository, Snapshot, bad};
+use crate::crypto::ContentId;
+use crate::fetch::{UnreadableBlobs, fetch, fetch_directories, require_all};
+use crate::index::{BlobKey, BlobKind, Index};
+use crate::lock::RepositoryLock;
+use crate::tree_node::TreeNode;
+use crate::{BackupSnapshot, CancelCheck, Repository, invalid_data};
 
 struct Restorer<'a> {
     repository: &'a Repository,
     index: Index,
-    proceed: Proceed<'a>,
+    proceed: CancelCheck<'a>,
 }
 
 /// The blobs of each regular file, by object.
-type Contents = BTreeMap<u64, Vec<Id>>;
+type Contents = BTreeMap<u64, Vec<ContentId>>;
 
 impl Repository {
     /// Makes the new directory `dest`, and syncs it. Every byte is checked against its hash.
     pub fn restore(
         &self,
-        snapshot: &Snapshot,
+        snapshot: &BackupSnapshot,
         dest: &Path,
-        proceed: Proceed<'_>,
+        proceed: CancelCheck<'_>,
     ) -> io::Result<()> {
         let objects = tempfile::tempdir_in(dest.parent().unwrap_or(dest))?;
-        let _lock = Lock::shared(self).ok();
+        let _lock = RepositoryLock::shared(self).ok();
         let mut restorer = Restorer { repository: self, index: Index::load(self)?, proceed };
         let (tree, contents) = restorer.read_tree(snapshot)?;
         restorer.write_files(&contents, objects.path())?;
@@ -52,7 +52,7 @@ impl Restorer<'_> {
     fn with_reloads(
         &mut self,
         mut wanted: Vec<BlobKey>,
-        mut attempt: impl FnMut(&Index, &[BlobKey]) -> io::Result<Unread>,
+        mut attempt: impl FnMut(&Index, &[BlobKey]) -> io::Result<UnreadableBlobs>,
     ) -> io::Result<()> {
         let mut is_reloaded = false;
         loop {
@@ -68,11 +68,14 @@ impl Restorer<'_> {
         }
     }
 
-    fn read_directories(&mut self, trees: BTreeSet<Id>) -> io::Result<BTreeMap<Id, Vec<Node>>> {
+    fn read_directories(
+        &mut self,
+        trees: BTreeSet<ContentId>,
+    ) -> io::Result<BTreeMap<ContentId, Vec<TreeNode>>> {
         let repository = self.repository;
         let mut all = BTreeMap::new();
         self.with_reloads(
-            trees.into_iter().map(|id| (Kind::Tree, id)).collect(),
+            trees.into_iter().map(|id| (BlobKind::Tree, id)).collect(),
             |index, keys| {
                 let trees = keys.iter().map(|(_, id)| *id).collect();
                 let (found, unread) = fetch_directories(repository, index, &trees)?;
@@ -84,8 +87,8 @@ impl Restorer<'_> {
     }
 
     /// Reads the directories level by level, so that each level takes one request per pack.
-    fn read_tree(&mut self, snapshot: &Snapshot) -> io::Result<(Tree, Contents)> {
-        let mut tree = Tree::default();
+    fn read_tree(&mut self, snapshot: &BackupSnapshot) -> io::Result<(FileTree, Contents)> {
+        let mut tree = FileTree::default();
         let mut contents = Contents::new();
         let mut level = vec![(0, snapshot.tree)];
         while !level.is_empty() {
@@ -93,10 +96,10 @@ impl Restorer<'_> {
             for (parent, id) in std::mem::take(&mut level) {
                 let nodes = &directories[&id];
                 if tree.entries.is_empty() && nodes.len() != 1 || tree.entries.len() > ENTRIES_MAX {
-                    return Err(bad(format!("snapshot {snapshot} is not of one volume")));
+                    return Err(invalid_data(format!("snapshot {snapshot} is not of one volume")));
                 }
                 for node in nodes {
-                    let entry = Entry { parent, ..node.entry()? };
+                    let entry = TreeEntry { parent, ..node.to_entry()? };
                     if entry.is_file() {
                         let content = || node.content.clone().unwrap_or_default();
                         contents.entry(entry.object).or_insert_with(content);
@@ -110,12 +113,12 @@ impl Restorer<'_> {
     }
 
     /// The length of each blob that the files need.
-    fn read_lengths(&mut self, contents: &Contents) -> io::Result<BTreeMap<Id, u64>> {
+    fn read_lengths(&mut self, contents: &Contents) -> io::Result<BTreeMap<ContentId, u64>> {
         let blobs: BTreeSet<BlobKey> =
-            contents.values().flatten().map(|id| (Kind::Data, *id)).collect();
+            contents.values().flatten().map(|id| (BlobKind::Data, *id)).collect();
         let mut lengths = BTreeMap::new();
         self.with_reloads(blobs.into_iter().collect(), |index, keys| {
-            let mut unread = Unread::new();
+            let mut unread = UnreadableBlobs::new();
             for key in keys {
                 if let Some((_, blob)) = index.places(*key).next() {
                     lengths.insert(key.1, blob.plain_length());
@@ -130,7 +133,7 @@ impl Restorer<'_> {
 
     fn write_files(&mut self, contents: &Contents, objects: &Path) -> io::Result<()> {
         let lengths = self.read_lengths(contents)?;
-        let mut places = BTreeMap::<Id, Vec<(u64, u64)>>::new();
+        let mut places = BTreeMap::<ContentId, Vec<(u64, u64)>>::new();
         for (object, content) in contents {
             (self.proceed)()?;
             let mut size = 0;
@@ -155,7 +158,7 @@ impl Restorer<'_> {
                 file.write_all_at(&bytes, *offset)
             })
         };
-        self.with_reloads(places.keys().map(|id| (Kind::Data, *id)).collect(), |index, keys| {
+        self.with_reloads(places.keys().map(|id| (BlobKind::Data, *id)).collect(), |index, keys| {
             fetch(repository, index, keys.iter().copied(), &write)
         })
     }

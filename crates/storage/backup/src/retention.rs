@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 
 use base::Timestamp;
-use types::volume_policy::BackupKeep;
+use types::volume_policy::BackupRetention;
 
-use crate::Snapshot;
+use crate::BackupSnapshot;
 
 /// Returns the indexes of the backups to keep, given their times in milliseconds with the oldest
 /// first. Only hours, days and other periods that have a backup count towards the policy.
 #[must_use]
-pub fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
+pub fn select_retained(times: &[u64], keep: BackupRetention) -> BTreeSet<usize> {
     let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));
     let mut kept: BTreeSet<usize> = (0..times.len()).filter(|at| times[*at] >= recent).collect();
     let periods = |time: u64| {
@@ -31,16 +31,16 @@ pub fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
 }
 
 /// The backups to remove, given all of a volume with the oldest first, and the one just made.
-pub(crate) fn decide_expired(
-    mut all: Vec<Snapshot>,
-    keep: BackupKeep,
-    newest: &Snapshot,
-) -> Vec<Snapshot> {
+pub(crate) fn select_expired(
+    mut all: Vec<BackupSnapshot>,
+    keep: BackupRetention,
+    newest: &BackupSnapshot,
+) -> Vec<BackupSnapshot> {
     // Later times come from a clock that was wrong. Those backups stay, and push out no others.
-    all.retain(|one| one.time_ms <= newest.time_ms);
+    all.retain(|item| item.time_ms <= newest.time_ms);
     let kept_of = |positions: Vec<usize>| {
         let times: Vec<u64> = positions.iter().map(|at| all[*at].time_ms).collect();
-        decide_kept(&times, keep).into_iter().map(move |at| positions[at])
+        select_retained(&times, keep).into_iter().map(move |at| positions[at])
     };
     let (doubtful, sound): (Vec<usize>, Vec<usize>) =
         (0..all.len()).partition(|at| all[*at].is_after_empty_start);
@@ -51,7 +51,7 @@ pub(crate) fn decide_expired(
     // after it stays too, because it is the evidence of the empty start.
     let firsts = doubtful.into_iter().filter(|at| *at > 0 && !all[at - 1].is_after_empty_start);
     kept.extend(firsts.flat_map(|at| [at - 1, at]));
-    (0..).zip(all).filter(|(at, _)| !kept.contains(at)).map(|(_, one)| one).collect()
+    (0..).zip(all).filter(|(at, _)| !kept.contains(at)).map(|(_, item)| item).collect()
 }
 
 const HOUR: u64 = 3_600_000;
@@ -62,24 +62,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_of_each_period_stays_and_all_of_the_last_day() {
+    fn the_last_backup_of_each_period_and_all_of_the_last_day_are_kept() {
         // Twice a day, up to Wednesday, 11 March 1970.
         let times: Vec<u64> = (0..140).map(|at| at * 12 * HOUR).collect();
-        let keep = BackupKeep { days: 3, weeks: 3, months: 12, ..BackupKeep::default() };
+        let keep = BackupRetention { days: 3, weeks: 3, months: 12, ..BackupRetention::default() };
         let shown = |at: usize| Timestamp(times[at]).to_string()[5..13].to_owned();
-        let kept: Vec<String> = decide_kept(&times, keep).into_iter().map(shown).collect();
+        let kept: Vec<String> = select_retained(&times, keep).into_iter().map(shown).collect();
         let expected = "01-31T12 02-28T12 03-01T12 03-08T12 03-09T12 03-10T12 03-11T00 03-11T12";
         assert_eq!(kept.join(" "), expected);
     }
 
     #[test]
     fn the_last_backup_before_an_empty_start_never_expires() {
-        let keep = BackupKeep { days: 1, ..BackupKeep::default() };
+        let keep = BackupRetention { days: 1, ..BackupRetention::default() };
         let expired_days = |days: &[(u64, bool)], newest: usize| {
-            let all: Vec<Snapshot> =
-                days.iter().map(|(day, empty)| Snapshot::example(day * DAY, *empty, &[])).collect();
-            let expired = decide_expired(all.clone(), keep, &all[newest]);
-            expired.iter().map(|one| one.time_ms / DAY).collect::<Vec<_>>()
+            let all: Vec<BackupSnapshot> = days
+                .iter()
+                .map(|(day, empty)| BackupSnapshot::example(day * DAY, *empty, &[]))
+                .collect();
+            let expired = select_expired(all.clone(), keep, &all[newest]);
+            expired.iter().map(|item| item.time_ms / DAY).collect::<Vec<_>>()
         };
         let days = [(1, false), (3, false), (5, true), (7, true), (9, false), (11, false)];
         assert_eq!(expired_days(&days, 3), [1]);

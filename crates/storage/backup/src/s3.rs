@@ -16,19 +16,19 @@ use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
 
-use crate::bad;
-use crate::target::{FILE_BYTES_MAX, Listed};
+use crate::invalid_data;
+use crate::target::{FILE_BYTES_MAX, ListedFile};
 
 /// The endpoint of a server, and the credentials for it.
 #[derive(Debug)]
-pub struct BucketAccess {
+pub struct S3Credentials {
     pub endpoint: Url,
     region: String,
     key: Credentials,
 }
 
 #[derive(Debug)]
-pub struct Bucket {
+pub struct S3Bucket {
     bucket: rusty_s3::Bucket,
     /// Either empty or ending in a slash.
     prefix: String,
@@ -37,29 +37,35 @@ pub struct Bucket {
     runtime: Handle,
 }
 
-impl BucketAccess {
+impl S3Credentials {
     /// Parses `NAME=value` lines, with the variable names that AWS's own tools use.
     pub fn parse(secret: &str) -> io::Result<Self> {
-        let wrong = |words: String| bad(format!("shoal.backup-secret: {words}"));
+        let wrong = |words: String| invalid_data(format!("shoal.backup-secret: {words}"));
         let mut values = BTreeMap::new();
         let lines = (1..).zip(secret.lines().map(str::trim));
         for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
             let pair = line.trim_start_matches("export ").split_once('=');
-            let (name, value) =
-                pair.filter(|(name, _)| NAMES.contains(&name.trim())).ok_or_else(|| {
+            let (name, value) = pair
+                .filter(|(name, _)| VARIABLE_NAMES.contains(&name.trim()))
+                .ok_or_else(|| {
                     wrong(format!(
                         "line {number}: write NAME=value with one of {}",
-                        NAMES.join(", ")
+                        VARIABLE_NAMES.join(", ")
                     ))
                 })?;
             values.insert(name.trim(), value.trim().trim_matches(['"', '\'']));
         }
         let [id, key, token, region, default_region, endpoint] =
-            NAMES.map(|name| values.remove(name));
+            VARIABLE_NAMES.map(|name| values.remove(name));
         let key = match (id.zip(key), token) {
             (Some((id, key)), None) => Credentials::new(id, key),
             (Some((id, key)), Some(token)) => Credentials::new_with_token(id, key, token),
-            (None, _) => return Err(wrong(format!("it needs {} and {}", NAMES[0], NAMES[1]))),
+            (None, _) => {
+                return Err(wrong(format!(
+                    "it needs {} and {}",
+                    VARIABLE_NAMES[0], VARIABLE_NAMES[1]
+                )));
+            }
         };
         let region = region.or(default_region);
         let amazon = region.map(|region| format!("https://s3.{region}.amazonaws.com"));
@@ -74,11 +80,11 @@ impl BucketAccess {
     }
 }
 
-impl Bucket {
+impl S3Bucket {
     /// `place` is `BUCKET[/PREFIX]`. Requests run on `runtime`, while their caller blocks.
     pub fn new(
         place: &str,
-        access: BucketAccess,
+        access: S3Credentials,
         client: Client,
         runtime: Handle,
     ) -> io::Result<Self> {
@@ -86,7 +92,9 @@ impl Bucket {
         let name = parts.next().unwrap_or_default().to_owned();
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if !name.chars().all(is_plain) || place.split('/').any(|part| matches!(part, "." | "..")) {
-            return Err(bad(format!("shoal.backup: `s3://{place}`: write s3://BUCKET/PREFIX")));
+            return Err(invalid_data(format!(
+                "shoal.backup: `s3://{place}`: write s3://BUCKET/PREFIX"
+            )));
         }
         let bucket = rusty_s3::Bucket::new(access.endpoint, UrlStyle::Path, name, access.region);
         let prefix = parts.flat_map(|part| [part, "/"]).collect();
@@ -110,37 +118,40 @@ impl Bucket {
         let object = self.object(path);
         let mut action = self.bucket.put_object(Some(&self.key), &object);
         action.headers_mut().insert(CHECKSUM, &*checksum);
-        let url = action.sign(SIGNED_FOR);
+        let url = action.sign(SIGNATURE_LIFETIME);
         let bytes = bytes::Bytes::from(bytes);
         let request =
             || self.client.put(url.clone()).header(CHECKSUM, &checksum).body(bytes.clone());
-        self.ask(request).map(drop)
+        self.send_with_retries(request).map(drop)
     }
 
     pub(crate) fn get(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Vec<u8>> {
-        let url = self.bucket.get_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
+        let url =
+            self.bucket.get_object(Some(&self.key), &self.object(path)).sign(SIGNATURE_LIFETIME);
         let range = part.map(|part| format!("bytes={}-{}", part.start, part.end.saturating_sub(1)));
-        self.ask(|| match &range {
+        self.send_with_retries(|| match &range {
             Some(range) => self.client.get(url.clone()).header("range", range),
             None => self.client.get(url.clone()),
         })
     }
 
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
-        let url = self.bucket.delete_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
-        self.ask(|| self.client.delete(url.clone())).map(drop)
+        let url =
+            self.bucket.delete_object(Some(&self.key), &self.object(path)).sign(SIGNATURE_LIFETIME);
+        self.send_with_retries(|| self.client.delete(url.clone())).map(drop)
     }
 
     /// The objects whose paths begin with `start`.
-    pub(crate) fn list(&self, start: &str) -> io::Result<Vec<Listed>> {
+    pub(crate) fn list(&self, start: &str) -> io::Result<Vec<ListedFile>> {
         let mut action = self.bucket.list_objects_v2(Some(&self.key));
         let mut files = Vec::new();
         action.with_prefix(self.object(start));
         for _ in 0..PAGES_MAX {
-            let page = self.ask(|| self.client.get(action.sign(SIGNED_FOR)))?;
+            let page =
+                self.send_with_retries(|| self.client.get(action.sign(SIGNATURE_LIFETIME)))?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
-            let page = page.map_err(|error| bad(format!("the server's list: {error}")))?;
-            files.extend(page.contents.iter().map(|object| Listed {
+            let page = page.map_err(|error| invalid_data(format!("the server's list: {error}")))?;
+            files.extend(page.contents.iter().map(|object| ListedFile {
                 name: object.key.rsplit('/').next().unwrap_or_default().to_owned(),
                 size: object.size.unwrap_or(0),
                 modified: object.last_modified.as_ref().and_then(|time| time.parse().ok()),
@@ -150,25 +161,27 @@ impl Bucket {
                 None => return Ok(files),
             }
         }
-        Err(bad("the server's list has no end"))
+        Err(invalid_data("the server's list has no end"))
     }
 
     fn object(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
 
-    fn ask(&self, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
-        let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
+    fn send_with_retries(&self, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
+        let mut pauses = RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
         loop {
             // As a task, which a runtime that shuts down ends.
             let error = match self.runtime.block_on(self.runtime.spawn(send(request())))? {
                 Ok((200..300, body)) => return Ok(body),
-                Ok((status @ (408 | 429 | 500..), body)) => refusal(status, &body).to_string(),
+                Ok((status @ (408 | 429 | 500..), body)) => {
+                    response_error(status, &body).to_string()
+                }
                 // The upload was damaged on its way.
                 Ok((400, body)) if error_code(&body) == "BadDigest" => {
-                    refusal(400, &body).to_string()
+                    response_error(400, &body).to_string()
                 }
-                Ok((status, body)) => return Err(refusal(status, &body)),
+                Ok((status, body)) => return Err(response_error(status, &body)),
                 Err(error) => base::chain(&error.without_url()).to_string(),
             };
             let outage = || io::Error::new(io::ErrorKind::HostUnreachable, error);
@@ -178,11 +191,12 @@ impl Bucket {
 }
 
 async fn send(request: RequestBuilder) -> reqwest::Result<(u16, Vec<u8>)> {
-    let (mut answer, mut body) = (request.timeout(REQUEST_LIMIT).send().await?, Vec::new());
-    while let Some(chunk) = answer.chunk().await?.filter(|_| (body.len() as u64) < FILE_BYTES_MAX) {
+    let (mut response, mut body) = (request.timeout(REQUEST_TIMEOUT).send().await?, Vec::new());
+    while let Some(chunk) = response.chunk().await?.filter(|_| (body.len() as u64) < FILE_BYTES_MAX)
+    {
         body.extend_from_slice(&chunk);
     }
-    Ok((answer.status().as_u16(), body))
+    Ok((response.status().as_u16(), body))
 }
 
 fn error_code(body: &[u8]) -> String {
@@ -192,7 +206,7 @@ fn error_code(body: &[u8]) -> String {
 }
 
 /// Includes only the error code, because the rest of the body may repeat the signed request.
-fn refusal(status: u16, body: &[u8]) -> io::Error {
+fn response_error(status: u16, body: &[u8]) -> io::Error {
     let code = error_code(body);
     let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
     io::Error::new(kind, format!("the server answers {status} {code}"))
@@ -200,7 +214,7 @@ fn refusal(status: u16, body: &[u8]) -> io::Error {
 
 const CHECKSUM: &str = "content-md5";
 
-const NAMES: [&str; 6] = [
+const VARIABLE_NAMES: [&str; 6] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -210,11 +224,11 @@ const NAMES: [&str; 6] = [
 ];
 
 /// Enough to transfer a pack at 1 Mbit/s.
-const REQUEST_LIMIT: Duration = Duration::from_secs(180);
-const PAUSES_MS: [u64; 4] = [250, 1_000, 3_000, 8_000];
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+const RETRY_DELAYS_MS: [u64; 4] = [250, 1_000, 3_000, 8_000];
 
 /// Longer than all attempts together.
-const SIGNED_FOR: Duration = Duration::from_secs(1_800);
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(1_800);
 
 /// A page has 1,000 names, so this allows 160 TB of packs.
 const PAGES_MAX: u32 = 10_000;
@@ -224,9 +238,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_secret_is_named_and_not_shown() {
+    fn an_invalid_secret_is_reported_without_its_contents() {
         let key = "# key\nexport AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY = 'hush='\n";
-        let access = BucketAccess::parse(&format!("{key}AWS_REGION=eu-west-1")).unwrap();
+        let access = S3Credentials::parse(&format!("{key}AWS_REGION=eu-west-1")).unwrap();
         assert_eq!(access.endpoint.host_str(), Some("s3.eu-west-1.amazonaws.com"));
         assert_eq!(access.key.secret(), "hush=");
         for (text, words) in [
@@ -235,7 +249,7 @@ mod tests {
             (key.to_owned(), "needs AWS_ENDPOINT_URL"),
             (format!("{key}AWS_ENDPOINT_URL=http://a:hush@localhost"), "write https://"),
         ] {
-            let error = BucketAccess::parse(&text).unwrap_err().to_string();
+            let error = S3Credentials::parse(&text).unwrap_err().to_string();
             assert!(error.contains(words) && !error.contains("hush"), "{error}");
         }
     }

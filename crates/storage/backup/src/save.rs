@@ -11,18 +11,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replication::{PIECE_BYTES, Scanner, Tree, Writers};
+use replication::{DirectoryWriters, FileTree, PIECE_BYTES, Scanner};
 
-use crate::blobs::Blobs;
-use crate::crypto::Id;
-use crate::index::{BlobKey, INDEX, Index, Kind, pack_path};
-use crate::lock::{Lock, insist};
-use crate::node::{Node, write_directory};
+use crate::blobs::BlobWriter;
+use crate::crypto::ContentId;
+use crate::index::{BlobKey, BlobKind, INDEX, Index, pack_path};
+use crate::lock::{RepositoryLock, retry_while_busy};
 use crate::spool::{Spool, Spooled};
-use crate::{Proceed, Repository, Snapshot, bad, check};
+use crate::tree_node::{TreeNode, encode_directory};
+use crate::{BackupSnapshot, CancelCheck, Repository, check, invalid_data};
 
 /// One directory to back up.
-pub struct Source<'a> {
+pub struct BackupSource<'a> {
     pub repository: &'a Repository,
     /// The snapshot has the path `/VOLUME`.
     pub volume: &'a str,
@@ -36,8 +36,8 @@ pub struct Source<'a> {
 }
 
 #[derive(Debug)]
-pub struct Saved {
-    pub snapshot: Snapshot,
+pub struct SavedBackup {
+    pub snapshot: BackupSnapshot,
     /// Every pack of the backup was read back from the target.
     pub is_read_back: bool,
     /// Paths of damaged or missing files. This backup does not depend on them, but older ones may.
@@ -45,22 +45,22 @@ pub struct Saved {
 }
 
 struct Saver<'a> {
-    source: &'a Source<'a>,
-    lock: Lock,
-    blobs: Blobs<'a>,
+    source: &'a BackupSource<'a>,
+    lock: RepositoryLock,
+    blobs: BlobWriter<'a>,
     /// By object and number.
     chunks: BTreeMap<(u64, u64), Chunk>,
     spool: Spool<'a>,
     /// The blobs of the snapshot.
     used: BTreeSet<BlobKey>,
     /// Packs that were read back and found intact.
-    intact: BTreeSet<Id>,
+    intact: BTreeSet<ContentId>,
 }
 
 #[derive(Default)]
 struct Chunk {
     /// A blob, and its length.
-    base: Option<(Id, usize)>,
+    base: Option<(ContentId, usize)>,
     /// Blocks that have changed since, each run with its offset in the chunk, the oldest first.
     patches: Vec<(usize, Spooled)>,
 }
@@ -71,11 +71,11 @@ struct Chunk {
 /// # Errors
 /// The directories could not be captured. A target that fails affects only its own result.
 pub fn save(
-    sources: &[Source<'_>],
+    sources: &[BackupSource<'_>],
     scratch: &Path,
-    writers: &mut dyn Writers,
-    proceed: Proceed<'_>,
-) -> io::Result<Vec<io::Result<Saved>>> {
+    writers: &mut dyn DirectoryWriters,
+    proceed: CancelCheck<'_>,
+) -> io::Result<Vec<io::Result<SavedBackup>>> {
     let mut savers: Vec<io::Result<Saver<'_>>> =
         sources.iter().map(|source| Saver::new(source, scratch, proceed)).collect();
     let mut drafts = Vec::new();
@@ -111,14 +111,14 @@ fn advance<'a, T>(
 
 /// Hands the contents of all directories to their savers, and returns their common moment.
 fn capture(
-    sources: &[Source<'_>],
+    sources: &[BackupSource<'_>],
     savers: &mut [io::Result<Saver<'_>>],
-    writers: &mut dyn Writers,
+    writers: &mut dyn DirectoryWriters,
 ) -> io::Result<(Vec<Scanner>, u64)> {
     let mut scanners: Vec<Scanner> =
         sources.iter().map(|source| Scanner::new(source.directory.clone())).collect();
     let mut sink = |member: usize, object: u64, offset: u64, bytes: &[u8]| {
-        advance(&mut savers[member], |saver| saver.take(object, offset, bytes));
+        advance(&mut savers[member], |saver| saver.add_blocks(object, offset, bytes));
         match &savers[member] {
             Err(error) if savers.iter().all(Result::is_err) => {
                 Err(io::Error::other(error.to_string()))
@@ -126,21 +126,27 @@ fn capture(
             _ => Ok(()),
         }
     };
-    let rounds = insist(ROUND_LIMIT, || {
+    let stats = retry_while_busy(CAPTURE_TIMEOUT, || {
         let mut scanners: Vec<&mut Scanner> = scanners.iter_mut().collect();
-        Ok(replication::round_together(&mut scanners, writers, &mut sink)?)
+        Ok(replication::capture_together(&mut scanners, writers, &mut sink)?)
     })?;
-    Ok((scanners, rounds.first().map_or(0, |round| round.moment.0)))
+    Ok((scanners, stats.first().map_or(0, |round| round.moment.0)))
 }
 
 impl<'a> Saver<'a> {
-    fn new(source: &'a Source<'a>, scratch: &'a Path, proceed: Proceed<'_>) -> io::Result<Self> {
+    fn new(
+        source: &'a BackupSource<'a>,
+        scratch: &'a Path,
+        proceed: CancelCheck<'_>,
+    ) -> io::Result<Self> {
         let repository = source.repository;
-        let lock = insist(LOCK_LIMIT, || proceed().and_then(|()| Lock::shared(repository)))?;
+        let lock = retry_while_busy(LOCK_TIMEOUT, || {
+            proceed().and_then(|()| RepositoryLock::shared(repository))
+        })?;
         Ok(Self {
             source,
             lock,
-            blobs: Blobs::new(repository, Index::load(repository)?),
+            blobs: BlobWriter::new(repository, Index::load(repository)?),
             chunks: BTreeMap::new(),
             spool: Spool::new(scratch),
             used: BTreeSet::new(),
@@ -151,10 +157,10 @@ impl<'a> Saver<'a> {
     /// Uploads the rest of the captured data and checks it. Returns `None` if it found damage.
     fn draft(
         &mut self,
-        tree: &Tree,
+        tree: &FileTree,
         time_ms: u64,
-        proceed: Proceed<'_>,
-    ) -> io::Result<Option<Snapshot>> {
+        proceed: CancelCheck<'_>,
+    ) -> io::Result<Option<BackupSnapshot>> {
         self.used.clear();
         let known_damage = self.blobs.index.damaged.len();
         let root = self.put_files(tree, proceed);
@@ -175,7 +181,7 @@ impl<'a> Saver<'a> {
         let damaged = check::find_damaged(self.source.repository, &picked, proceed)?;
         self.intact.extend(picked.into_iter().filter(|pack| !damaged.contains(pack)));
         self.blobs.index.damaged.extend(&damaged);
-        Ok(damaged.is_empty().then(|| Snapshot {
+        Ok(damaged.is_empty().then(|| BackupSnapshot {
             id: root,
             time_ms,
             size_bytes: tree.sizes().values().sum(),
@@ -188,77 +194,78 @@ impl<'a> Saver<'a> {
     }
 
     /// The packs that the snapshot depends on.
-    fn packs(&self) -> BTreeSet<Id> {
+    fn packs(&self) -> BTreeSet<ContentId> {
         let first_place = |key: &BlobKey| self.blobs.index.places(*key).next();
         self.used.iter().filter_map(first_place).map(|(pack, _)| pack).collect()
     }
 
-    fn commit(self, draft: Option<Snapshot>) -> io::Result<Saved> {
+    fn commit(self, draft: Option<BackupSnapshot>) -> io::Result<SavedBackup> {
         let index = &self.blobs.index;
         let packs = index.damaged.iter().chain(&index.missing).map(|id| pack_path(*id));
         let damaged: Vec<String> =
             packs.chain(index.unreadable.iter().map(|id| format!("{INDEX}/{id}"))).collect();
         let Some(draft) = draft else {
             let target = self.source.repository.target.name();
-            let names = crate::some_of(&damaged);
-            return Err(bad(format!("{target} keeps returning damaged data: {names}")));
+            let names = crate::summarize_names(&damaged);
+            return Err(invalid_data(format!("{target} keeps returning damaged data: {names}")));
         };
         self.lock.check()?;
         let snapshot = self.source.repository.add_snapshot(self.source.volume, draft)?;
-        Ok(Saved { snapshot, is_read_back: self.packs().is_subset(&self.intact), damaged })
+        Ok(SavedBackup { snapshot, is_read_back: self.packs().is_subset(&self.intact), damaged })
     }
 
-    fn put_files(&mut self, tree: &Tree, proceed: Proceed<'_>) -> io::Result<Id> {
+    fn put_files(&mut self, tree: &FileTree, proceed: CancelCheck<'_>) -> io::Result<ContentId> {
         let mut contents = BTreeMap::new();
         for (object, size) in tree.sizes() {
-            let chunk = |number| proceed().and_then(|()| self.finish(object, number, size));
+            let chunk = |number| proceed().and_then(|()| self.finish_chunk(object, number, size));
             let chunks = (0..size.div_ceil(PIECE_BYTES)).map(chunk);
-            contents.insert(object, chunks.collect::<io::Result<Vec<Id>>>()?);
+            contents.insert(object, chunks.collect::<io::Result<Vec<ContentId>>>()?);
         }
-        self.used.extend(contents.values().flatten().map(|id| (Kind::Data, *id)));
+        self.used.extend(contents.values().flatten().map(|id| (BlobKind::Data, *id)));
         self.put_tree(self.source.volume, tree, &contents)
     }
 
-    fn take(&mut self, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn add_blocks(&mut self, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.lock.check()?;
         let chunk = self.chunks.entry((object, offset / PIECE_BYTES)).or_default();
         let start = (offset % PIECE_BYTES) as usize;
         if start == 0 && chunk.base.is_none() && chunk.patches.is_empty() {
-            chunk.base = Some((self.blobs.put(Kind::Data, bytes)?, bytes.len()));
+            chunk.base = Some((self.blobs.put(BlobKind::Data, bytes)?, bytes.len()));
             return Ok(());
         }
         chunk.patches.push((start, self.spool.add(bytes)?));
         Ok(())
     }
 
-    fn finish(&mut self, object: u64, number: u64, size: u64) -> io::Result<Id> {
+    fn finish_chunk(&mut self, object: u64, number: u64, size: u64) -> io::Result<ContentId> {
         self.lock.check()?;
         let length = (size - number * PIECE_BYTES).min(PIECE_BYTES) as usize;
         let Chunk { base, patches } = self.chunks.remove(&(object, number)).unwrap_or_default();
         let mut bytes = match base {
             Some((id, own)) if own == length && patches.is_empty() => return Ok(id),
-            Some((id, _)) => self.blobs.get((Kind::Data, id))?,
+            Some((id, _)) => self.blobs.get((BlobKind::Data, id))?,
             None => Vec::new(),
         };
         bytes.resize(PIECE_BYTES as usize, 0);
         for (start, spooled) in patches {
             self.spool.read(&spooled, &mut bytes[start..])?;
         }
-        self.blobs.put(Kind::Data, &bytes[..length])
+        self.blobs.put(BlobKind::Data, &bytes[..length])
     }
 
     /// Goes from the last entry to the first, so that each directory is written after its contents.
     fn put_tree(
         &mut self,
         volume: &str,
-        tree: &Tree,
-        contents: &BTreeMap<u64, Vec<Id>>,
-    ) -> io::Result<Id> {
+        tree: &FileTree,
+        contents: &BTreeMap<u64, Vec<ContentId>>,
+    ) -> io::Result<ContentId> {
         let mut links = BTreeMap::<u64, u64>::new();
         tree.entries.iter().for_each(|entry| *links.entry(entry.object).or_default() += 1);
-        let mut inside = BTreeMap::<Option<usize>, Vec<Node>>::new();
+        let mut inside = BTreeMap::<Option<usize>, Vec<TreeNode>>::new();
         for (at, entry) in tree.entries.iter().enumerate().rev() {
-            let mut node = Node::of(entry, if at == 0 { volume.as_bytes() } else { &entry.name });
+            let mut node =
+                TreeNode::from_entry(entry, if at == 0 { volume.as_bytes() } else { &entry.name });
             (node.links, node.content) =
                 (links[&entry.object], contents.get(&entry.object).cloned());
             if entry.is_dir() {
@@ -269,11 +276,11 @@ impl<'a> Saver<'a> {
         self.put_directory(inside.remove(&None))
     }
 
-    fn put_directory(&mut self, backwards: Option<Vec<Node>>) -> io::Result<Id> {
+    fn put_directory(&mut self, backwards: Option<Vec<TreeNode>>) -> io::Result<ContentId> {
         self.lock.check()?;
         let nodes = backwards.into_iter().flatten().rev().collect();
-        let id = self.blobs.put(Kind::Tree, &write_directory(nodes)?)?;
-        self.used.insert((Kind::Tree, id));
+        let id = self.blobs.put(BlobKind::Tree, &encode_directory(nodes)?)?;
+        self.used.insert((BlobKind::Tree, id));
         Ok(id)
     }
 }
@@ -282,7 +289,7 @@ impl<'a> Saver<'a> {
 const ATTEMPTS_MAX: usize = 3;
 
 /// Long enough for a prune to finish, or for the lock of a killed one to become stale.
-const LOCK_LIMIT: Duration = Duration::from_secs(31 * 60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(31 * 60);
 
 /// Allows for containers that are starting or stopping, and for a burst of writes.
-const ROUND_LIMIT: Duration = Duration::from_secs(30);
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(30);

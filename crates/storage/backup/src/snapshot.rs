@@ -6,15 +6,15 @@ use base::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::crypto::Id;
-use crate::{Repository, bad, some_of};
+use crate::crypto::ContentId;
+use crate::{Repository, invalid_data, summarize_names};
 
 /// One backup of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Snapshot {
+pub struct BackupSnapshot {
     #[serde(rename = "ID")]
-    pub(crate) id: Id,
+    pub(crate) id: ContentId,
     /// The moment of its data, in milliseconds since 1970. The backups of a group share it.
     pub time_ms: u64,
     pub size_bytes: u64,
@@ -28,15 +28,15 @@ pub struct Snapshot {
     #[serde(skip)]
     pub created_ms: Option<u64>,
     #[serde(skip)]
-    pub(crate) tree: Id,
+    pub(crate) tree: ContentId,
 }
 
 /// The backups of one volume.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshots {
+pub struct BackupList {
     pub volume: String,
     /// The oldest first.
-    pub all: Vec<Snapshot>,
+    pub all: Vec<BackupSnapshot>,
     /// Paths of the snapshot files that cannot be read. They may belong to any volume.
     pub unreadable: Vec<String>,
 }
@@ -44,30 +44,30 @@ pub struct Snapshots {
 #[derive(Deserialize)]
 struct SnapshotFile {
     time: String,
-    tree: Id,
+    tree: ContentId,
     paths: Option<Vec<String>>,
     tags: Option<Vec<String>>,
     #[serde(default)]
     summary: Value,
 }
 
-impl Snapshots {
+impl BackupList {
     /// `true` if the backups so far are of an earlier volume of this name, and none of the present
     /// one counts as a regular backup yet.
     #[must_use]
     pub fn are_of_earlier_volume(&self, created_ms: u64) -> bool {
-        let last = self.all.iter().rfind(|one| !one.is_after_empty_start);
+        let last = self.all.iter().rfind(|item| !item.is_after_empty_start);
         last.and_then(|last| last.created_ms).is_some_and(|other| other != created_ms)
     }
 
     /// The first few unreadable files, for a message; `None` if there are none.
     #[must_use]
     pub fn name_unreadable(&self) -> Option<String> {
-        (!self.unreadable.is_empty()).then(|| some_of(&self.unreadable))
+        (!self.unreadable.is_empty()).then(|| summarize_names(&self.unreadable))
     }
 }
 
-impl fmt::Display for Snapshot {
+impl fmt::Display for BackupSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.8} of {}", self.id.to_string(), Timestamp(self.time_ms))
     }
@@ -75,9 +75,10 @@ impl fmt::Display for Snapshot {
 
 impl Repository {
     /// The backups that Shoal has made of a volume.
-    pub fn snapshots(&self, volume: &str) -> io::Result<Snapshots> {
+    pub fn snapshots(&self, volume: &str) -> io::Result<BackupList> {
         let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
-        let mut unreadable: Vec<String> = files.unreadable.iter().map(|one| path(one.0)).collect();
+        let mut unreadable: Vec<String> =
+            files.unreadable.iter().map(|item| path(item.0)).collect();
         let mut all = Vec::new();
         for (id, _, file) in files.read {
             let tags = file.tags.unwrap_or_default();
@@ -89,7 +90,7 @@ impl Repository {
                 continue;
             };
             let group = tags.iter().filter_map(|tag| tag.strip_prefix(GROUP_TAG));
-            all.push(Snapshot {
+            all.push(BackupSnapshot {
                 id,
                 time_ms: time.as_millisecond().try_into().unwrap_or(0),
                 size_bytes: file.summary["total_bytes_processed"].as_u64().unwrap_or(0),
@@ -101,42 +102,48 @@ impl Repository {
             });
         }
         all.sort_by_key(|snapshot| snapshot.time_ms);
-        Ok(Snapshots { volume: volume.to_owned(), all, unreadable })
+        Ok(BackupList { volume: volume.to_owned(), all, unreadable })
     }
 
     /// The trees of all snapshots, including those that restic has made.
-    pub(crate) fn roots(&self) -> io::Result<Vec<Id>> {
+    pub(crate) fn roots(&self) -> io::Result<Vec<ContentId>> {
         let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
-        let unreadable: Vec<String> = files.unreadable.iter().map(|one| path(one.0)).collect();
+        let unreadable: Vec<String> = files.unreadable.iter().map(|item| path(item.0)).collect();
         if !unreadable.is_empty() {
-            let names = some_of(&unreadable);
-            return Err(bad(format!("cannot read {names}: repair or remove the damaged files")));
+            let names = summarize_names(&unreadable);
+            return Err(invalid_data(format!(
+                "cannot read {names}: repair or remove the damaged files"
+            )));
         }
         Ok(files.read.iter().map(|(_, _, file)| file.tree).collect())
     }
 
     /// Writes a snapshot, reads it back, and gives it its ID.
-    pub(crate) fn add_snapshot(&self, volume: &str, snapshot: Snapshot) -> io::Result<Snapshot> {
-        let Snapshot { time_ms, size_bytes, added_bytes, tree, .. } = snapshot;
+    pub(crate) fn add_snapshot(
+        &self,
+        volume: &str,
+        snapshot: BackupSnapshot,
+    ) -> io::Result<BackupSnapshot> {
+        let BackupSnapshot { time_ms, size_bytes, added_bytes, tree, .. } = snapshot;
         let mut tags = vec![TAG.to_owned()];
         tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
         tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
         let file = json!({
-            "time": base::time::rfc3339_ns(time_ms * 1_000_000), "tree": tree,
+            "time": base::time::format_rfc3339_ns(time_ms * 1_000_000), "tree": tree,
             "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": tags,
             "summary": { "total_bytes_processed": size_bytes, "data_added_packed": added_bytes },
         });
         let id = self.put_document(SNAPSHOTS, &file)?;
         self.document::<SnapshotFile>(SNAPSHOTS, id)?;
-        Ok(Snapshot { id, ..snapshot })
+        Ok(BackupSnapshot { id, ..snapshot })
     }
 }
 
 #[cfg(test)]
-impl Snapshot {
+impl BackupSnapshot {
     pub(crate) fn example(time_ms: u64, is_after_empty_start: bool, group: &[&str]) -> Self {
-        let id = Id::of(&time_ms.to_le_bytes());
+        let id = ContentId::of(&time_ms.to_le_bytes());
         let group = group.iter().map(|name| (*name).to_owned()).collect();
         Self {
             id,
@@ -151,7 +158,7 @@ impl Snapshot {
     }
 }
 
-pub(crate) fn path(id: Id) -> String {
+pub(crate) fn path(id: ContentId) -> String {
     format!("{SNAPSHOTS}/{id}")
 }
 

@@ -13,29 +13,29 @@ use std::time::Duration;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::deadline;
-use crate::s3::Bucket;
+use crate::s3::S3Bucket;
 
 #[derive(Debug)]
-pub enum Target {
-    Folder(PathBuf),
-    S3(Box<Bucket>),
+pub enum BackupTarget {
+    Directory(PathBuf),
+    S3(Box<S3Bucket>),
 }
 
 /// A file in a listing.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct ListedFile {
     /// Without its directory.
     pub name: String,
     pub size: u64,
     pub(crate) modified: Option<jiff::Timestamp>,
 }
 
-impl Target {
+impl BackupTarget {
     pub fn put(&self, path: &str, bytes: Vec<u8>) -> io::Result<()> {
-        self.about(
+        self.with_path(
             path,
             match self {
-                Self::Folder(root) => on_share(root, path, move |path| write(path, &bytes)),
+                Self::Directory(root) => on_share(root, path, move |path| write(path, &bytes)),
                 Self::S3(bucket) => bucket.put(path, bytes),
             },
         )
@@ -43,10 +43,10 @@ impl Target {
 
     /// Reads a file, or a part of it.
     pub fn get(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Vec<u8>> {
-        self.about(
+        self.with_path(
             path,
             match self {
-                Self::Folder(root) => {
+                Self::Directory(root) => {
                     on_share(root, path, |path| read(path, part.unwrap_or(0..FILE_BYTES_MAX)))
                 }
                 Self::S3(bucket) => bucket.get(path, part),
@@ -56,38 +56,42 @@ impl Target {
 
     /// Reads a whole file from the disk or the server, even if it was only just written.
     pub fn get_uncached(&self, path: &str) -> io::Result<Vec<u8>> {
-        if let Self::Folder(root) = self {
-            self.about(path, on_share(root, path, evict))?;
+        if let Self::Directory(root) = self {
+            self.with_path(path, on_share(root, path, evict))?;
         }
         self.get(path, None)
     }
 
     /// The files in `dir` and in its immediate subdirectories.
-    pub fn list(&self, dir: &str) -> io::Result<Vec<Listed>> {
-        self.about(
+    pub fn list(&self, dir: &str) -> io::Result<Vec<ListedFile>> {
+        self.with_path(
             dir,
             match self {
-                Self::Folder(root) => list(root, dir),
+                Self::Directory(root) => list(root, dir),
                 Self::S3(bucket) => bucket.list(&format!("{dir}/")),
             },
         )
     }
 
     /// The files at the top level whose names begin with `prefix`.
-    pub fn list_top(&self, prefix: &str) -> io::Result<Vec<Listed>> {
+    pub fn list_top(&self, prefix: &str) -> io::Result<Vec<ListedFile>> {
         let all = match self {
-            Self::Folder(root) => on_share(root, "", read_directory).map(|(files, _)| files),
+            Self::Directory(root) => on_share(root, "", read_directory).map(|(files, _)| files),
             Self::S3(bucket) => bucket.list(prefix),
         };
-        Ok(self.about("", all)?.into_iter().filter(|file| file.name.starts_with(prefix)).collect())
+        Ok(self
+            .with_path("", all)?
+            .into_iter()
+            .filter(|file| file.name.starts_with(prefix))
+            .collect())
     }
 
     /// Succeeds also if the file is gone already.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        self.about(
+        self.with_path(
             path,
             match self {
-                Self::Folder(root) => on_share(root, path, remove),
+                Self::Directory(root) => on_share(root, path, remove),
                 Self::S3(bucket) => bucket.remove(path),
             },
         )
@@ -97,12 +101,12 @@ impl Target {
     #[must_use]
     pub fn name(&self) -> String {
         match self {
-            Self::Folder(root) => root.components().collect::<PathBuf>().display().to_string(),
+            Self::Directory(root) => root.components().collect::<PathBuf>().display().to_string(),
             Self::S3(bucket) => bucket.name(),
         }
     }
 
-    pub(crate) fn about<T>(&self, path: &str, result: io::Result<T>) -> io::Result<T> {
+    pub(crate) fn with_path<T>(&self, path: &str, result: io::Result<T>) -> io::Result<T> {
         result.map_err(|error| {
             io::Error::new(error.kind(), format!("{}/{path}: {error}", self.name()))
         })
@@ -159,7 +163,7 @@ fn read(path: &Path, part: Range<u64>) -> io::Result<Vec<u8>> {
 }
 
 /// Each directory has its own time limit, because a repository can have any number of packs.
-fn list(root: &Path, dir: &str) -> io::Result<Vec<Listed>> {
+fn list(root: &Path, dir: &str) -> io::Result<Vec<ListedFile>> {
     let (mut files, subdirectories) = on_share(root, dir, read_directory)?;
     for name in subdirectories {
         files.extend(on_share(root, Path::new(dir).join(name), read_directory)?.0);
@@ -168,7 +172,7 @@ fn list(root: &Path, dir: &str) -> io::Result<Vec<Listed>> {
 }
 
 /// Returns the files, and the names of the subdirectories.
-fn read_directory(dir: &Path) -> io::Result<(Vec<Listed>, Vec<OsString>)> {
+fn read_directory(dir: &Path) -> io::Result<(Vec<ListedFile>, Vec<OsString>)> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
         entries => entries?,
@@ -187,9 +191,9 @@ fn read_directory(dir: &Path) -> io::Result<(Vec<Listed>, Vec<OsString>)> {
 }
 
 /// A file that cannot be examined is listed as empty, so that it counts as damaged, not as absent.
-fn describe(entry: &fs::DirEntry) -> Option<Listed> {
+fn describe(entry: &fs::DirEntry) -> Option<ListedFile> {
     let metadata = fs::metadata(entry.path()).ok();
-    Some(Listed {
+    Some(ListedFile {
         name: entry.file_name().into_string().ok()?,
         size: metadata.as_ref().map_or(0, fs::Metadata::len),
         modified: metadata.and_then(|metadata| metadata.modified().ok()?.try_into().ok()),

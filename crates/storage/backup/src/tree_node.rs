@@ -9,15 +9,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use nix::libc;
-use replication::{Attribute, Entry};
+use replication::{ExtendedAttribute, TreeEntry};
 use serde::{Deserialize, Serialize};
 
-use crate::bad;
-use crate::crypto::Id;
+use crate::crypto::ContentId;
+use crate::invalid_data;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Node {
+pub(crate) struct TreeNode {
     name: String,
     #[serde(rename = "type")]
     kind: String,
@@ -36,43 +36,43 @@ pub(crate) struct Node {
     #[serde(skip_serializing_if = "Option::is_none")]
     linktarget_raw: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    extended_attributes: Vec<Extended>,
+    extended_attributes: Vec<NodeAttribute>,
     device: u64,
-    pub(crate) content: Option<Vec<Id>>,
+    pub(crate) content: Option<Vec<ContentId>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) subtree: Option<Id>,
+    pub(crate) subtree: Option<ContentId>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Extended {
+struct NodeAttribute {
     name: String,
     value: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Directory {
-    nodes: Option<Vec<Node>>,
+    nodes: Option<Vec<TreeNode>>,
 }
 
 /// Encodes a tree blob. The nodes must be sorted by name.
-pub(crate) fn write_directory(nodes: Vec<Node>) -> io::Result<Vec<u8>> {
+pub(crate) fn encode_directory(nodes: Vec<TreeNode>) -> io::Result<Vec<u8>> {
     let mut bytes = serde_json::to_vec(&Directory { nodes: Some(nodes) })?;
     bytes.push(b'\n');
     Ok(bytes)
 }
 
-pub(crate) fn parse_directory(bytes: &[u8]) -> io::Result<Vec<Node>> {
+pub(crate) fn parse_directory(bytes: &[u8]) -> io::Result<Vec<TreeNode>> {
     Ok(serde_json::from_slice::<Directory>(bytes)?.nodes.unwrap_or_default())
 }
 
 /// Parses a tree blob as a restore would.
-pub fn check_directory(bytes: &[u8]) -> io::Result<()> {
-    parse_directory(bytes)?.iter().try_for_each(|node| node.entry().map(drop))
+pub fn validate_directory(bytes: &[u8]) -> io::Result<()> {
+    parse_directory(bytes)?.iter().try_for_each(|node| node.to_entry().map(drop))
 }
 
-impl Node {
+impl TreeNode {
     /// The caller fills in the content.
-    pub(crate) fn of(entry: &Entry, name: &[u8]) -> Self {
+    pub(crate) fn from_entry(entry: &TreeEntry, name: &[u8]) -> Self {
         let own = KINDS.into_iter().find(|kind| kind.1 == entry.mode & libc::S_IFMT);
         let (kind, _, bits) = own.unwrap_or_default();
         let special = SPECIAL.iter().filter(|bit| entry.mode & bit.0 != 0).map(|bit| bit.1);
@@ -80,7 +80,7 @@ impl Node {
         let seconds = entry.modified_s.clamp(-62_000_000_000, 253_000_000_000);
         let time =
             Timestamp::new(seconds, entry.modified_ns as i32).unwrap_or_default().to_string();
-        let extended = |Attribute { name, value }: &Attribute| Extended {
+        let extended = |ExtendedAttribute { name, value }: &ExtendedAttribute| NodeAttribute {
             name: String::from_utf8_lossy(name).into_owned(),
             value: Some(STANDARD.encode(value)),
         };
@@ -106,16 +106,20 @@ impl Node {
     }
 
     /// The caller fills in the parent.
-    pub(crate) fn entry(&self) -> io::Result<Entry> {
-        let wrong = |field: &str| bad(format!("the {field} of {:?} cannot be read", self.name));
+    pub(crate) fn to_entry(&self) -> io::Result<TreeEntry> {
+        let wrong =
+            |field: &str| invalid_data(format!("the {field} of {:?} cannot be read", self.name));
         let kind = KINDS.iter().find(|kind| kind.0 == self.kind).ok_or_else(|| wrong("type"))?;
         let special = SPECIAL.iter().filter(|bit| self.mode & bit.1 != 0).map(|bit| bit.0);
         let time = self.mtime.parse::<Timestamp>().map_err(|_| wrong("time"))?.as_nanosecond();
-        let attribute = |Extended { name, value }: &Extended| {
+        let attribute = |NodeAttribute { name, value }: &NodeAttribute| {
             let value = STANDARD.decode(value.as_deref().unwrap_or_default());
-            Ok(Attribute { name: name.clone().into(), value: value.map_err(|_| wrong(name))? })
+            Ok(ExtendedAttribute {
+                name: name.clone().into(),
+                value: value.map_err(|_| wrong(name))?,
+            })
         };
-        Ok(Entry {
+        Ok(TreeEntry {
             parent: 0,
             name: unquote(&self.name).ok_or_else(|| wrong("name"))?,
             object: self.inode,
@@ -191,12 +195,12 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
         #[test]
-        fn an_entry_comes_back(name: Vec<u8>, target: Vec<u8>, mode in 0..0o10000u32, time: i32) {
+        fn an_entry_survives_a_round_trip(name: Vec<u8>, target: Vec<u8>, mode in 0..0o10000u32, time: i32) {
             let mode = mode | KINDS[mode as usize % 6].1;
             let (modified_s, modified_ns) = (time.into(), mode.into());
-            let entry = Entry { name, target, mode, modified_s, modified_ns, ..Entry::default() };
-            let blob = write_directory(vec![Node::of(&entry, &entry.name)]).unwrap();
-            prop_assert_eq!(parse_directory(&blob).unwrap()[0].entry().unwrap(), entry);
+            let entry = TreeEntry { name, target, mode, modified_s, modified_ns, ..TreeEntry::default() };
+            let blob = encode_directory(vec![TreeNode::from_entry(&entry, &entry.name)]).unwrap();
+            prop_assert_eq!(parse_directory(&blob).unwrap()[0].to_entry().unwrap(), entry);
         }
     }
 }

@@ -7,10 +7,10 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use backup::{Repository, Saved, Snapshot, Source, Target};
-use replication::{Changes, NoWriters, Writers};
-use types::BackupKeep;
-use types::last_copy::Permit;
+use backup::{BackupSnapshot, BackupSource, BackupTarget, Repository, SavedBackup};
+use replication::{DirectoryWriters, NoWriters, WrittenRanges};
+use types::BackupRetention;
+use types::last_copy::DeletionPermit;
 
 const FILES: &str = r#"mkdir -p data/sub/empty && cd data
     head -c 3500000 /dev/urandom > big; ln big sub/link; : > none; truncate -s 3M holes
@@ -21,7 +21,7 @@ const FILES: &str = r#"mkdir -p data/sub/empty && cd data
 const DESCRIBE: &str = r"find . -printf '%p %M %U:%G %n %l %T@\n' | sort
     find . -type f -exec sha256sum {} + | sort";
 
-struct Place(tempfile::TempDir, Repository);
+struct Fixture(tempfile::TempDir, Repository);
 
 fn sh(dir: &Path, script: &str) -> String {
     let mut command = Command::new("sh");
@@ -32,12 +32,12 @@ fn sh(dir: &Path, script: &str) -> String {
     output.stdout.escape_ascii().to_string()
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         sh(dir.path(), FILES);
         let repository =
-            Repository::open_or_create(Target::Folder(dir.path().join("repo")), "word");
+            Repository::open_or_create(BackupTarget::Directory(dir.path().join("repo")), "word");
         Self(dir, repository.unwrap())
     }
 
@@ -45,8 +45,8 @@ impl Place {
         sh(self.0.path(), script)
     }
 
-    fn source<'a>(&'a self, volume: &'a str) -> Source<'a> {
-        Source {
+    fn source<'a>(&'a self, volume: &'a str) -> BackupSource<'a> {
+        BackupSource {
             repository: &self.1,
             volume,
             directory: self.0.path().join(volume),
@@ -57,49 +57,48 @@ impl Place {
         }
     }
 
-    fn save_checked(&self, writers: &mut dyn Writers) -> Saved {
+    fn save_checked(&self, writers: &mut dyn DirectoryWriters) -> SavedBackup {
         let saved = backup::save(&[self.source("data")], self.0.path(), writers, &|| Ok(()));
         saved.unwrap().remove(0).unwrap()
     }
 
-    fn save(&self, writers: &mut dyn Writers) -> Snapshot {
+    fn save(&self, writers: &mut dyn DirectoryWriters) -> BackupSnapshot {
         self.save_checked(writers).snapshot
     }
 
-    fn snapshots(&self) -> Vec<Snapshot> {
+    fn snapshots(&self) -> Vec<BackupSnapshot> {
         self.1.snapshots("data").unwrap().all
     }
 
-    fn forget_and_prune(&self, old: &[Snapshot]) -> io::Result<()> {
-        self.1.forget(old, Permit::named_by_user()).and_then(|()| self.1.prune(&|| Ok(())))
+    fn forget_and_prune(&self, old: &[BackupSnapshot]) -> io::Result<()> {
+        self.1.forget(old, DeletionPermit::named_by_user()).and_then(|()| self.1.prune(&|| Ok(())))
     }
 
-    fn check_restores(&self, snapshot: &Snapshot) {
+    fn check_restores(&self, snapshot: &BackupSnapshot) {
         self.sh("rm -rf ours");
         self.restore(snapshot).unwrap();
         self.check_same("ours");
     }
 
-    fn restore(&self, snapshot: &Snapshot) -> io::Result<()> {
+    fn restore(&self, snapshot: &BackupSnapshot) -> io::Result<()> {
         self.1.restore(snapshot, &self.0.path().join("ours"), &|| Ok(()))
     }
 
-    fn check_same(&self, folder: &str) {
-        let [expected, found] =
-            ["data", folder].map(|name| sh(&self.0.path().join(name), DESCRIBE));
+    fn check_same(&self, dir: &str) {
+        let [expected, found] = ["data", dir].map(|name| sh(&self.0.path().join(name), DESCRIBE));
         assert_eq!(found, expected);
     }
 }
 
 /// Writers that run a script after each pass but the last.
-struct Busy<'a>(&'a Place, Vec<&'a str>);
+struct BusyWriters<'a>(&'a Fixture, Vec<&'a str>);
 
-impl Writers for Busy<'_> {
-    fn freeze(&mut self) -> io::Result<Changes> {
+impl DirectoryWriters for BusyWriters<'_> {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
         NoWriters.freeze()
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
+    fn keep_alive(&mut self) -> io::Result<()> {
         Ok(())
     }
 
@@ -109,28 +108,28 @@ impl Writers for Busy<'_> {
 }
 
 #[test]
-fn restic_restores_a_folder_that_changed_while_it_was_saved() {
-    let place = Place::new();
+fn restic_restores_a_directory_that_changed_during_the_backup() {
+    let place = Fixture::new();
     xattr::set(place.0.path().join("data/none"), "user.note", b"\0\xff").unwrap();
     let scripts = vec![
         "truncate -s 3300000 data/big; echo new > data/sub/new; truncate -s 16384 data/holes",
         "truncate -s 1500000 data/big",
         "echo changed | dd of=data/big bs=1 seek=1048572 conv=notrunc",
     ];
-    let snapshot = place.save(&mut Busy(&place, scripts));
+    let snapshot = place.save(&mut BusyWriters(&place, scripts));
     assert_eq!(place.snapshots(), std::slice::from_ref(&snapshot));
     place.sh("restic check --read-data && restic restore latest --verify --target theirs");
     place.restore(&snapshot).unwrap();
-    for folder in ["ours", "theirs/data"] {
-        place.check_same(folder);
-        let note = xattr::get(place.0.path().join(folder).join("none"), "user.note");
+    for dir in ["ours", "theirs/data"] {
+        place.check_same(dir);
+        let note = xattr::get(place.0.path().join(dir).join("none"), "user.note");
         assert_eq!(note.unwrap().unwrap(), b"\0\xff");
     }
 }
 
 #[test]
 fn pruning_leaves_the_data_of_all_other_snapshots() {
-    let place = Place::new();
+    let place = Fixture::new();
     let first = place.save(&mut NoWriters);
     place.sh("echo changed | dd of=data/big bs=1 seek=1500000 conv=notrunc");
     let second = place.save(&mut NoWriters);
@@ -148,21 +147,21 @@ fn pruning_leaves_the_data_of_all_other_snapshots() {
 
 #[test]
 fn nothing_is_pruned_during_a_backup() {
-    struct Pruner<'a>(&'a Place, Vec<Snapshot>);
-    impl Writers for Pruner<'_> {
-        fn freeze(&mut self) -> io::Result<Changes> {
+    struct Pruner<'a>(&'a Fixture, Vec<BackupSnapshot>);
+    impl DirectoryWriters for Pruner<'_> {
+        fn freeze(&mut self) -> io::Result<WrittenRanges> {
             let error = self.0.forget_and_prune(&self.1).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
             NoWriters.freeze()
         }
-        fn proceed(&mut self) -> io::Result<()> {
+        fn keep_alive(&mut self) -> io::Result<()> {
             Ok(())
         }
         fn thaw(&mut self) -> bool {
             true
         }
     }
-    let place = Place::new();
+    let place = Fixture::new();
     let last = place.save(&mut Pruner(&place, vec![place.save(&mut NoWriters)]));
     // Snapshots go without the exclusive lock, but the data that the new one reuses has stayed.
     assert_eq!(place.snapshots(), std::slice::from_ref(&last));
@@ -171,19 +170,19 @@ fn nothing_is_pruned_during_a_backup() {
 
 #[test]
 fn a_repository_shows_neither_names_nor_contents() {
-    let place = Place::new();
+    let place = Fixture::new();
     // Random bytes do not compress, so only encryption can hide them.
     place.sh("head -c 99 /dev/urandom | tr -d '\\n\\0' > data/confidential");
     place.save(&mut NoWriters);
-    let find = |folder| {
-        place.sh(&format!("LC_ALL=C grep -rlaF -f data/confidential -e confidential {folder} || :"))
+    let find = |dir| {
+        place.sh(&format!("LC_ALL=C grep -rlaF -f data/confidential -e confidential {dir} || :"))
     };
     assert_eq!([find("data"), find("repo")], ["data/confidential\\n", ""]);
 }
 
 #[test]
-fn damage_and_foreign_places_are_refused() {
-    let place = Place::new();
+fn damaged_and_foreign_repositories_are_rejected() {
+    let place = Fixture::new();
     let snapshot = place.save(&mut NoWriters);
     place.sh("echo damage | dd of=$(ls -S repo/data/*/* | head -1) bs=1 seek=99999 conv=notrunc");
     let error = place.restore(&snapshot).unwrap_err().to_string();
@@ -193,9 +192,9 @@ fn damage_and_foreign_places_are_refused() {
     place.sh("rm $(ls -S repo/data/*/* | head -1)");
     place.save(&mut NoWriters);
     place.restore(&snapshot).unwrap();
-    for (folder, words) in [("repo", "another password"), ("", "files of no repository")] {
+    for (dir, words) in [("repo", "another password"), ("", "files of no repository")] {
         let opened =
-            Repository::open_or_create(Target::Folder(place.0.path().join(folder)), "other");
+            Repository::open_or_create(BackupTarget::Directory(place.0.path().join(dir)), "other");
         assert!(opened.err().unwrap().to_string().contains(words));
     }
 }
@@ -206,7 +205,7 @@ const LARGEST_PACK: &str = "$(ls -S repo/data/*/* | head -1)";
 
 #[test]
 fn empty_files_block_only_the_prune() {
-    let place = Place::new();
+    let place = Fixture::new();
     let first = place.save(&mut NoWriters);
     let directories = "locks snapshots index keys data/00";
     place.sh(&format!("cd repo; mkdir -p data/00; for d in {directories}; do : > $d/{NAME}; done"));
@@ -224,9 +223,10 @@ fn empty_files_block_only_the_prune() {
 
 #[test]
 fn a_repository_is_read_without_its_index_key_file_and_configuration() {
-    let place = Place::new();
+    let place = Fixture::new();
     let snapshot = place.save(&mut NoWriters);
-    let open = || Repository::open(Target::Folder(place.0.path().join("repo")), "word").unwrap();
+    let open =
+        || Repository::open(BackupTarget::Directory(place.0.path().join("repo")), "word").unwrap();
     place.sh("truncate -s 9 repo/index/*");
     place.check_restores(&snapshot);
     place.forget_and_prune(&[]).unwrap();
@@ -244,7 +244,7 @@ fn a_backup_uploads_damaged_data_again_and_a_prune_keeps_the_good_copy() {
         format!("truncate -s -1000 {LARGEST_PACK}"),
         format!("echo damage | dd of={LARGEST_PACK} bs=1 seek=99999 conv=notrunc"),
     ] {
-        let place = Place::new();
+        let place = Fixture::new();
         let first = place.save(&mut NoWriters);
         place.sh(&damage);
         let saved = place.save_checked(&mut NoWriters);
@@ -258,10 +258,10 @@ fn a_backup_uploads_damaged_data_again_and_a_prune_keeps_the_good_copy() {
 
 #[test]
 fn backups_expire_only_after_a_newer_one_was_read_back() {
-    let place = Place::new();
+    let place = Fixture::new();
     place.sh("for y in 2001 2002; do restic backup --tag shoal --time \"$y-01-01 00:00:00\" \
         --stdin --stdin-filename data <data/big; done");
-    let keep = BackupKeep { years: 2, ..BackupKeep::default() };
+    let keep = BackupRetention { years: 2, ..BackupRetention::default() };
     let mut saved = place.save_checked(&mut NoWriters);
     for (is_read_back, expired) in [(false, 0), (true, 1)] {
         saved.is_read_back = is_read_back;
@@ -272,7 +272,7 @@ fn backups_expire_only_after_a_newer_one_was_read_back() {
 
 #[test]
 fn a_restore_holds_a_lock_and_survives_a_prune_that_ignores_it() {
-    let place = Place::new();
+    let place = Fixture::new();
     let first = place.save(&mut NoWriters);
     place.sh("truncate -s 1M data/big");
     let last = place.save(&mut NoWriters);
@@ -291,32 +291,33 @@ fn a_restore_holds_a_lock_and_survives_a_prune_that_ignores_it() {
 
 #[test]
 fn a_group_shares_one_moment_and_a_broken_target_fails_alone() {
-    let place = Place::new();
+    let place = Fixture::new();
     place.sh("mkdir log third; echo entry > log/file");
-    let broken = Target::Folder(place.0.path().join("broken"));
+    let broken = BackupTarget::Directory(place.0.path().join("broken"));
     let broken = Repository::open_or_create(broken, "word").unwrap();
     place.sh(": > broken/data");
     let sources = [
-        Source { group: vec!["log".into()], ..place.source("data") },
-        Source { repository: &broken, ..place.source("third") },
+        BackupSource { group: vec!["log".into()], ..place.source("data") },
+        BackupSource { repository: &broken, ..place.source("third") },
         place.source("log"),
     ];
     let saved = backup::save(&sources, place.0.path(), &mut NoWriters, &|| Ok(())).unwrap();
     assert_eq!(saved.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
     let [data, log] = ["data", "log"].map(|name| place.1.snapshots(name).unwrap());
-    let choice = backup::choose(&data, std::slice::from_ref(&log), None, u64::MAX).unwrap();
+    let choice =
+        backup::choose_snapshot(&data, std::slice::from_ref(&log), None, u64::MAX).unwrap();
     assert_eq!(choice.others, [Some(log.all[0].clone())]);
 }
 
 #[test]
 fn a_volume_is_told_from_an_earlier_one_of_its_name() {
-    let place = Place::new();
+    let place = Fixture::new();
     let is_new = |created| place.1.snapshots("data").unwrap().are_of_earlier_volume(created);
     assert!(!is_new(2));
     place.save(&mut NoWriters);
     assert_eq!([is_new(1), is_new(2)], [false, true]);
     for is_after_empty_start in [true, false] {
-        let source = Source { created_ms: 2, is_after_empty_start, ..place.source("data") };
+        let source = BackupSource { created_ms: 2, is_after_empty_start, ..place.source("data") };
         backup::save(&[source], place.0.path(), &mut NoWriters, &|| Ok(())).unwrap();
         assert_eq!(is_new(2), is_after_empty_start);
     }
@@ -324,9 +325,9 @@ fn a_volume_is_told_from_an_earlier_one_of_its_name() {
 
 #[test]
 fn a_changing_directory_is_backed_up_without_any_scratch_space() {
-    let place = Place::new();
+    let place = Fixture::new();
     let mut writers =
-        Busy(&place, vec!["echo changed | dd of=data/big bs=1 seek=1048572 conv=notrunc"]);
+        BusyWriters(&place, vec!["echo changed | dd of=data/big bs=1 seek=1048572 conv=notrunc"]);
     let scratch = place.0.path().join("could not be created");
     let saved = backup::save(&[place.source("data")], &scratch, &mut writers, &|| Ok(()));
     place.check_restores(&saved.unwrap().remove(0).unwrap().snapshot);
@@ -334,7 +335,7 @@ fn a_changing_directory_is_backed_up_without_any_scratch_space() {
 
 #[test]
 fn a_repository_whose_snapshots_have_vanished_is_not_pruned() {
-    let place = Place::new();
+    let place = Fixture::new();
     let snapshot = place.save(&mut NoWriters);
     place.sh("mv repo/snapshots away");
     let error = place.forget_and_prune(&[]).unwrap_err().to_string();

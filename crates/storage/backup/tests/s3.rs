@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use backup::{Bucket, BucketAccess, Repository, Source, Target};
+use backup::{BackupSource, BackupTarget, Repository, S3Bucket, S3Credentials};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
@@ -87,13 +87,14 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
     );
     let server = Arc::new(Mutex::new(Server::default()));
     let shared = Arc::clone(&server);
-    std::thread::spawn(move || listener.incoming().for_each(|one| serve(&shared, one.unwrap())));
+    std::thread::spawn(move || listener.incoming().for_each(|item| serve(&shared, item.unwrap())));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let access = BucketAccess::parse(&secret).unwrap();
+    let access = S3Credentials::parse(&secret).unwrap();
     rustls::crypto::ring::default_provider().install_default().unwrap();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    let bucket = Bucket::new("vault", access, client, runtime.handle().clone()).unwrap();
-    let repository = Repository::open_or_create(Target::S3(Box::new(bucket)), "word").unwrap();
+    let bucket = S3Bucket::new("vault", access, client, runtime.handle().clone()).unwrap();
+    let repository =
+        Repository::open_or_create(BackupTarget::S3(Box::new(bucket)), "word").unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let file =
@@ -102,7 +103,7 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
         std::fs::create_dir_all(file("data", number).parent().unwrap()).unwrap();
         std::fs::write(file("data", number), number.to_string()).unwrap();
     }
-    let source = Source {
+    let source = BackupSource {
         repository: &repository,
         volume: "data",
         directory: dir.path().join("data"),

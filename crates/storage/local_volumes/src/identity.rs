@@ -16,7 +16,7 @@ use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, sta
 use serde::{Deserialize, Serialize};
 
 use crate::mount::is_mounted;
-use crate::store::{CONTENT_DIR, RECORD, VolumeStore, read_record};
+use crate::store::{CONTENT_DIR, RECORD_FILE, VolumeStore, read_record};
 
 /// Identifies a volume's directory across reboots and renames.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ struct Inode {
 
 /// Why a volume's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum DirectoryFault {
+pub enum VolumeDirError {
     #[error("its directory is gone")]
     Gone,
     #[error("its directory is there, but the file volume.json beside it is missing or damaged")]
@@ -55,7 +55,7 @@ pub enum DirectoryFault {
     Unknown(io::Error),
 }
 
-impl From<io::Error> for DirectoryFault {
+impl From<io::Error> for VolumeDirError {
     fn from(error: io::Error) -> Self {
         use Errno::{
             EBADMSG, EIO, ENODEV, ENOENT, ENOTCONN, ENOTDIR, ENXIO, EROFS, ESTALE, EUCLEAN,
@@ -71,7 +71,7 @@ impl From<io::Error> for DirectoryFault {
 }
 
 impl Inode {
-    fn of(path: &Path) -> io::Result<Self> {
+    fn read(path: &Path) -> io::Result<Self> {
         let kind = statfs(path)?.filesystem_type();
         let mut inode = Self { file_system_type: kind.0.cast_unsigned(), ..Self::default() };
         // XFS derives its ID from the device number.
@@ -90,7 +90,7 @@ impl Inode {
     }
 
     /// A newer kernel may report a birth time where an older one had none.
-    fn is(self, other: Self) -> bool {
+    fn matches(self, other: Self) -> bool {
         match self.born_ns.min(other.born_ns) {
             0 => Self { born_ns: 0, ..self } == Self { born_ns: 0, ..other },
             _ => self == other,
@@ -100,38 +100,38 @@ impl Inode {
 
 impl DirectoryIdentity {
     /// Reads the identity of the volume in `dir`.
-    pub(crate) fn of(dir: &Path) -> io::Result<Self> {
+    pub(crate) fn read(dir: &Path) -> io::Result<Self> {
         let content = dir.join(CONTENT_DIR);
         Ok(Self {
-            content: Inode::of(&content)?,
-            parent: Inode::of(dir)?,
+            content: Inode::read(&content)?,
+            parent: Inode::read(dir)?,
             is_mount: is_mounted(&content),
         })
     }
 
     /// `Ok(false)` if the directory in `dir` is a copy that may be recorded in place of this one.
-    fn check(&self, dir: &Path) -> Result<bool, DirectoryFault> {
+    fn check(&self, dir: &Path) -> Result<bool, VolumeDirError> {
         let content = dir.join(CONTENT_DIR);
-        if Inode::of(&content)?.is(self.content) {
+        if Inode::read(&content)?.matches(self.content) {
             return Ok(true);
         }
-        let was_copied = !Inode::of(dir)?.is(self.parent);
+        let was_copied = !Inode::read(dir)?.matches(self.parent);
         let is_empty = fs::read_dir(&content)?.next().is_none();
         if self.is_mount && !is_mounted(&content) && (is_empty || !was_copied) {
-            return Err(DirectoryFault::Unmounted);
+            return Err(VolumeDirError::Unmounted);
         }
-        if was_copied { Ok(false) } else { Err(DirectoryFault::Replaced) }
+        if was_copied { Ok(false) } else { Err(VolumeDirError::Replaced) }
     }
 }
 
 impl VolumeStore {
     /// Checks that a volume has the directory that its record names. `Ok(false)` means that the
     /// directory is fine but not recorded yet, which [`Self::mark`] does.
-    pub fn check_directory(&self, name: &str) -> Result<bool, DirectoryFault> {
-        let dir = self.place(name)?;
-        let Some(volume) = read_record(&dir.join(RECORD))? else {
+    pub fn check_directory(&self, name: &str) -> Result<bool, VolumeDirError> {
+        let dir = self.volume_dir(name)?;
+        let Some(volume) = read_record(&dir.join(RECORD_FILE))? else {
             let has_files = dir.join(CONTENT_DIR).exists();
-            return Err(if has_files { DirectoryFault::NoRecord } else { DirectoryFault::Gone });
+            return Err(if has_files { VolumeDirError::NoRecord } else { VolumeDirError::Gone });
         };
         if !volume.options.is_empty() {
             return Ok(true);
@@ -143,11 +143,11 @@ impl VolumeStore {
 
     /// Checks that a volume's disk accepts writes, using an unnamed temporary file. A full disk
     /// passes, because a failover would not help.
-    pub fn check_writable(&self, name: &str) -> Result<(), DirectoryFault> {
+    pub fn check_writable(&self, name: &str) -> Result<(), VolumeDirError> {
         let mut options = File::options();
         options.write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits());
-        match options.open(self.path(name)).map_err(DirectoryFault::from) {
-            Err(fault @ DirectoryFault::Failing(_)) => Err(fault),
+        match options.open(self.path(name)).map_err(VolumeDirError::from) {
+            Err(fault @ VolumeDirError::Failing(_)) => Err(fault),
             _ => Ok(()),
         }
     }
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_renamed_or_copied_volume_passes_and_a_replaced_directory_does_not() {
         let root = tempfile::tempdir().unwrap();
-        let identity = DirectoryIdentity::of(&volume(root.path(), "data")).unwrap();
+        let identity = DirectoryIdentity::read(&volume(root.path(), "data")).unwrap();
         if identity.content.number == 0 {
             return testkit::skip("the temporary directory has no stable inode numbers");
         }
@@ -185,9 +185,9 @@ mod tests {
         assert!(identity.check(&renamed).unwrap());
         assert!(!identity.check(&volume(root.path(), "copied")).unwrap());
         fs::rename(renamed.join(CONTENT_DIR), root.path().join("away")).unwrap();
-        assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Gone)));
+        assert!(matches!(identity.check(&renamed), Err(VolumeDirError::Gone)));
         volume(root.path(), "renamed");
-        assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Replaced)));
+        assert!(matches!(identity.check(&renamed), Err(VolumeDirError::Replaced)));
     }
 
     #[test]
@@ -196,8 +196,8 @@ mod tests {
         let dir = volume(root.path(), "data");
         let none = None::<&str>;
         mount(none, &dir.join(CONTENT_DIR), Some("tmpfs"), MsFlags::empty(), none).unwrap();
-        let identity = DirectoryIdentity::of(&dir);
+        let identity = DirectoryIdentity::read(&dir);
         umount2(&dir.join(CONTENT_DIR), MntFlags::MNT_DETACH).unwrap();
-        assert!(matches!(identity.unwrap().check(&dir), Err(DirectoryFault::Unmounted)));
+        assert!(matches!(identity.unwrap().check(&dir), Err(VolumeDirError::Unmounted)));
     }
 }

@@ -4,14 +4,14 @@
 //! replication and backups. It knows nothing about containers: the container runtime makes sure
 //! that a volume is not in use before it is removed or replaced.
 
-mod exchange;
 mod identity;
 mod mount;
+mod replace;
 mod store;
 mod tombstones;
 mod tracker;
 
-pub use crate::exchange::IdleCheck;
-pub use crate::identity::{DirectoryFault, DirectoryIdentity};
+pub use crate::identity::{DirectoryIdentity, VolumeDirError};
+pub use crate::replace::IdleCheck;
 pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore, random_name};
-pub use crate::tracker::{Watch, mapped_files};
+pub use crate::tracker::{WriteWatch, mapped_files};

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{invalid, io_failed, refused};
-use safefs::mount::{mount_at, propagation};
+use safefs::mount::{mount_at, parse_propagation};
 
 use crate::{Volume, VolumeStore};
 
@@ -26,11 +26,11 @@ impl VolumeStore {
         }
         let option = |name: &str| volume.options.get(name).map_or("", String::as_str);
         let (kind, device) = (option("type"), option("device"));
-        let words: Vec<String> =
+        let options: Vec<String> =
             option("o").split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect();
-        let words = with_addresses(kind, device, words)
+        let options = resolve_addresses(kind, device, options)
             .map_err(io_failed("find a server's address", &path))?;
-        mount_all(&path, kind, device, &words).map_err(|error| {
+        mount_with_options(&path, kind, device, &options).map_err(|error| {
             let problem =
                 format!("volume {}: {device} on {}: {error}", volume.name, path.display());
             refused("mount a volume", problem)
@@ -39,13 +39,13 @@ impl VolumeStore {
 
     /// Mounts each of the named volumes that has mount options.
     pub fn mount_named(&self, names: &[String]) -> Result<(), RuntimeError> {
-        names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |one| self.mount(&one)))
+        names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |item| self.mount(&item)))
     }
 
     /// Undoes [`Self::mount`] once no container uses the volume. A disk that the user mounted on a
     /// plain volume stays mounted, or the next container would start with the empty mount point.
     pub fn unmount(&self, name: &str) {
-        if self.find(name).is_ok_and(|found| found.is_some_and(|one| !one.options.is_empty())) {
+        if self.find(name).is_ok_and(|found| found.is_some_and(|item| !item.options.is_empty())) {
             self.detach(name);
         }
     }
@@ -76,21 +76,21 @@ pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Ru
 /// Resolves host names, because the kernel's network file systems only accept IP addresses. As in
 /// Docker, a CIFS server may be named in the device alone (moby,
 /// `daemon/volume/local/local_unix.go`, `getMountOptions`).
-fn with_addresses(kind: &str, device: &str, words: Vec<String>) -> io::Result<Vec<String>> {
+fn resolve_addresses(kind: &str, device: &str, options: Vec<String>) -> io::Result<Vec<String>> {
     let is_cifs = matches!(kind, "cifs" | "smb3");
     let names_server = |word: &String| word.starts_with("addr=") || word.starts_with("ip=");
-    let mut all = words.into_iter().map(with_address).collect::<io::Result<Vec<String>>>()?;
+    let mut all = options.into_iter().map(resolve_address).collect::<io::Result<Vec<String>>>()?;
     if is_cifs && !all.iter().any(names_server) {
         let server = device.trim_start_matches(['/', '\\']).split(['/', '\\']).next();
         let server = server.filter(|server| !server.is_empty()).ok_or_else(|| {
             io::Error::other(format!("device {device} is not like //server/share"))
         })?;
-        all.push(with_address(format!("addr={server}"))?);
+        all.push(resolve_address(format!("addr={server}"))?);
     }
     Ok(all)
 }
 
-fn with_address(word: String) -> io::Result<String> {
+fn resolve_address(word: String) -> io::Result<String> {
     let Some(host) = word.strip_prefix("addr=") else { return Ok(word) };
     if host.parse::<std::net::IpAddr>().is_ok() {
         return Ok(word);
@@ -102,10 +102,10 @@ fn with_address(word: String) -> io::Result<String> {
 
 /// Mounts with all options applied. A new bind mount ignores other flags (mount(2)), and
 /// propagation cannot be combined with anything, so each takes a separate call, as in mount(8).
-fn mount_all(path: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
-    let propagations = words.iter().filter_map(|word| propagation(word));
+fn mount_with_options(path: &Path, kind: &str, device: &str, options: &[String]) -> io::Result<()> {
+    let propagations = options.iter().filter_map(|word| parse_propagation(word));
     let others: Vec<String> =
-        words.iter().filter(|word| propagation(word).is_none()).cloned().collect();
+        options.iter().filter(|word| parse_propagation(word).is_none()).cloned().collect();
     mount_at(path, kind, device, &others)?;
     let finish = || -> io::Result<()> {
         let is_bind = |word: &String| matches!(word.as_str(), "bind" | "rbind");
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_name_what_is_missing() {
+    fn missing_options_are_named_in_the_error() {
         let options = |pairs: &[(&str, &str)]| {
             let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
             check_options(&pairs.collect()).map_err(|error| error.to_string())
@@ -149,18 +149,18 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_named_by_its_address() {
-        for (kind, device, words, expected) in [
+    fn a_server_name_is_resolved_to_an_address() {
+        for (kind, device, options, expected) in [
             ("nfs", ":/x", "addr=127.0.0.1,soft", "addr=127.0.0.1,soft"),
             ("nfs", "host:/x", "soft", "soft"),
             ("cifs", "//localhost/share", "username=me", "username=me,addr=127.0.0.1"),
             ("cifs", "//127.0.0.2/share", "", "addr=127.0.0.2"),
             ("cifs", "//elsewhere/share", "addr=127.0.0.3", "addr=127.0.0.3"),
         ] {
-            let words = words.split(',').filter(|word| !word.is_empty()).map(str::to_owned);
-            let found = with_addresses(kind, device, words.collect()).unwrap().join(",");
+            let options = options.split(',').filter(|word| !word.is_empty()).map(str::to_owned);
+            let found = resolve_addresses(kind, device, options.collect()).unwrap().join(",");
             assert_eq!(found.replace("::1", "127.0.0.1"), expected, "{device}");
         }
-        assert!(with_addresses("cifs", "//", Vec::new()).is_err());
+        assert!(resolve_addresses("cifs", "//", Vec::new()).is_err());
     }
 }

@@ -12,15 +12,17 @@ use clock::now_ms;
 use types::VolumePolicy;
 
 use crate::identity::DirectoryIdentity;
-use crate::store::{CONTENT_DIR, FORMAT, RECORD, Volume, VolumeEvent, VolumeMark, VolumeStore};
+use crate::store::{
+    CONTENT_DIR, FORMAT, RECORD_FILE, Volume, VolumeEvent, VolumeMark, VolumeStore,
+};
 
 /// Fails if a container uses the named volume. It is called while the store is locked.
 pub type IdleCheck<'a> = &'a dyn Fn(&str) -> io::Result<()>;
 
 impl Volume {
     /// Turns the record into that of a retained volume, without its replication and backup labels.
-    pub(crate) fn into_kept(mut self, name: &str, reason: &str) -> Self {
-        self.labels.retain(|label, _| !VolumePolicy::reads(label));
+    pub(crate) fn into_retained(mut self, name: &str, reason: &str) -> Self {
+        self.labels.retain(|label, _| !VolumePolicy::is_known_label(label));
         self.directory = None;
         Self { name: name.into(), mark: None, kept: Some(reason.into()), anonymous: false, ..self }
     }
@@ -48,7 +50,7 @@ impl VolumeStore {
     /// Like [`Self::mark`], for a directory that does not continue the volume's data. The volume
     /// gets a new creation time, so a standby retains its copy instead of syncing over it.
     pub fn mark_as_new(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
-        fs::create_dir_all(self.place(name)?.join(CONTENT_DIR))?;
+        fs::create_dir_all(self.volume_dir(name)?.join(CONTENT_DIR))?;
         self.write_mark(name, mark, |volume| now_ms().max(volume.created_at_ms + 1))
     }
 
@@ -61,12 +63,12 @@ impl VolumeStore {
         let _turn = self.turn();
         let mut volume =
             self.find(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-        let place = self.place(name)?;
+        let volume_dir = self.volume_dir(name)?;
         self.remove_tombstone(&mark.id)?;
         volume.created_at_ms = created_at_ms(&volume);
-        volume.directory = Some(DirectoryIdentity::of(&place)?);
+        volume.directory = Some(DirectoryIdentity::read(&volume_dir)?);
         safefs::write_record(
-            &place.join(RECORD),
+            &volume_dir.join(RECORD_FILE),
             &Volume { mark: Some(mark), kept: None, ..volume },
         )
     }
@@ -80,22 +82,22 @@ impl VolumeStore {
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
         let _turn = self.turn();
-        self.put_aside(name, reason, check_idle)
+        self.retain_locked(name, reason, check_idle)
     }
 
     /// Turns `staged`, a directory that contains [`CONTENT_DIR`], into a retained volume, and
     /// returns its name.
     pub fn retain_dir(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
         let _turn = self.turn();
-        let name = self.kept_name(&volume.name);
-        self.put(staged, volume.into_kept(&name, reason))?;
+        let name = self.retained_name(&volume.name);
+        self.install(staged, volume.into_retained(&name, reason))?;
         Ok(name)
     }
 
     /// Turns the directory `staged` into a new volume.
     pub fn add(&self, staged: &Path, volume: Volume) -> io::Result<()> {
         let _turn = self.turn();
-        self.put(staged, volume)
+        self.install(staged, volume)
     }
 
     /// Turns `staged` into a volume. If one with the same name exists, it is retained, and its new
@@ -108,35 +110,35 @@ impl VolumeStore {
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
         let _turn = self.turn();
-        let place = self.place(&volume.name)?;
-        let directory = Some(DirectoryIdentity::of(staged)?);
+        let volume_dir = self.volume_dir(&volume.name)?;
+        let directory = Some(DirectoryIdentity::read(staged)?);
         let volume = Volume { format: FORMAT, directory, ..volume };
         // First what a full disk can refuse.
-        safefs::write_record(&staged.join(RECORD), &volume)?;
-        let kept = self.put_aside(&volume.name, reason, check_idle)?;
+        safefs::write_record(&staged.join(RECORD_FILE), &volume)?;
+        let kept = self.retain_locked(&volume.name, reason, check_idle)?;
         if let Err(error) = self.rename_to(staged, &volume.name) {
             // Else the next task would begin with an empty volume.
-            kept.iter().try_for_each(|kept| fs::rename(self.dir().join(kept), &place))?;
+            kept.iter().try_for_each(|kept| fs::rename(self.dir().join(kept), &volume_dir))?;
             return Err(error);
         }
         volume.mark.map_or(Ok(()), |mark| self.remove_tombstone(&mark.id))?;
         Ok(kept)
     }
 
-    fn put(&self, staged: &Path, volume: Volume) -> io::Result<()> {
+    fn install(&self, staged: &Path, volume: Volume) -> io::Result<()> {
         let volume = Volume { format: FORMAT, directory: None, ..volume };
-        safefs::write_record(&staged.join(RECORD), &volume)?;
+        safefs::write_record(&staged.join(RECORD_FILE), &volume)?;
         self.rename_to(staged, &volume.name)
     }
 
-    fn put_aside(
+    fn retain_locked(
         &self,
         name: &str,
         reason: &str,
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
-        let place = self.place(name)?;
-        if !place.exists() {
+        let volume_dir = self.volume_dir(name)?;
+        if !volume_dir.exists() {
             return Ok(None);
         }
         check_idle(name)?;
@@ -144,31 +146,34 @@ impl VolumeStore {
         let volume = self.find(name).map_err(io::Error::other)?.unwrap_or_default();
         // A disk that a user mounted there has the data, and moves along with the rename.
         self.unmount(name);
-        let kept = self.kept_name(name);
-        self.rename_to(&place, &kept)?;
+        let kept = self.retained_name(name);
+        self.rename_to(&volume_dir, &kept)?;
         (self.listener)(VolumeEvent::Removed(name.to_owned()));
-        let record = Volume { format: FORMAT, ..volume.into_kept(&kept, reason) };
-        if let Err(error) = safefs::write_record(&self.place(&kept)?.join(RECORD), &record) {
+        let record = Volume { format: FORMAT, ..volume.into_retained(&kept, reason) };
+        if let Err(error) =
+            safefs::write_record(&self.volume_dir(&kept)?.join(RECORD_FILE), &record)
+        {
             tracing::warn!(volume = kept, %error, "the reason for keeping it is not recorded");
         }
         Ok(Some(kept))
     }
 
     /// Fails if the name is taken, because a volume's directory is never empty.
-    fn rename_to(&self, folder: &Path, name: &str) -> io::Result<()> {
-        fs::rename(folder, self.place(name)?)?;
+    fn rename_to(&self, dir: &Path, name: &str) -> io::Result<()> {
+        fs::rename(dir, self.volume_dir(name)?)?;
         File::open(self.dir())?.sync_all()?;
         self.changed.send_replace(());
         (self.listener)(VolumeEvent::Created(name.to_owned()));
         Ok(())
     }
 
-    pub(crate) fn place(&self, name: &str) -> io::Result<PathBuf> {
-        types::check_volume_name("name", name).map_err(|fault| io::Error::other(fault.message))?;
+    pub(crate) fn volume_dir(&self, name: &str) -> io::Result<PathBuf> {
+        types::validate_volume_name("name", name)
+            .map_err(|fault| io::Error::other(fault.message))?;
         Ok(self.dir().join(name))
     }
 
-    fn kept_name(&self, name: &str) -> String {
+    fn retained_name(&self, name: &str) -> String {
         let mut at = now_ms();
         loop {
             let kept = types::retained::name(name, Timestamp(at));

@@ -16,11 +16,11 @@ use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use serde::{Deserialize, Serialize};
 use types::Labels;
-use types::last_copy::Permit;
+use types::last_copy::DeletionPermit;
 
 use crate::identity::DirectoryIdentity;
 use crate::mount::{check_options, is_mounted};
-use crate::tracker::{Tracker, Watch};
+use crate::tracker::{WriteTracker, WriteWatch};
 
 /// The record of a volume on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ pub struct VolumeStore {
     pub(crate) dir: PathBuf,
     turn: Mutex<()>,
     /// Shared by all volumes on the file system of `dir`. It runs only while one is watched.
-    tracker: Mutex<Weak<Tracker>>,
+    tracker: Mutex<Weak<WriteTracker>>,
     /// Notified when a named volume is created or removed.
     pub(crate) changed: tokio::sync::watch::Sender<()>,
     pub(crate) listener: Box<dyn Fn(VolumeEvent) + Send + Sync>,
@@ -89,7 +89,7 @@ impl VolumeStore {
         let dir = data_dir.join("volumes");
         fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(REMOVED) {
+            if entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
                 let _ = safefs::remove(&entry.path());
             }
         }
@@ -119,15 +119,15 @@ impl VolumeStore {
     }
 
     pub fn find(&self, name: &str) -> Result<Option<Volume>, RuntimeError> {
-        if types::check_volume_name("name", name).is_err() {
+        if types::validate_volume_name("name", name).is_err() {
             return Ok(None);
         }
-        let path = self.dir.join(name).join(RECORD);
+        let path = self.dir.join(name).join(RECORD_FILE);
         let found = read_record(&path).map_err(io_failed("read a volume's record", &path))?;
         // The folder's name counts: a crash may come between its change and that of the record.
         Ok(found.map(|volume: Volume| match volume.name == name {
             true => volume,
-            false => volume.into_kept(name, "was replaced"),
+            false => volume.into_retained(name, "was replaced"),
         }))
     }
 
@@ -142,7 +142,7 @@ impl VolumeStore {
     /// Returns the volume with this name, and creates it if necessary. Fails if it exists with
     /// other options.
     pub fn get_or_create(&self, wanted: &Volume) -> Result<Volume, RuntimeError> {
-        types::check_volume_name("name", &wanted.name)
+        types::validate_volume_name("name", &wanted.name)
             .map_err(|fault| invalid("name", fault.message))?;
         check_options(&wanted.options)?;
         let turn = self.turn();
@@ -157,17 +157,18 @@ impl VolumeStore {
         let dir = self.dir.join(&wanted.name);
         let is_empty =
             || fs::read_dir(dir.join(CONTENT_DIR)).is_ok_and(|mut all| all.next().is_none());
-        if dir.join(RECORD).exists() && wanted.options.is_empty() && is_empty() {
+        if dir.join(RECORD_FILE).exists() && wanted.options.is_empty() && is_empty() {
             // The record may have named a share, in whose place the container would get nothing.
-            let problem = format!("{} is damaged: delete it first", dir.join(RECORD).display());
+            let problem =
+                format!("{} is damaged: delete it first", dir.join(RECORD_FILE).display());
             return Err(refused("create the volume", problem));
         }
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
-        let made = || -> io::Result<()> {
+        let created = || -> io::Result<()> {
             fs::create_dir_all(dir.join(CONTENT_DIR))?;
-            safefs::write_record(&dir.join(RECORD), &volume)
+            safefs::write_record(&dir.join(RECORD_FILE), &volume)
         };
-        made().map_err(io_failed("create the volume", &dir))?;
+        created().map_err(io_failed("create the volume", &dir))?;
         drop(turn);
         self.changed.send_if_modified(|()| !volume.anonymous);
         (self.listener)(VolumeEvent::Created(volume.name.clone()));
@@ -203,9 +204,9 @@ impl VolumeStore {
     }
 
     /// Starts tracking the writes to a volume. `instance_id` names the daemon's tracing instance.
-    pub fn track_writes(&self, name: &str, instance_id: &str) -> io::Result<Watch> {
+    pub fn track_writes(&self, name: &str, instance_id: &str) -> io::Result<WriteWatch> {
         let path = self.path(name);
-        let start = || Tracker::start(&path, instance_id);
+        let start = || WriteTracker::start(&path, instance_id);
         // A tracker follows one file system, so a volume on its own disk needs its own.
         if self.device(name)? != fs::metadata(&self.dir)?.dev() {
             return start()?.watch(&path);
@@ -220,7 +221,7 @@ impl VolumeStore {
     pub fn remove(
         self: &Arc<Self>,
         name: &str,
-        permit: Permit,
+        permit: DeletionPermit,
     ) -> BoxFuture<'static, Result<(), RuntimeError>> {
         let store = Arc::clone(self);
         let name = name.to_owned();
@@ -228,7 +229,7 @@ impl VolumeStore {
     }
 
     /// Removes a volume and all of its files. The caller must make sure that no container uses it.
-    pub fn remove_blocking(&self, name: &str, _: Permit) -> Result<(), RuntimeError> {
+    pub fn remove_blocking(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
         self.detach(name);
         let turn = self.turn();
         let dir = self.dir.join(name);
@@ -246,9 +247,9 @@ impl VolumeStore {
         }
         // First the record: what is left after a crash counts as none.
         let failed = io_failed("remove the volume", &dir);
-        fs::remove_file(dir.join(RECORD)).map_err(&failed)?;
+        fs::remove_file(dir.join(RECORD_FILE)).map_err(&failed)?;
         // A failover must not wait while a large folder is deleted. A full disk may refuse this.
-        let aside = self.dir.join(format!("{REMOVED}{}", random_name()));
+        let aside = self.dir.join(format!("{REMOVED_PREFIX}{}", random_name()));
         let turn = fs::rename(&dir, &aside).is_err().then_some(turn);
         safefs::remove(&if turn.is_some() { dir } else { aside }).map_err(failed)?;
         drop(turn);
@@ -278,9 +279,9 @@ pub(crate) fn read_record(path: &Path) -> io::Result<Option<Volume>> {
 }
 
 pub(crate) const FORMAT: u32 = 1;
-pub(crate) const RECORD: &str = "volume.json";
+pub(crate) const RECORD_FILE: &str = "volume.json";
 /// The prefix of a directory that is being deleted. No volume name starts with a dot.
-const REMOVED: &str = ".removed-";
+const REMOVED_PREFIX: &str = ".removed-";
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 /// The subdirectory of a volume's directory that holds its files.
@@ -291,17 +292,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_are_made_once_and_removed_whole() {
+    fn volumes_are_created_once_and_removed_completely() {
         let dir = tempfile::tempdir().unwrap();
         let store = VolumeStore::open(dir.path(), Box::new(drop)).unwrap();
         let wanted = Volume { name: "data".into(), ..Volume::default() };
-        let made = store.get_or_create(&wanted).unwrap();
+        let created = store.get_or_create(&wanted).unwrap();
         fs::write(store.path("data").join("file"), "x").unwrap();
-        assert_eq!(store.get_or_create(&wanted).unwrap(), made);
-        assert_eq!(store.list().unwrap(), [made]);
+        assert_eq!(store.get_or_create(&wanted).unwrap(), created);
+        assert_eq!(store.list().unwrap(), [created]);
         fs::create_dir(dir.path().join("volumes/half")).unwrap();
         assert_eq!(store.list().unwrap().len(), 1, "what has no record is none");
-        store.remove_blocking("data", Permit::named_by_user()).unwrap();
+        store.remove_blocking("data", DeletionPermit::named_by_user()).unwrap();
         assert!(store.list().unwrap().is_empty() && !store.path("data").exists());
         assert_eq!(store.find("../../etc").unwrap(), None);
     }
@@ -316,7 +317,7 @@ mod tests {
         }
         fs::write(store.path("full").join("file"), "x").unwrap();
         for (name, text) in [("empty", ""), ("full", "{]")] {
-            fs::write(store.dir.join(name).join(RECORD), text).unwrap();
+            fs::write(store.dir.join(name).join(RECORD_FILE), text).unwrap();
         }
         assert_eq!(store.list().unwrap().len(), 1);
         assert!(

@@ -8,71 +8,78 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use interfaces::peers::PeerStream;
-use replication::{Changes, Touched, Writers};
+use replication::{DirectoryWriters, MetadataChanges, WrittenRanges};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::duty::Duty;
+use crate::worker::VolumeWorker;
 
-pub(crate) struct Link {
+pub(crate) struct BlockingStream {
     stream: BufStream<PeerStream>,
-    duty: Duty,
+    worker: VolumeWorker,
     breaks: watch::Receiver<()>,
 }
 
 /// Writers that abort the sync once the worker's role has ended.
-pub(crate) struct OnDuty<'a>(pub(crate) &'a Duty, pub(crate) &'a mut dyn Writers);
+pub(crate) struct CancellableWriters<'a>(
+    pub(crate) &'a VolumeWorker,
+    pub(crate) &'a mut dyn DirectoryWriters,
+);
 
-pub(crate) fn ended(reason: impl Display) -> io::Error {
+pub(crate) fn aborted(reason: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, reason.to_string())
 }
 
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    tokio::time::timeout(limit, work).await.map_err(ended)?.map_err(ended)
+    tokio::time::timeout(limit, work).await.map_err(aborted)?.map_err(aborted)
 }
 
-impl Link {
-    pub(crate) fn new(stream: PeerStream, duty: &Duty, breaks: watch::Receiver<()>) -> Self {
+impl BlockingStream {
+    pub(crate) fn new(
+        stream: PeerStream,
+        worker: &VolumeWorker,
+        breaks: watch::Receiver<()>,
+    ) -> Self {
         let stream = BufStream::with_capacity(BUFFER_BYTES, BUFFER_BYTES, stream);
-        Self { stream, duty: duty.clone(), breaks }
+        Self { stream, worker: worker.clone(), breaks }
     }
 
     /// Opens a stream to the standby.
-    pub(crate) fn open(duty: &Duty, standby: NodeId) -> io::Result<Self> {
-        let opened =
-            Handle::current().block_on(duty.during(async { (duty.node.open)(standby).await }));
-        Ok(Self::new(opened?.map_err(ended)?, duty, duty.slot.breaks.subscribe()))
+    pub(crate) fn open(worker: &VolumeWorker, standby: NodeId) -> io::Result<Self> {
+        let opened = Handle::current()
+            .block_on(worker.unless_superseded(async { (worker.host.open_peer)(standby).await }));
+        Ok(Self::new(opened?.map_err(aborted)?, worker, worker.shared.close_stream.subscribe()))
     }
 
     fn wait<T>(
         &mut self,
         work: impl AsyncFnOnce(&mut BufStream<PeerStream>) -> io::Result<T>,
     ) -> io::Result<T> {
-        Handle::current().block_on(self.duty.during(async {
+        Handle::current().block_on(self.worker.unless_superseded(async {
             tokio::select! {
                 biased;
-                _ = self.breaks.changed() => Err(ended("the other node has left this stream")),
-                done = within(SILENCE_MAX, work(&mut self.stream)) => done,
+                _ = self.breaks.changed() => Err(aborted("the other node has left this stream")),
+                done = with_timeout(SILENCE_MAX, work(&mut self.stream)) => done,
             }
         }))?
     }
 }
 
-impl Read for Link {
+impl Read for BlockingStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.wait(async |stream| stream.read(buffer).await)? {
-            0 if !buffer.is_empty() => Err(ended("the other node has closed the stream")),
+            0 if !buffer.is_empty() => Err(aborted("the other node has closed the stream")),
             count => Ok(count),
         }
     }
 }
 
-impl Write for Link {
+impl Write for BlockingStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.wait(async |stream| stream.write_all(bytes).await).map(|()| bytes.len())
     }
@@ -82,21 +89,21 @@ impl Write for Link {
     }
 }
 
-impl Writers for OnDuty<'_> {
-    fn freeze(&mut self) -> io::Result<Changes> {
-        self.0.check().and_then(|()| self.1.freeze())
+impl DirectoryWriters for CancellableWriters<'_> {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
+        self.0.check_current().and_then(|()| self.1.freeze())
     }
 
-    fn changes_of(&mut self, member: usize) -> io::Result<Changes> {
+    fn changes_of(&mut self, member: usize) -> io::Result<WrittenRanges> {
         self.1.changes_of(member)
     }
 
-    fn touched(&mut self, member: usize) -> Touched {
+    fn touched(&mut self, member: usize) -> MetadataChanges {
         self.1.touched(member)
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
-        self.0.check().and_then(|()| self.1.proceed())
+    fn keep_alive(&mut self) -> io::Result<()> {
+        self.0.check_current().and_then(|()| self.1.keep_alive())
     }
 
     fn thaw(&mut self) -> bool {

@@ -10,34 +10,39 @@ use std::sync::{Arc, Mutex, Weak};
 
 use base::Millis;
 use replication::Replica;
-use replication::frame::Head;
+use replication::frame::SyncHeader;
 use types::{NodeId, VolumeId};
 
-use crate::link::ended;
-use crate::slot::{Found, Slot};
-use crate::{Node, lock};
+use crate::blocking_stream::aborted;
+use crate::shared_state::{LocalVolumeData, SharedVolume};
+use crate::{VolumeHost, lock};
 
 /// The group syncs in progress, by their primary and their number.
-pub(crate) type Commits = Mutex<BTreeMap<(NodeId, u64), Weak<Members>>>;
+pub(crate) type GroupCommits = Mutex<BTreeMap<(NodeId, u64), Weak<Members>>>;
 
-type Members = Mutex<BTreeMap<VolumeId, Entry>>;
+type Members = Mutex<BTreeMap<VolumeId, PreparedMember>>;
 
-pub(crate) struct Entry {
-    slot: Arc<Slot>,
-    head: Head,
+pub(crate) struct PreparedMember {
+    slot: Arc<SharedVolume>,
+    head: SyncHeader,
     is_committed: bool,
 }
 
 /// A sync that is on disk. Once this is dropped, no other member can commit it.
-pub(crate) struct Prepared<'a> {
-    node: &'a Node,
+pub(crate) struct PreparedSync<'a> {
+    node: &'a VolumeHost,
     primary: NodeId,
     id: VolumeId,
     members: Arc<Members>,
 }
 
-impl<'a> Prepared<'a> {
-    pub(crate) fn new(node: &'a Node, slot: &Arc<Slot>, primary: NodeId, head: Head) -> Self {
+impl<'a> PreparedSync<'a> {
+    pub(crate) fn new(
+        node: &'a VolumeHost,
+        slot: &Arc<SharedVolume>,
+        primary: NodeId,
+        head: SyncHeader,
+    ) -> Self {
         let mut commits = lock(&node.commits);
         commits.retain(|_, members| members.strong_count() > 0);
         let key = (primary, head.group_sync);
@@ -46,19 +51,20 @@ impl<'a> Prepared<'a> {
             commits.insert(key, Arc::downgrade(&members));
         }
         drop(commits);
-        lock(&members).insert(slot.id, Entry { slot: Arc::clone(slot), head, is_committed: false });
+        lock(&members)
+            .insert(slot.id, PreparedMember { slot: Arc::clone(slot), head, is_committed: false });
         Self { node, primary, id: slot.id, members }
     }
 
     pub(crate) fn commit(&self, copied_at: Option<Millis>) -> io::Result<()> {
         let mut members = lock(&self.members);
-        let own = members.get(&self.id).ok_or_else(|| ended("the sync is not prepared"))?;
+        let own = members.get(&self.id).ok_or_else(|| aborted("the sync is not prepared"))?;
         if !own.is_committed {
             let is_prepared = |id: &String| id.parse().is_ok_and(|id| members.contains_key(&id));
             if !own.head.group.iter().all(is_prepared) {
-                return Err(ended("another volume of the group has not prepared this sync"));
+                return Err(aborted("another volume of the group has not prepared this sync"));
             }
-            members.values().try_for_each(|entry| self.promise(entry))?;
+            members.values().try_for_each(|entry| self.renew_promise(entry))?;
             // One member's failure must not hold back the rest, or a restart would commit them.
             let mut result = Ok(());
             for (id, entry) in members.iter_mut().filter(|(_, entry)| !entry.is_committed) {
@@ -70,23 +76,24 @@ impl<'a> Prepared<'a> {
             result?;
         }
         // Fails if the role ended during the commit, so that the old primary gets no confirmation.
-        members.get(&self.id).map_or(Ok(()), |own| self.promise(own))
+        members.get(&self.id).map_or(Ok(()), |own| self.renew_promise(own))
     }
 
-    fn promise(&self, entry: &Entry) -> io::Result<()> {
-        entry.slot.give_word(self.node.id, self.primary, entry.head.generation)
+    fn renew_promise(&self, entry: &PreparedMember) -> io::Result<()> {
+        entry.slot.renew_promise(self.node.id, self.primary, entry.head.generation)
     }
 
-    fn report(&self, members: &BTreeMap<VolumeId, Entry>, copied_at: Option<Millis>) {
+    fn report(&self, members: &BTreeMap<VolumeId, PreparedMember>, copied_at: Option<Millis>) {
         // Reports are made under this lock, so none shows only a part of the group's commit.
-        let slots = lock(&self.node.slots);
-        for Entry { slot, head, .. } in members.values().filter(|entry| entry.is_committed) {
+        let slots = lock(&self.node.volumes);
+        for PreparedMember { slot, head, .. } in members.values().filter(|entry| entry.is_committed)
+        {
             let mut status = slot.status();
-            let former = status.found.replace(Found::copy(&slot.name, head));
+            let former = status.data.replace(LocalVolumeData::copy(&slot.name, head));
             if former.is_none_or(|former| former.generation != head.generation) {
                 status.verified_at = None;
             }
-            status.copied_at = copied_at;
+            status.synced_at = copied_at;
             status.problem = None;
         }
         drop(slots);
@@ -94,7 +101,7 @@ impl<'a> Prepared<'a> {
     }
 }
 
-impl Drop for Prepared<'_> {
+impl Drop for PreparedSync<'_> {
     fn drop(&mut self) {
         lock(&self.members).remove(&self.id);
     }

@@ -8,79 +8,82 @@
 use std::io;
 use std::sync::Arc;
 
-use replication::frame::Head;
-use replication::{Changes, GroupError, NoWriters, Round, Sender, Writers, sync_together};
+use replication::frame::SyncHeader;
+use replication::{
+    DirectoryWriters, GroupSyncError, NoWriters, ReplicationSender, SyncStats, WrittenRanges,
+    sync_together,
+};
 use runtime::VolumeWriters;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 use types::{NodeId, Volume, VolumePhase};
 
-use crate::duty::Duty;
-use crate::home::{Source, is_catching_up, remark};
-use crate::link::{Link, OnDuty, ended};
+use crate::blocking_stream::{BlockingStream, CancellableWriters, aborted};
+use crate::primary::{SyncSource, is_catching_up, sync_remark};
+use crate::worker::VolumeWorker;
 use crate::{TICK, blocking, lock, now};
 
 /// A volume whose primary is this node. It exists for as long as one worker's role does.
-pub(crate) struct Member {
-    pub(crate) duty: Duty,
+pub(crate) struct GroupMember {
+    pub(crate) worker: VolumeWorker,
     standby: NodeId,
-    pub(crate) source: Source,
+    pub(crate) source: SyncSource,
     /// Held while the stream is in use. A group's locks are taken in the order of their IDs.
-    pub(crate) stream: Arc<Mutex<Stream>>,
-    pub(crate) results: watch::Sender<Option<Synced>>,
+    pub(crate) stream: Arc<Mutex<StreamState>>,
+    pub(crate) results: watch::Sender<Option<SyncResult>>,
 }
 
 #[derive(Default)]
-pub(crate) struct Stream {
+pub(crate) struct StreamState {
     /// A stream that has been greeted.
-    pub(crate) link: Option<Link>,
+    pub(crate) link: Option<BlockingStream>,
     /// Identifies the volume that the greeting named.
     created_at_ms: u64,
     has_synced: bool,
     /// Its first sync failed, so it syncs alone until one succeeds.
-    is_apart: bool,
+    syncs_alone: bool,
 }
 
 /// The result of a sync, for one member.
 #[derive(Clone)]
-pub(crate) struct Synced {
+pub(crate) struct SyncResult {
     /// The member's record when the sync began.
     pub(crate) volume: Volume,
     pub(crate) began: Instant,
     /// `None` without a directory, and if the sync could only read ahead.
-    pub(crate) round: Result<Option<Round>, Arc<io::Error>>,
+    pub(crate) stats: Result<Option<SyncStats>, Arc<io::Error>>,
 }
 
 /// A member during one sync.
-struct Part {
-    member: Arc<Member>,
+struct SyncParticipant {
+    member: Arc<GroupMember>,
     volume: Volume,
-    stream: OwnedMutexGuard<Stream>,
+    stream: OwnedMutexGuard<StreamState>,
     /// For a new stream.
-    greeting: Option<Head>,
+    greeting: Option<SyncHeader>,
 }
 
 /// Containers that cannot be frozen: one pass reads ahead while they run, and ends the sync.
 struct Unfrozen(bool);
 
-impl Member {
+impl GroupMember {
     /// Makes the volume available to the other members of its group, until the result is dropped.
-    pub(crate) fn join(duty: &Duty, standby: NodeId, source: &Source) -> Arc<Self> {
+    pub(crate) fn join(worker: &VolumeWorker, standby: NodeId, source: &SyncSource) -> Arc<Self> {
         let member = Arc::new(Self {
-            duty: duty.clone(),
+            worker: worker.clone(),
             standby,
             source: source.clone(),
             stream: Arc::default(),
             results: watch::Sender::default(),
         });
-        *lock(&duty.slot.member) = Arc::downgrade(&member);
+        *lock(&worker.shared.member) = Arc::downgrade(&member);
         member
     }
 
     pub(crate) fn volume(&self) -> io::Result<Volume> {
-        self.duty.check()?;
-        let order = self.duty.slot.orders.borrow();
-        order.as_ref().map(|order| order.volume.clone()).ok_or_else(|| ended("it has no order"))
+        self.worker.check_current()?;
+        let order = self.worker.shared.orders.borrow();
+        order.as_ref().map(|order| order.volume.clone()).ok_or_else(|| aborted("it has no order"))
     }
 
     /// Syncs the group and publishes the result, unless `is_done` finds that another member has
@@ -88,7 +91,8 @@ impl Member {
     pub(crate) async fn sync(self: &Arc<Self>, is_done: impl Fn() -> bool) -> io::Result<()> {
         let mut streams = Vec::new();
         for member in self.gather().await? {
-            let stream = self.duty.during(Arc::clone(&member.stream).lock_owned()).await?;
+            let stream =
+                self.worker.unless_superseded(Arc::clone(&member.stream).lock_owned()).await?;
             streams.push((member, stream));
         }
         if is_done() {
@@ -96,11 +100,12 @@ impl Member {
         }
         let began = Instant::now();
         let is_own = |member: &Arc<Self>| Arc::ptr_eq(member, self);
-        let is_alone = streams.iter().any(|(member, stream)| is_own(member) && stream.is_apart);
-        streams.retain(|(member, stream)| is_own(member) || !(is_alone || stream.is_apart));
+        let is_alone = streams.iter().any(|(member, stream)| is_own(member) && stream.syncs_alone);
+        streams.retain(|(member, stream)| is_own(member) || !(is_alone || stream.syncs_alone));
         let mut parts = Vec::new();
         for (member, stream) in streams {
-            let mut part = Part { volume: member.volume()?, member, stream, greeting: None };
+            let mut part =
+                SyncParticipant { volume: member.volume()?, member, stream, greeting: None };
             match part.prepare().await {
                 Ok(true) => parts.push(part),
                 Ok(false) if is_own(&part.member) => {
@@ -108,7 +113,7 @@ impl Member {
                     return Ok(());
                 }
                 Err(error) if is_own(&part.member) => return Err(error),
-                Ok(false) if lacks_data(&part.member.duty, &part.volume).await? => {
+                Ok(false) if lacks_data(&part.member.worker, &part.volume).await? => {
                     return Err(waits_for(&part.volume.name, "its directory is missing"));
                 }
                 Err(error) if part.is_essential() => {
@@ -132,33 +137,34 @@ impl Member {
         loop {
             let (members, absent) = self.find_members();
             if absent.is_empty() || Instant::now() > deadline {
-                return match absent.iter().find(|volume| volume.holder_is_whole) {
+                return match absent.iter().find(|volume| volume.standby_is_complete) {
                     Some(volume) => Err(waits_for(&volume.name, "it is not being synced")),
                     None => Ok(members),
                 };
             }
-            self.duty.during(tokio::time::sleep(TICK / 50)).await?;
+            self.worker.unless_superseded(tokio::time::sleep(TICK / 50)).await?;
         }
     }
 
     /// Also returns the records of the members that have not joined.
     fn find_members(self: &Arc<Self>) -> (Vec<Arc<Self>>, Vec<Volume>) {
-        let Duty { node, slot, .. } = &self.duty;
-        let group = slot.orders.borrow().as_ref().map(|order| order.group.clone());
+        let VolumeWorker { host, shared, .. } = &self.worker;
+        let group = shared.orders.borrow().as_ref().map(|order| order.group.clone());
         let group = group.unwrap_or_default();
         let mut members = Vec::new();
         let mut absent = Vec::new();
-        for other in lock(&node.slots).values() {
-            if other.id == slot.id {
+        for other in lock(&host.volumes).values() {
+            if other.id == shared.id {
                 members.push(Arc::clone(self));
             } else if group.contains(&other.id) {
                 let volume = other.orders.borrow().as_ref().map(|order| order.volume.clone());
-                let places = (Some(node.id), Some(self.standby));
-                let Some(volume) = volume.filter(|one| (one.home, one.holder) == places) else {
+                let places = (Some(host.id), Some(self.standby));
+                let Some(volume) = volume.filter(|item| (item.primary, item.standby) == places)
+                else {
                     continue;
                 };
                 let member = lock(&other.member).upgrade();
-                match member.filter(|member| member.duty.check().is_ok()) {
+                match member.filter(|member| member.worker.check_current().is_ok()) {
                     Some(member) => members.push(member),
                     None => absent.push(volume),
                 }
@@ -168,46 +174,48 @@ impl Member {
     }
 }
 
-impl Part {
+impl SyncParticipant {
     /// `true` if the standby may have a whole copy of it.
     fn is_essential(&self) -> bool {
-        let has_failed = self.member.duty.slot.status().failure.is_some();
-        self.volume.holder_is_whole
+        let has_failed = self.member.worker.shared.status().failure.is_some();
+        self.volume.standby_is_complete
             || self.stream.has_synced
             || has_failed && self.volume.expects_data()
     }
 
     /// Checks the directory, and opens a stream if there is none. `false` without a directory.
     async fn prepare(&mut self) -> io::Result<bool> {
-        let duty = &self.member.duty;
+        let worker = &self.member.worker;
         // A volume without data moves as an empty one, unless that data was lost.
         if (self.volume.target.is_some() || self.volume.phase == VolumePhase::Sealing)
-            && !lacks_data(duty, &self.volume).await?
+            && !lacks_data(worker, &self.volume).await?
         {
-            duty.create().await?;
+            worker.create_directory().await?;
         }
-        let local = duty.blocking(|duty| duty.mark().and_then(|()| duty.own_folder())).await?;
-        if let Some(failure) = duty.slot.status().failure.clone() {
-            return Err(ended(failure));
+        let local = worker
+            .blocking(|worker| worker.mark_directory().and_then(|()| worker.own_directory()))
+            .await?;
+        if let Some(failure) = worker.shared.status().failure.clone() {
+            return Err(aborted(failure));
         }
         let Some(local) = local else { return Ok(false) };
         // The report names such a container for just as long as it is there.
-        duty.node.runtime.check_volume_of_tasks(&self.volume.name).map_err(ended)?;
+        worker.host.runtime.check_no_standalone_user(&self.volume.name).map_err(aborted)?;
         if self.stream.link.is_none() || self.stream.created_at_ms != local.created_at_ms {
             self.stream.link = None;
-            self.greeting = Some(Head {
+            self.greeting = Some(SyncHeader {
                 created_at_ms: local.created_at_ms,
                 labels: local.labels,
                 replaced_by: local.mark.and_then(|mark| mark.job).unwrap_or(0),
-                ..duty.head()
+                ..worker.header()
             });
         }
         Ok(true)
     }
 
-    fn greet(&mut self, sender: &mut Sender) -> io::Result<()> {
+    fn greet(&mut self, sender: &mut ReplicationSender) -> io::Result<()> {
         let Some(head) = self.greeting.take() else { return Ok(()) };
-        let mut link = Link::open(&self.member.duty, self.member.standby)?;
+        let mut link = BlockingStream::open(&self.member.worker, self.member.standby)?;
         self.stream.created_at_ms = head.created_at_ms;
         sender.greet(&mut link, head)?;
         self.stream.link = Some(link);
@@ -218,15 +226,15 @@ impl Part {
     fn check_sealed(&self) -> io::Result<()> {
         match self.volume.phase {
             VolumePhase::Sealing => {
-                self.member.duty.node.runtime.check_volume_idle(&self.volume.name)
+                self.member.worker.host.runtime.check_volume_idle(&self.volume.name)
             }
             _ => Ok(()),
         }
     }
 
-    fn record(&mut self, sender: &Sender, writers: &VolumeWriters, round: Round) {
-        let slot = &self.member.duty.slot;
-        let Round { pause, freeze_time, listed, bytes, .. } = round;
+    fn record(&mut self, sender: &ReplicationSender, writers: &VolumeWriters, stats: SyncStats) {
+        let slot = &self.member.worker.shared;
+        let SyncStats { pause, freeze_time, listed, bytes, .. } = stats;
         tracing::debug!(
             volume = slot.name,
             pause_ms = pause.0,
@@ -235,100 +243,110 @@ impl Part {
             bytes,
             "round confirmed"
         );
-        let remark = remark(sender, writers, &round);
+        let remark = sync_remark(sender, writers, &stats);
         let mut status = slot.status();
-        let has_fault = sender.scanner.missed().is_some() || sender.scanner.damaged().is_some();
+        let has_fault =
+            sender.scanner.missed_write().is_some() || sender.scanner.damaged_file().is_some();
         if has_fault && status.remark != remark {
             tracing::error!(volume = slot.name, "{}", remark.as_deref().unwrap_or_default());
         }
-        status.copied_at = Some(round.frozen_at);
-        status.round = Some(round);
+        status.synced_at = Some(stats.frozen_at);
+        status.last_sync = Some(stats);
         status.problem = None;
         status.remark = remark;
-        status.rest_ticks = 0;
+        status.backoff_ticks = 0;
         status.read_failed_at = None;
         drop(status);
         self.stream.has_synced = true;
-        if std::mem::take(&mut self.stream.is_apart) {
+        if std::mem::take(&mut self.stream.syncs_alone) {
             slot.sync_now.send_replace(());
         }
     }
 
-    fn publish(&self, began: Instant, round: io::Result<Option<Round>>) {
-        let synced = Synced { volume: self.volume.clone(), began, round: round.map_err(Arc::new) };
+    fn publish(&self, began: Instant, stats: io::Result<Option<SyncStats>>) {
+        let synced =
+            SyncResult { volume: self.volume.clone(), began, stats: stats.map_err(Arc::new) };
         self.member.results.send_replace(Some(synced));
     }
 }
 
 /// For a volume without a directory: `true` if it had data, and no user has removed that.
-async fn lacks_data(duty: &Duty, volume: &Volume) -> io::Result<bool> {
-    let is_removed =
-        |duty: &Duty| Ok(duty.node.runtime.volumes().tombstones().contains(&duty.slot.id));
-    Ok(volume.expects_data() && !duty.blocking(is_removed).await?)
+async fn lacks_data(worker: &VolumeWorker, volume: &Volume) -> io::Result<bool> {
+    let is_removed = |worker: &VolumeWorker| {
+        Ok(worker.host.runtime.volumes().tombstones().contains(&worker.shared.id))
+    };
+    Ok(volume.expects_data() && !worker.blocking(is_removed).await?)
 }
 
 /// Returns one result for each part, or none if the sync could only read ahead. Blocks.
-fn send(parts: &mut [Part]) -> Result<Vec<Round>, GroupError> {
-    let members: Vec<Arc<Member>> = parts.iter().map(|part| Arc::clone(&part.member)).collect();
+fn send(parts: &mut [SyncParticipant]) -> Result<Vec<SyncStats>, GroupSyncError> {
+    let members: Vec<Arc<GroupMember>> =
+        parts.iter().map(|part| Arc::clone(&part.member)).collect();
     let mut sources: Vec<_> = members.iter().map(|member| member.source.lock()).collect();
     let mut senders = Vec::new();
     let mut writers = Vec::new();
     for (at, (part, source)) in parts.iter_mut().zip(&mut sources).enumerate() {
-        let runtime = &part.member.duty.node.runtime;
+        let runtime = &part.member.worker.host.runtime;
         let name = &part.volume.name;
         let (sender, own_writers) = source.get_or_insert_with(|| {
-            (Sender::new(runtime.volumes().path(name)), runtime.volume_writers(name))
+            (ReplicationSender::new(runtime.volumes().path(name)), runtime.volume_writers(name))
         });
-        part.greet(sender).map_err(|error| GroupError { member: Some(at), error })?;
+        part.greet(sender).map_err(|error| GroupSyncError { member: Some(at), error })?;
         senders.push(sender);
         writers.push(own_writers);
     }
-    let _folders: Vec<_> = members.iter().map(|member| lock(&member.duty.slot.folder)).collect();
+    let _dirs: Vec<_> =
+        members.iter().map(|member| lock(&member.worker.shared.directory_lock)).collect();
     let cannot_freeze = parts.iter().any(|part| is_catching_up(&part.volume))
         && writers.iter().any(|writers| writers.check_shims().is_err());
     if cannot_freeze {
-        return match sync(parts, &mut senders, &mut Unfrozen(false)) {
+        return match sync_members(parts, &mut senders, &mut Unfrozen(false)) {
             Err(failure) if failure.error.kind() != io::ErrorKind::ResourceBusy => Err(failure),
             _ => Ok(Vec::new()),
         };
     }
-    parts.iter().try_for_each(Part::check_sealed)?;
-    let mut together = VolumeWriters::together(writers.iter_mut().map(|one| &mut **one).collect());
-    let rounds = sync(parts, &mut senders, &mut together)?;
+    parts.iter().try_for_each(SyncParticipant::check_sealed)?;
+    let mut together =
+        VolumeWriters::together(writers.iter_mut().map(|item| &mut **item).collect());
+    let stats = sync_members(parts, &mut senders, &mut together)?;
     drop(together);
     for (at, part) in parts.iter_mut().enumerate() {
-        part.record(senders[at], writers[at], rounds[at]);
+        part.record(senders[at], writers[at], stats[at]);
     }
-    parts.iter().try_for_each(Part::check_sealed)?;
-    Ok(rounds)
+    parts.iter().try_for_each(SyncParticipant::check_sealed)?;
+    Ok(stats)
 }
 
-fn sync(
-    parts: &mut [Part],
-    senders: &mut [&mut Sender],
-    writers: &mut dyn Writers,
-) -> Result<Vec<Round>, GroupError> {
+fn sync_members(
+    parts: &mut [SyncParticipant],
+    senders: &mut [&mut ReplicationSender],
+    writers: &mut dyn DirectoryWriters,
+) -> Result<Vec<SyncStats>, GroupSyncError> {
     fn on_duty<T>(
-        duties: &[Duty],
-        writers: &mut dyn Writers,
-        work: impl FnOnce(&mut dyn Writers) -> T,
+        workers: &[VolumeWorker],
+        writers: &mut dyn DirectoryWriters,
+        work: impl FnOnce(&mut dyn DirectoryWriters) -> T,
     ) -> T {
-        match duties.split_first() {
-            Some((first, rest)) => on_duty(rest, &mut OnDuty(first, writers), work),
+        match workers.split_first() {
+            Some((first, rest)) => on_duty(rest, &mut CancellableWriters(first, writers), work),
             None => work(writers),
         }
     }
-    let duties: Vec<Duty> = parts.iter().map(|part| part.member.duty.clone()).collect();
+    let workers: Vec<VolumeWorker> = parts.iter().map(|part| part.member.worker.clone()).collect();
     let links = parts.iter_mut().map(|part| part.stream.link.as_mut());
-    let mut links = links.collect::<Option<Vec<_>>>().ok_or_else(|| ended("it has no stream"))?;
-    on_duty(&duties, writers, |writers| sync_together(senders, &mut links, writers))
+    let mut links = links.collect::<Option<Vec<_>>>().ok_or_else(|| aborted("it has no stream"))?;
+    on_duty(&workers, writers, |writers| sync_together(senders, &mut links, writers))
 }
 
-fn publish(parts: &mut [Part], began: Instant, result: Result<Vec<Round>, GroupError>) {
-    let GroupError { member, error } = match result {
-        Ok(rounds) => {
+fn publish(
+    parts: &mut [SyncParticipant],
+    began: Instant,
+    result: Result<Vec<SyncStats>, GroupSyncError>,
+) {
+    let GroupSyncError { member, error } = match result {
+        Ok(stats) => {
             for (at, part) in parts.iter().enumerate() {
-                part.publish(began, Ok(rounds.get(at).copied()));
+                part.publish(began, Ok(stats.get(at).copied()));
             }
             return;
         }
@@ -340,10 +358,10 @@ fn publish(parts: &mut [Part], began: Instant, result: Result<Vec<Round>, GroupE
         parts.iter_mut().for_each(|part| part.stream.link = None);
         let is_group = parts.len() > 1;
         if let Some(culprit) = member.map(|at| &mut parts[at]) {
-            culprit.member.duty.note_read_error(&error);
+            culprit.member.worker.note_read_error(&error);
             cause = waits_for(&culprit.volume.name, cause).to_string();
             if is_group && !culprit.is_essential() {
-                culprit.stream.is_apart = true;
+                culprit.stream.syncs_alone = true;
                 // The others can try again at once.
                 kind = io::ErrorKind::ConnectionAborted;
             }
@@ -363,26 +381,26 @@ fn waits_for(name: &str, reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, message)
 }
 
-impl Duty {
+impl VolumeWorker {
     /// Errors of a stream never have an error number, so the standby's disk is not blamed on this
     /// node.
     pub(crate) fn note_read_error(&self, error: &io::Error) {
         if replication::is_disk_error(error) {
-            self.slot.status().read_failed_at = Some(now());
+            self.shared.status().read_failed_at = Some(now());
         }
     }
 }
 
-impl Writers for Unfrozen {
-    fn freeze(&mut self) -> io::Result<Changes> {
+impl DirectoryWriters for Unfrozen {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
         if self.0 { Err(io::ErrorKind::ResourceBusy.into()) } else { NoWriters.freeze() }
     }
 
-    fn changes_of(&mut self, member: usize) -> io::Result<Changes> {
+    fn changes_of(&mut self, member: usize) -> io::Result<WrittenRanges> {
         NoWriters.changes_of(member)
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
+    fn keep_alive(&mut self) -> io::Result<()> {
         Ok(())
     }
 

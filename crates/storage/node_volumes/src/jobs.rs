@@ -16,62 +16,69 @@ use std::sync::{Arc, Mutex};
 
 use interfaces::volumes::VolumeOrder;
 use runtime::Volume;
-use types::{Findings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
+use types::{JobFindings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 
 pub use self::repository::{list_backups, open_target};
-use crate::duty::Duty;
-use crate::slot::Slot;
-use crate::{Node, blocking, lock};
+use crate::shared_state::SharedVolume;
+use crate::worker::VolumeWorker;
+use crate::{VolumeHost, blocking, lock};
 
-struct Work {
+struct RunningJob {
     job: VolumeJob,
     /// Never empty. The first is the volume that the user named.
-    members: Vec<Member>,
-    scratch: Scratch,
+    members: Vec<JobMember>,
+    scratch: ScratchDir,
 }
 
 /// One volume of a job.
-struct Member {
+struct JobMember {
     /// It stays current for as long as the volume's record has the job.
-    duty: Duty,
+    worker: VolumeWorker,
     /// As it was when the job began.
     order: VolumeOrder,
-    findings: Mutex<Findings>,
+    findings: Mutex<JobFindings>,
 }
 
 /// A directory that is removed when the job ends, however it ends.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
 /// A message or an error for each member.
-type Results = Vec<io::Result<String>>;
+type JobResults = Vec<io::Result<String>>;
 
 /// Runs each job for this volume once.
-pub(crate) async fn run(node: &Arc<Node>, slot: &Arc<Slot>) {
+pub(crate) async fn run(node: &Arc<VolumeHost>, slot: &Arc<SharedVolume>) {
     // Renewed with each order, and with each change of the data.
     let mut reports = node.report.subscribe();
     while reports.changed().await.is_ok() {
         let Some((job, members)) = find_due(node, slot) else { continue };
         let name = format!("{}-job-{}", slot.id, job.number);
-        let work = Arc::new(Work { job, members, scratch: Scratch(node.scratch_dir().join(name)) });
-        let results = match work.perform().await {
+        let running = Arc::new(RunningJob {
+            job,
+            members,
+            scratch: ScratchDir(node.scratch_dir().join(name)),
+        });
+        let results = match running.perform().await {
             Ok(results) => results,
-            Err(error) => work.each(|_| Err(io::Error::other(error.to_string()))),
+            Err(error) => running.each(|_| Err(io::Error::other(error.to_string()))),
         };
         // The volumes that it has made are listed before its end is.
-        let _ = work
-            .blocking(|work| {
-                let _ = safefs::remove(&work.scratch.0);
-                work.first().duty.node.publish_all()
+        let _ = running
+            .blocking(|running| {
+                let _ = safefs::remove(&running.scratch.0);
+                running.first().worker.host.publish_all()
             })
             .await;
-        for (member, result) in work.members.iter().zip(results) {
-            member.finish(&work.job, result);
+        for (member, result) in running.members.iter().zip(results) {
+            member.finish(&running.job, result);
         }
         node.publish();
     }
 }
 
-fn find_due(node: &Arc<Node>, slot: &Arc<Slot>) -> Option<(VolumeJob, Vec<Member>)> {
+fn find_due(
+    node: &Arc<VolumeHost>,
+    slot: &Arc<SharedVolume>,
+) -> Option<(VolumeJob, Vec<JobMember>)> {
     let job = {
         let mut status = slot.status();
         let order = slot.orders.borrow();
@@ -80,25 +87,25 @@ fn find_due(node: &Arc<Node>, slot: &Arc<Slot>) -> Option<(VolumeJob, Vec<Member
         status.outcome.take_if(|done| job.is_none_or(|job| job.number != done.number));
         job.filter(|job| job.node == node.id && status.outcome.is_none())?.clone()
     };
-    let slots: Vec<Arc<Slot>> = match job.group.first() {
+    let slots: Vec<Arc<SharedVolume>> = match job.group.first() {
         None => vec![Arc::clone(slot)],
         Some(first) if *first == slot.id => {
-            let slots = lock(&node.slots);
+            let slots = lock(&node.volumes);
             job.group.iter().map(|id| slots.get(id).cloned()).collect::<Option<_>>()?
         }
         Some(_) => return None,
     };
-    let members = slots.into_iter().map(|slot| Member::ready(node, slot, &job));
+    let members = slots.into_iter().map(|slot| JobMember::ready(node, slot, &job));
     let members = members.collect::<Option<_>>()?;
     Some((job, members))
 }
 
-impl Member {
+impl JobMember {
     /// `None` until the volume's order and data are as the job needs them.
-    fn ready(node: &Arc<Node>, slot: Arc<Slot>, job: &VolumeJob) -> Option<Self> {
-        let order = slot.orders.borrow().clone()?;
+    fn ready(node: &Arc<VolumeHost>, shared: Arc<SharedVolume>, job: &VolumeJob) -> Option<Self> {
+        let order = shared.orders.borrow().clone()?;
         let volume = &order.volume;
-        let found = slot.status().found.clone();
+        let found = shared.status().data.clone();
         let needs_data = job.group.is_empty()
             || matches!(job.action, VolumeAction::Backup | VolumeAction::Use { .. });
         let has_data = found
@@ -117,8 +124,9 @@ impl Member {
             return None;
         }
         let volume = Arc::new(volume.clone());
-        let duty = Duty { node: Arc::clone(node), slot, volume, lasts: has_same_job };
-        Some(Self { duty, order, findings: Mutex::default() })
+        let worker =
+            VolumeWorker { host: Arc::clone(node), shared, volume, is_same_work: has_same_job };
+        Some(Self { worker, order, findings: Mutex::default() })
     }
 
     fn name(&self) -> &str {
@@ -128,7 +136,7 @@ impl Member {
     fn report(&self, job: &VolumeJob, result: Result<String, String>, is_fetched: bool) {
         let findings = lock(&self.findings).clone();
         let outcome = JobOutcome { number: job.number, result, is_fetched, findings };
-        self.duty.slot.status().outcome = Some(outcome);
+        self.worker.shared.status().outcome = Some(outcome);
     }
 
     fn finish(&self, job: &VolumeJob, result: io::Result<String>) {
@@ -137,10 +145,10 @@ impl Member {
             Ok(message) => tracing::info!(volume, "{message}"),
             Err(error) => tracing::warn!(volume, action = ?job.action, %error, "job failed"),
         }
-        if result.is_ok() || self.duty.check().is_ok() {
+        if result.is_ok() || self.worker.check_current().is_ok() {
             self.report(job, result.map_err(|error| error.to_string()), false);
         } else {
-            self.duty.slot.status().outcome = None;
+            self.worker.shared.status().outcome = None;
         }
     }
 }
@@ -150,48 +158,50 @@ fn has_same_job(a: &types::Volume, b: &types::Volume) -> bool {
     identity(a) == identity(b)
 }
 
-impl Work {
-    async fn perform(self: &Arc<Self>) -> io::Result<Results> {
-        let created = self.blocking(|work| work.scratch.create()).await;
+impl RunningJob {
+    async fn perform(self: &Arc<Self>) -> io::Result<JobResults> {
+        let created = self.blocking(|running| running.scratch.create()).await;
         // The other jobs have to work on a full disk.
         if matches!(self.job.action, VolumeAction::Restore { .. } | VolumeAction::Verify) {
             created?;
         }
         match self.job.action.clone() {
             VolumeAction::Backup => self.back_up().await,
-            VolumeAction::Prune => self.blocking(|work| Ok(work.each(Member::prune_again))).await,
+            VolumeAction::Prune => {
+                self.blocking(|running| Ok(running.each(JobMember::prune_again))).await
+            }
             VolumeAction::Verify => self.verify().await,
             VolumeAction::Restore { at, name: None } => self.restore(at).await,
             VolumeAction::Restore { at, name: Some(name) } => {
-                self.blocking(move |work| Ok(vec![work.restore_as(at, &name)])).await
+                self.blocking(move |running| Ok(vec![running.restore_as(at, &name)])).await
             }
             VolumeAction::Use { .. } => self.blocking(Self::use_retained).await,
         }
     }
 
-    fn first(&self) -> &Member {
+    fn first(&self) -> &JobMember {
         &self.members[0]
     }
 
-    fn each(&self, result: impl FnMut(&Member) -> io::Result<String>) -> Results {
+    fn each(&self, result: impl FnMut(&JobMember) -> io::Result<String>) -> JobResults {
         self.members.iter().map(result).collect()
     }
 
     /// Fails once any member has lost the job.
-    fn check(&self) -> io::Result<()> {
-        self.members.iter().try_for_each(|member| member.duty.check())
+    fn check_current(&self) -> io::Result<()> {
+        self.members.iter().try_for_each(|member| member.worker.check_current())
     }
 
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let work = Arc::clone(self);
-        blocking(move || step(&work)).await
+        let running = Arc::clone(self);
+        blocking(move || step(&running)).await
     }
 }
 
-impl Scratch {
+impl ScratchDir {
     fn create(&self) -> io::Result<()> {
         use std::os::unix::fs::DirBuilderExt;
         safefs::remove(&self.0)?;
@@ -199,7 +209,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // It is left only if the job's future was dropped. The next daemon removes it otherwise.
         if let Ok(handle) = tokio::runtime::Handle::try_current()
@@ -211,10 +221,10 @@ impl Drop for Scratch {
     }
 }
 
-impl Duty {
+impl VolumeWorker {
     /// Returns the local volume. Fails if its data is mounted from elsewhere.
-    pub(crate) fn own_folder(&self) -> io::Result<Option<Volume>> {
-        match self.node.local(&self.slot.name)? {
+    pub(crate) fn own_directory(&self) -> io::Result<Option<Volume>> {
+        match self.host.local_volume(&self.shared.name)? {
             Some(local) if !local.options.is_empty() => {
                 Err(io::Error::other(format!("volume {} is mounted from elsewhere", local.name)))
             }

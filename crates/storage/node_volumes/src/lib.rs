@@ -8,20 +8,20 @@
 //! A volume's directory is deleted only after a move, once the new primary has read all of it back
 //! and the hashes agree. In every other case it is renamed and retained.
 
-mod commit;
+mod blocking_stream;
 mod directory;
-mod duty;
-mod group;
-mod handover;
-mod holder;
-mod home;
+mod group_commit;
+mod group_sync;
 mod jobs;
-mod link;
+mod primary;
+mod promotion;
 mod report;
-mod schedule;
 mod service;
+mod shared_state;
 mod shutdown;
-mod slot;
+mod standby;
+mod sync_schedule;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::volumes::{HolderAnswer, OpenPeer, VolumeLinks, VolumeOrder};
+use interfaces::volumes::{OpenPeer, StandbyAck, VolumeOrder, VolumeWorkerChannels};
 use runtime::ContainerRuntime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -39,88 +39,96 @@ use types::{NodeId, NodeVolumes, VolumeId};
 
 pub use crate::jobs::{list_backups, open_target};
 pub use crate::service::VolumeService;
-use crate::slot::{Found, Slot};
+use crate::shared_state::{LocalVolumeData, SharedVolume};
 
 /// The state that the workers of all volumes on this node share.
-struct Node {
+struct VolumeHost {
     id: NodeId,
     runtime: ContainerRuntime,
-    open: OpenPeer,
+    open_peer: OpenPeer,
     report: watch::Sender<Option<NodeVolumes>>,
-    answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
-    slots: Mutex<BTreeMap<VolumeId, Arc<Slot>>>,
-    commits: commit::Commits,
+    standby_answers: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
+    volumes: Mutex<BTreeMap<VolumeId, Arc<SharedVolume>>>,
+    commits: group_commit::GroupCommits,
     /// The last measured size of each local volume.
     sizes: Mutex<BTreeMap<String, u64>>,
-    health: Mutex<report::Health>,
+    health: Mutex<report::DirectoryHealth>,
 }
 
 /// Dropping this stops the workers. Their blocking calls return when the order channels close.
-struct Loops {
-    node: Arc<Node>,
+struct WorkerLoops {
+    node: Arc<VolumeHost>,
     orders: BTreeMap<VolumeId, watch::Sender<Option<VolumeOrder>>>,
     running: JoinSet<VolumeId>,
 }
 
 /// Runs the volume workers until the order channel closes.
-async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
-    let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
-    let node = Arc::new(Node {
+async fn run(runtime: ContainerRuntime, links: VolumeWorkerChannels) {
+    let VolumeWorkerChannels {
+        node: id,
+        mut orders,
+        report,
+        acks,
+        open: open_peer,
+        mut incoming,
+        stop,
+    } = links;
+    let node = Arc::new(VolumeHost {
         id,
         runtime,
-        open,
+        open_peer,
         report,
-        answers,
-        slots: Mutex::default(),
+        standby_answers: acks,
+        volumes: Mutex::default(),
         commits: Mutex::default(),
         sizes: Mutex::default(),
         health: Mutex::default(),
     });
     let mut loops =
-        Loops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };
+        WorkerLoops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };
     let own = Arc::clone(&node);
-    for (id, found) in blocking(move || Ok(own.survey())).await.unwrap_or_default() {
+    for (id, found) in blocking(move || Ok(own.scan_disk())).await.unwrap_or_default() {
         loops.add(id, found.name.clone(), Some(found), None);
     }
     let mut helpers = JoinSet::new();
-    helpers.spawn(report::renew(Arc::clone(&node)));
-    helpers.spawn(report::measure(Arc::clone(&node)));
+    helpers.spawn(report::refresh_periodically(Arc::clone(&node)));
+    helpers.spawn(report::measure_sizes(Arc::clone(&node)));
     helpers.spawn(shutdown::sync_before_stop(Arc::clone(&node), stop));
     loop {
         let all = orders.borrow_and_update().clone();
-        loops.hand_out(all);
+        loops.distribute_orders(all);
         tokio::select! {
             biased;
             changed = orders.changed() => if changed.is_err() { return },
             Some(ended) = loops.running.join_next() => match ended {
-                Ok(id) => drop((loops.orders.remove(&id), lock(&node.slots).remove(&id))),
+                Ok(id) => drop((loops.orders.remove(&id), lock(&node.volumes).remove(&id))),
                 Err(error) => tracing::error!(%error, "a volume is no longer looked after"),
             },
             Some(_) = helpers.join_next() => {}
             Some((peer, stream)) = incoming.recv(), if helpers.len() < STREAMS_MAX => {
-                helpers.spawn(holder::accept(Arc::clone(&node), peer, stream));
+                helpers.spawn(standby::accept(Arc::clone(&node), peer, stream));
             }
         }
     }
 }
 
-impl Loops {
+impl WorkerLoops {
     fn add(
         &mut self,
         id: VolumeId,
         name: String,
-        found: Option<Found>,
+        found: Option<LocalVolumeData>,
         order: Option<VolumeOrder>,
     ) {
         let (sender, orders) = watch::channel(order);
-        let (slot, streams) = Slot::new(id, name, found, orders);
-        lock(&self.node.slots).insert(id, Arc::clone(&slot));
+        let (slot, streams) = SharedVolume::new(id, name, found, orders);
+        lock(&self.node.volumes).insert(id, Arc::clone(&slot));
         self.orders.insert(id, sender);
-        self.running.spawn(duty::run(Arc::clone(&self.node), slot, streams));
+        self.running.spawn(worker::run(Arc::clone(&self.node), slot, streams));
     }
 
-    fn hand_out(&mut self, all: Vec<VolumeOrder>) {
-        let mut all: BTreeMap<_, _> = all.into_iter().map(|one| (one.volume.id, one)).collect();
+    fn distribute_orders(&mut self, all: Vec<VolumeOrder>) {
+        let mut all: BTreeMap<_, _> = all.into_iter().map(|item| (item.volume.id, item)).collect();
         for (id, sender) in &self.orders {
             sender.send_if_modified(|known| std::mem::replace(known, all.remove(id)) != *known);
         }
@@ -131,7 +139,7 @@ impl Loops {
     }
 }
 
-impl Node {
+impl VolumeHost {
     /// Contains a directory for each standby copy. A single rename turns that into a volume.
     fn copies_dir(&self) -> PathBuf {
         self.runtime.volumes().dir().join(".copies")

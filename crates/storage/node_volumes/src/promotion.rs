@@ -11,26 +11,26 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use interfaces::Clock;
-use replication::frame::Head;
-use replication::{Checksums, Replica, Sender};
+use replication::frame::SyncHeader;
+use replication::{CopyChecksums, Replica, ReplicationSender};
 use runtime::Volume;
 use safefs::remove;
-use types::last_copy::{self, Deletion, LastCopy, Permit};
-use types::{ArrivalKind, Scrub, VolumeArrival, VolumeId, retained};
+use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
+use types::{HandoverKind, ScrubStatus, VolumeHandover, VolumeId, retained};
 
-use crate::duty::Duty;
-use crate::holder::CHECK_BYTES;
-use crate::home::Source;
-use crate::slot::Found;
-use crate::{Node, lock};
+use crate::primary::SyncSource;
+use crate::shared_state::LocalVolumeData;
+use crate::standby::CHECK_BYTES;
+use crate::worker::VolumeWorker;
+use crate::{VolumeHost, lock};
 
-impl Node {
+impl VolumeHost {
     fn staged_dir(&self, id: VolumeId) -> PathBuf {
         self.copies_dir().join(id.to_string())
     }
 
     pub(crate) fn copy_dir(&self, id: VolumeId) -> PathBuf {
-        self.staged_dir(id).join(COPY)
+        self.staged_dir(id).join(COPY_DIR)
     }
 
     /// Where a copy's directory is built, next to its objects.
@@ -39,64 +39,70 @@ impl Node {
     }
 
     /// Finds all data of the cluster's volumes on this node. It runs once, when the daemon starts.
-    pub(crate) fn survey(&self) -> BTreeMap<VolumeId, Found> {
+    pub(crate) fn scan_disk(&self) -> BTreeMap<VolumeId, LocalVolumeData> {
         let _ = remove(&self.scratch_dir());
         let copies = fs::read_dir(self.copies_dir()).into_iter().flatten().flatten();
-        let copies: Vec<PathBuf> = copies.map(|dir| dir.path().join(COPY)).collect();
+        let copies: Vec<PathBuf> = copies.map(|dir| dir.path().join(COPY_DIR)).collect();
         if let Err(error) = replication::finish_group_commits(&copies) {
             tracing::warn!(%error, "cannot finish the last sync of a group of volumes");
         }
-        let copies = copies.iter().filter_map(|dir| Replica::peek(dir).ok()?);
-        let folders = self.runtime.volumes().list().into_iter().flatten();
-        let folders = folders.filter_map(|volume| Some((volume.mark?.id, volume.name)));
+        let copies = copies.iter().filter_map(|dir| Replica::read_header(dir).ok()?);
+        let dirs = self.runtime.volumes().list().into_iter().flatten();
+        let dirs = dirs.filter_map(|volume| Some((volume.mark?.id, volume.name)));
         let found = |(id, name): (String, String)| {
             let id = id.parse().ok()?;
-            Some((id, self.find(id, &name).ok()??))
+            Some((id, self.find_data(id, &name).ok()??))
         };
-        copies.map(|head| (head.id, head.name)).chain(folders).filter_map(found).collect()
+        copies.map(|head| (head.id, head.name)).chain(dirs).filter_map(found).collect()
     }
 }
 
-impl Duty {
+impl VolumeWorker {
     /// Leaves a primary with only its directory. Any leftover copy becomes a retained volume.
-    pub(crate) fn settle(&self) -> io::Result<()> {
-        self.keep_copy("was a copy that has not been opened")?;
-        self.mark()?;
-        self.unlink_objects(&self.slot.name)
+    pub(crate) fn tidy_primary(&self) -> io::Result<()> {
+        self.retain_copy("was a copy that has not been opened")?;
+        self.mark_directory()?;
+        self.unlink_objects(&self.shared.name)
     }
 
-    pub(crate) async fn open(&self) -> io::Result<()> {
+    pub(crate) async fn promote(&self) -> io::Result<()> {
         // From here on the old primary gets no more answers, so its lease ends by `promised`. After
         // a move its tasks have already stopped, and there is nothing to wait for.
-        let promised = self.slot.status().word.close();
-        match self.volume.arrival.map(|arrival| arrival.kind) {
-            Some(ArrivalKind::Move) => {}
-            Some(ArrivalKind::Empty) => {
+        let promised = self.shared.status().promise.close();
+        match self.volume.handover.map(|arrival| arrival.kind) {
+            Some(HandoverKind::Move) => {}
+            Some(HandoverKind::Empty) => {
                 self.start_empty().await?;
-                return self.blocking(Self::settle).await;
+                return self.blocking(Self::tidy_primary).await;
             }
-            _ => self.during(clock::SystemClock.sleep_until(promised)).await?,
+            _ => self.unless_superseded(clock::SystemClock.sleep_until(promised)).await?,
         }
-        self.blocking(|duty| {
-            let name = &duty.slot.name;
-            duty.node.runtime.check_volume_idle(name)?;
+        self.blocking(|worker| {
+            let name = &worker.shared.name;
+            worker.host.runtime.check_volume_idle(name)?;
             let absent = || io::Error::other("this node has no whole copy to open");
-            let mut volume = duty.build_copy(|copy| duty.vet(copy))?.ok_or_else(absent)?;
-            volume.mark = Some(duty.own_mark());
-            duty.check()?;
-            let staged = duty.node.staged_dir(duty.slot.id);
+            let mut volume =
+                worker.build_copy(|copy| worker.check_for_damage(copy))?.ok_or_else(absent)?;
+            volume.mark = Some(worker.own_mark());
+            worker.check_current()?;
+            let staged = worker.host.staged_dir(worker.shared.id);
             let reason = "was in the way of the volume that came from another node";
-            let kept = duty.node.runtime.replace_volume(&staged, volume, reason)?;
-            tracing::info!(volume = name, generation = duty.volume.generation, kept, "copy opened");
-            duty.forget_copy();
-            duty.unlink_objects(name)
+            let kept = worker.host.runtime.replace_volume(&staged, volume, reason)?;
+            tracing::info!(
+                volume = name,
+                generation = worker.volume.generation,
+                kept,
+                "copy opened"
+            );
+            worker.forget_copy();
+            worker.unlink_objects(name)
         })
         .await
     }
 
     /// Deals with damage in a copy that is about to be promoted.
-    fn vet(&self, copy: &mut Replica) -> io::Result<()> {
-        let is_move = self.volume.arrival.is_some_and(|one| one.kind == ArrivalKind::Move);
+    fn check_for_damage(&self, copy: &mut Replica) -> io::Result<()> {
+        let is_move = self.volume.handover.is_some_and(|item| item.kind == HandoverKind::Move);
         if !is_move {
             // The managers fail over to a copy with known damage only if a user accepts the loss.
             copy.fill_gaps()?;
@@ -104,9 +110,9 @@ impl Duty {
             // The primary is from an earlier release and asked for no proof, or this node has
             // restarted since.
             let began = Instant::now();
-            copy.begin_check()?;
-            while !copy.check_alone(CHECK_BYTES)? && began.elapsed() < LAST_CHECK_MAX {
-                self.check()?;
+            copy.begin_scrub()?;
+            while !copy.scrub_locally(CHECK_BYTES)? && began.elapsed() < LAST_CHECK_MAX {
+                self.check_current()?;
             }
         }
         match copy.checksums().damaged_blocks() {
@@ -115,11 +121,12 @@ impl Duty {
                 "the copy has {blocks} damaged blocks; check this node's disk"
             ))),
             blocks => {
-                tracing::error!(volume = self.slot.name, blocks, "promoting a damaged copy");
+                tracing::error!(volume = self.shared.name, blocks, "promoting a damaged copy");
                 // The managers give a bound on the loss only for a copy that they think is intact.
-                if self.volume.arrival.is_some_and(|arrival| arrival.loss.is_some()) {
-                    let warning = Scrub::promotion_warning(blocks);
-                    self.slot.status().promotion_warning = Some((self.volume.generation, warning));
+                if self.volume.handover.is_some_and(|arrival| arrival.loss.is_some()) {
+                    let warning = ScrubStatus::promotion_warning(blocks);
+                    self.shared.status().promotion_warning =
+                        Some((self.volume.generation, warning));
                 }
                 Ok(())
             }
@@ -127,17 +134,20 @@ impl Duty {
     }
 
     /// Deletes or retains the directory of a generation that has ended.
-    pub(crate) fn retire(&self, source: &Source) -> io::Result<()> {
-        let (runtime, name) = (&self.node.runtime, &self.slot.name);
+    pub(crate) fn retire_directory(&self, source: &SyncSource) -> io::Result<()> {
+        let (runtime, name) = (&self.host.runtime, &self.shared.name);
         runtime.check_volume_idle(name)?;
-        let _folder = lock(&self.slot.folder);
-        let next = self.slot.status().found.as_ref().map(|found| found.generation + 1);
-        let is_next =
-            |one: &VolumeArrival| one.from == self.node.id && next == Some(self.volume.generation);
+        let _dir = lock(&self.shared.directory_lock);
+        let next = self.shared.status().data.as_ref().map(|found| found.generation + 1);
+        let is_next = |item: &VolumeHandover| {
+            item.from == self.host.id && next == Some(self.volume.generation)
+        };
         let sender = source.take();
-        let verdict = match self.volume.arrival.filter(is_next) {
-            Some(VolumeArrival { kind: ArrivalKind::Move, .. }) => self.judge_move(sender),
-            Some(VolumeArrival { copy_of: Some(at), .. }) => {
+        let verdict = match self.volume.handover.filter(is_next) {
+            Some(VolumeHandover { kind: HandoverKind::Move, .. }) => {
+                self.check_moved_directory(sender)
+            }
+            Some(VolumeHandover { copy_of: Some(at), .. }) => {
                 Err(format!("was replaced by the copy of {at}"))
             }
             _ => Err("was replaced while this node was away".into()),
@@ -149,53 +159,56 @@ impl Duty {
                 tracing::info!(volume = name, "volume has moved away");
             }
             Err(reason) => {
-                let kept = runtime.keep_volume(name, &reason)?;
+                let kept = runtime.retain_volume(name, &reason)?;
                 let message = "a volume's data is kept under another name";
                 tracing::warn!(volume = name, kept, reason, "{message}");
             }
         }
-        let mut status = self.slot.status();
-        (status.copied_at, status.round) = (None, None);
+        let mut status = self.shared.status();
+        (status.synced_at, status.last_sync) = (None, None);
         Ok(())
     }
 
     /// Decides whether the directory that a move left behind may go. The error is the reason for
     /// retaining it.
-    fn judge_move(&self, sender: Option<Sender>) -> Result<(Permit, Sender), String> {
+    fn check_moved_directory(
+        &self,
+        sender: Option<ReplicationSender>,
+    ) -> Result<(DeletionPermit, ReplicationSender), String> {
         const UNKNOWN: &str = "was moved, and could not be compared afterwards";
         let mut sender = sender.ok_or(UNKNOWN)?;
-        if self.node.runtime.volumes().has_own_disk(&self.slot.name) {
+        if self.host.runtime.volumes().has_own_disk(&self.shared.name) {
             return Err("was moved, and has a disk of its own".into());
         }
         let is_verified = sender.is_proven();
         let is_unchanged = sender.has_sent_all(&|| self.check_running()).or(Err(UNKNOWN))?;
         match last_copy::check(Deletion::FormerPrimary { is_unchanged, is_verified }) {
             Ok(permit) => Ok((permit, sender)),
-            Err(LastCopy::Changed) => Err("differs from the data that was moved".into()),
+            Err(LastCopyError::Changed) => Err("differs from the data that was moved".into()),
             Err(_) => Err("was moved to a node that did not verify its copy".into()),
         }
     }
 
     /// Deletes a directory that has moved away. If the volume is replicated, its files become a
     /// copy instead, because this node may well be the next standby.
-    fn recycle(&self, permit: Permit, sender: Sender) -> io::Result<()> {
-        let dir = self.node.runtime.volumes().dir().join(&self.slot.name);
+    fn recycle(&self, permit: DeletionPermit, sender: ReplicationSender) -> io::Result<()> {
+        let dir = self.host.runtime.volumes().dir().join(&self.shared.name);
         let Some(trash) = self.move_to_trash(permit, &dir)? else { return Ok(()) };
-        if self.volume.policy().is_copied {
+        if self.volume.policy().is_replicated {
             let adopt = || {
-                let staged = self.scratch("recycled")?;
+                let staged = self.create_scratch_dir("recycled")?;
                 let content = trash.join(local_volumes::CONTENT_DIR);
-                let adopted = sender.into_copy(&content, &staged.join(COPY)).and_then(|()| {
+                let adopted = sender.into_copy(&content, &staged.join(COPY_DIR)).and_then(|()| {
                     // The directory must never come back after a crash and share these files.
-                    fs::File::open(self.node.runtime.volumes().dir())?.sync_all()?;
-                    fs::create_dir_all(self.node.copies_dir())?;
-                    fs::rename(&staged, self.node.staged_dir(self.slot.id))?;
-                    fs::File::open(self.node.copies_dir())?.sync_all()
+                    fs::File::open(self.host.runtime.volumes().dir())?.sync_all()?;
+                    fs::create_dir_all(self.host.copies_dir())?;
+                    fs::rename(&staged, self.host.staged_dir(self.shared.id))?;
+                    fs::File::open(self.host.copies_dir())?.sync_all()
                 });
                 remove(&staged).and(adopted)
             };
             if let Err(error) = adopt() {
-                tracing::info!(volume = self.slot.name, %error, "cannot reuse the moved files");
+                tracing::info!(volume = self.shared.name, %error, "cannot reuse the moved files");
             }
         }
         remove(&trash)
@@ -203,18 +216,18 @@ impl Duty {
 
     /// Deletes or retains a copy that is no longer needed.
     pub(crate) fn drop_copy(&self) -> io::Result<()> {
-        let generation = self.slot.status().found.as_ref().map_or(0, |found| found.generation);
+        let generation = self.shared.status().data.as_ref().map_or(0, |found| found.generation);
         let deletion =
-            Deletion::FormerStandby { volume: &self.volume, node: self.node.id, generation };
+            Deletion::FormerStandby { volume: &self.volume, node: self.host.id, generation };
         match last_copy::check(deletion) {
             Ok(permit) => self.discard_copy(permit),
             // The volume may have begun anew, empty, while this node was away.
-            Err(_) => self.keep_copy("was the copy of an earlier generation"),
+            Err(_) => self.retain_copy("was the copy of an earlier generation"),
         }
     }
 
     /// Turns a complete copy into a retained volume, and removes an incomplete one.
-    pub(crate) fn keep_copy(&self, reason: &str) -> io::Result<()> {
+    pub(crate) fn retain_copy(&self, reason: &str) -> io::Result<()> {
         let mut reason = reason.to_owned();
         let built = self.build_copy(|copy| {
             copy.fill_gaps()?;
@@ -227,10 +240,10 @@ impl Duty {
             let permit = last_copy::check(Deletion::IncompleteCopy).map_err(io::Error::other)?;
             return self.discard_copy(permit);
         };
-        let staged = self.node.staged_dir(self.slot.id);
-        let kept = self.node.runtime.volumes().retain_dir(&staged, volume, &reason)?;
+        let staged = self.host.staged_dir(self.shared.id);
+        let kept = self.host.runtime.volumes().retain_dir(&staged, volume, &reason)?;
         self.forget_copy();
-        tracing::warn!(volume = self.slot.name, kept, reason, "a copy is kept as a volume");
+        tracing::warn!(volume = self.shared.name, kept, reason, "a copy is kept as a volume");
         self.unlink_objects(&kept)
     }
 
@@ -239,14 +252,14 @@ impl Duty {
         &self,
         vet: impl FnOnce(&mut Replica) -> io::Result<()>,
     ) -> io::Result<Option<Volume>> {
-        let dir = self.node.copy_dir(self.slot.id);
-        let Some(head) = Replica::peek(&dir)?.filter(|head| head.round > 0) else {
+        let dir = self.host.copy_dir(self.shared.id);
+        let Some(head) = Replica::read_header(&dir)?.filter(|head| head.round > 0) else {
             return Ok(None);
         };
-        let dest = self.node.built_dir(self.slot.id);
+        let dest = self.host.built_dir(self.shared.id);
         self.with_copy(Replica::open, &head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
         let mut volume = Volume::default();
-        (volume.name, volume.labels) = (self.slot.name.clone(), head.labels);
+        (volume.name, volume.labels) = (self.shared.name.clone(), head.labels);
         volume.created_at_ms = head.created_at_ms;
         Ok(Some(volume))
     }
@@ -254,32 +267,32 @@ impl Duty {
     /// Opens the copy, or starts one of `volume`, and keeps its checksums for the next time.
     pub(crate) fn with_copy<T>(
         &self,
-        open: fn(&Path, &Head, Checksums) -> io::Result<Replica>,
-        volume: &Head,
+        open: fn(&Path, &SyncHeader, CopyChecksums) -> io::Result<Replica>,
+        volume: &SyncHeader,
         work: impl FnOnce(&mut Replica) -> io::Result<T>,
     ) -> io::Result<T> {
-        let sums = std::mem::take(&mut *lock(&self.slot.checksums));
-        let mut copy = open(&self.node.copy_dir(self.slot.id), volume, sums)?;
+        let sums = std::mem::take(&mut *lock(&self.shared.checksums));
+        let mut copy = open(&self.host.copy_dir(self.shared.id), volume, sums)?;
         let result = work(&mut copy);
         self.report_scrub(&copy);
-        *lock(&self.slot.checksums) = copy.close();
+        *lock(&self.shared.checksums) = copy.close();
         result
     }
 
     fn forget_copy(&self) {
-        std::mem::take(&mut *lock(&self.slot.checksums));
-        let mut status = self.slot.status();
-        status.copied_at = None;
+        std::mem::take(&mut *lock(&self.shared.checksums));
+        let mut status = self.shared.status();
+        status.synced_at = None;
         status.verified_at = None;
         status.damaged_blocks = 0;
     }
 
     /// The directories of the volume's retained versions on this node, the latest first.
     pub(crate) fn retained_directories(&self) -> Vec<PathBuf> {
-        let runtime = &self.node.runtime;
+        let runtime = &self.host.runtime;
         let is_version = |volume: &Volume| {
             let origin = retained::origin(&volume.name);
-            origin == Some(&self.slot.name) && volume.kept.is_some() && volume.options.is_empty()
+            origin == Some(&self.shared.name) && volume.kept.is_some() && volume.options.is_empty()
         };
         let versions = runtime.volumes().list().into_iter().flatten().filter(is_version);
         let mut names: Vec<String> = versions.map(|volume| volume.name).collect();
@@ -289,41 +302,41 @@ impl Duty {
 
     /// Removes the objects of a promoted copy, which are hard links to the volume's files.
     fn unlink_objects(&self, volume: &str) -> io::Result<()> {
-        remove(&self.node.runtime.volumes().dir().join(volume).join(COPY))
+        remove(&self.host.runtime.volumes().dir().join(volume).join(COPY_DIR))
     }
 
-    fn discard_copy(&self, permit: Permit) -> io::Result<()> {
-        let trash = self.move_to_trash(permit, &self.node.staged_dir(self.slot.id))?;
+    fn discard_copy(&self, permit: DeletionPermit) -> io::Result<()> {
+        let trash = self.move_to_trash(permit, &self.host.staged_dir(self.shared.id))?;
         self.forget_copy();
         trash.map_or(Ok(()), |trash| remove(&trash))
     }
 
     /// Every deletion begins with this rename, so that half-deleted data is never mistaken for
     /// complete data.
-    fn move_to_trash(&self, _: Permit, dir: &Path) -> io::Result<Option<PathBuf>> {
+    fn move_to_trash(&self, _: DeletionPermit, dir: &Path) -> io::Result<Option<PathBuf>> {
         if !dir.exists() {
             return Ok(None);
         }
-        let trash = self.scratch("trash")?;
+        let trash = self.create_scratch_dir("trash")?;
         fs::rename(dir, &trash).map(|()| Some(trash))
     }
 
     /// Creates an empty directory on the same file system as the volumes.
-    pub(crate) fn scratch(&self, purpose: &str) -> io::Result<PathBuf> {
+    pub(crate) fn create_scratch_dir(&self, purpose: &str) -> io::Result<PathBuf> {
         use std::os::unix::fs::DirBuilderExt;
-        let dir = self.node.scratch_dir().join(format!("{}-{purpose}", self.slot.id));
+        let dir = self.host.scratch_dir().join(format!("{}-{purpose}", self.shared.id));
         remove(&dir)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map(|()| dir)
     }
 
     /// Fails when the daemon stops.
     fn check_running(&self) -> io::Result<()> {
-        self.slot.orders.has_changed().map(drop).map_err(io::Error::other)
+        self.shared.orders.has_changed().map(drop).map_err(io::Error::other)
     }
 }
 
 /// The directory with a copy's objects and state.
-const COPY: &str = ".copy";
+const COPY_DIR: &str = ".copy";
 
 /// The retained volumes that a new copy looks in for its files.
 const RETAINED_MAX: usize = 3;

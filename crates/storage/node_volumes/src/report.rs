@@ -10,15 +10,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use base::Millis;
-use runtime::DirectoryFault;
-use types::{LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, Scrub, VolumePhase};
+use runtime::VolumeDirError;
+use types::{
+    LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus, VolumePhase,
+};
 
-pub(crate) use self::health::Health;
-use crate::home::is_catching_up;
-use crate::slot::Slot;
-use crate::{Node, TICK, blocking, lock, now};
+pub(crate) use self::health::DirectoryHealth;
+use crate::primary::is_catching_up;
+use crate::shared_state::SharedVolume;
+use crate::{TICK, VolumeHost, blocking, lock, now};
 
-pub(crate) async fn renew(node: Arc<Node>) {
+pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     let mut volumes = node.runtime.volumes().subscribe();
     loop {
         let own = Arc::clone(&node);
@@ -31,12 +33,12 @@ pub(crate) async fn renew(node: Arc<Node>) {
 }
 
 /// Measures the size of each named volume repeatedly, using at most 0.2 % of the time.
-pub(crate) async fn measure(node: Arc<Node>) {
+pub(crate) async fn measure_sizes(node: Arc<VolumeHost>) {
     loop {
         let all = node.report.borrow().as_ref().map(|all| all.local.clone()).unwrap_or_default();
         let began = Instant::now();
-        lock(&node.sizes).retain(|name, _| all.iter().any(|one| one.name == *name));
-        for LocalVolume { name, .. } in all.into_iter().filter(|one| !one.is_external) {
+        lock(&node.sizes).retain(|name, _| all.iter().any(|item| item.name == *name));
+        for LocalVolume { name, .. } in all.into_iter().filter(|item| !item.is_external) {
             let size = node.runtime.volumes().size(&name).await;
             lock(&node.sizes).insert(name, size);
         }
@@ -44,7 +46,7 @@ pub(crate) async fn measure(node: Arc<Node>) {
     }
 }
 
-impl Node {
+impl VolumeHost {
     /// Updates the replicas in the report. It does nothing until the first full report has been
     /// made.
     pub(crate) fn publish(&self) {
@@ -62,9 +64,9 @@ impl Node {
         let mut removed = BTreeSet::from_iter(self.runtime.volumes().tombstones());
         let listed = match std::fs::read_dir(self.runtime.volumes().dir())
             .and_then(|mut entries| entries.next().transpose())
-            .map_err(DirectoryFault::from)
+            .map_err(VolumeDirError::from)
         {
-            Err(fault @ (DirectoryFault::Failing(_) | DirectoryFault::Gone)) => {
+            Err(fault @ (VolumeDirError::Failing(_) | VolumeDirError::Gone)) => {
                 health.unreadable = Some(fault.to_string());
                 Ok(Vec::new())
             }
@@ -74,7 +76,7 @@ impl Node {
         *lock(&self.health) = health;
         let mut all = listed?;
         // Managers of earlier releases go by this list alone.
-        let failed: Vec<String> = lock(&self.slots)
+        let failed: Vec<String> = lock(&self.volumes)
             .values()
             .filter(|slot| slot.status().failure.is_some())
             .map(|slot| slot.name.clone())
@@ -88,7 +90,7 @@ impl Node {
             is_external: !volume.options.is_empty(),
             name: volume.name,
             labels: volume.labels,
-            kept: volume.kept,
+            retained_reason: volume.kept,
         };
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
         let free_bytes =
@@ -102,26 +104,26 @@ impl Node {
     }
 
     fn replicas(&self) -> Vec<ReplicaReport> {
-        lock(&self.slots).values().filter_map(|slot| self.replica(slot)).collect()
+        lock(&self.volumes).values().filter_map(|slot| self.replica(slot)).collect()
     }
 
-    fn replica(&self, slot: &Slot) -> Option<ReplicaReport> {
+    fn replica(&self, slot: &SharedVolume) -> Option<ReplicaReport> {
         let mut status = slot.status();
         let order = slot.orders.borrow();
         let volume = order.as_ref().map(|order| &order.volume);
         let is_asked_for = |step: &ReplicaState| match (*step, volume) {
-            (ReplicaState::CaughtUp { holder }, Some(volume)) => {
-                is_catching_up(volume) && volume.holder == Some(holder)
+            (ReplicaState::CaughtUp { holder: standby }, Some(volume)) => {
+                is_catching_up(volume) && volume.standby == Some(standby)
             }
             (_, volume) => volume.is_some_and(|volume| volume.phase == VolumePhase::Sealing),
         };
-        status.step = status.step.filter(is_asked_for);
+        status.move_step = status.move_step.filter(is_asked_for);
         let health = lock(&self.health);
-        let (generation, state) = match &status.found {
+        let (generation, state) = match &status.data {
             Some(found) if found.state.is_copy() && health.unreadable.is_some() => {
                 (found.generation, ReplicaState::Partial)
             }
-            Some(found) => (found.generation, status.step.unwrap_or(found.state)),
+            Some(found) => (found.generation, status.move_step.unwrap_or(found.state)),
             None if status.failure.is_some() => (volume?.generation, ReplicaState::Open),
             None if status.problem.is_some() || status.outcome.is_some() => {
                 (0, ReplicaState::Partial)
@@ -131,7 +133,7 @@ impl Node {
         // A copy can be opened only where no container has a volume of its name.
         let in_the_way = match state.is_copy() {
             true => self.runtime.check_volume_idle(&slot.name),
-            false => self.runtime.check_volume_of_tasks(&slot.name),
+            false => self.runtime.check_no_standalone_user(&slot.name),
         };
         let since = |at: Millis| Millis(now().0.saturating_sub(at.0));
         let problem = match &status.failure {
@@ -155,16 +157,16 @@ impl Node {
             .filter(|limit| self.runtime.pauses_writers_by(&slot.name, Millis(now().0 + limit.0)));
         Some(ReplicaReport {
             enforced_loss,
-            copy_of: status.found.as_ref().and_then(|found| found.copy_of),
-            copy_age: status.copied_at.map(since),
-            home_silence: status.home_heard_at.map(since),
-            pause: status.round.map(|round| round.pause),
-            round_bytes: status.round.map_or(0, |round| round.bytes),
+            synced_at: status.data.as_ref().and_then(|found| found.copy_of),
+            copy_age: status.synced_at.map(since),
+            primary_silence: status.primary_heard_at.map(since),
+            pause: status.last_sync.map(|round| round.pause),
+            sync_bytes: status.last_sync.map_or(0, |round| round.bytes),
             problem: problem.or_else(|| health.unreadable.clone()),
             remark: (!remarks.is_empty()).then(|| remarks.join("; ")),
             outcome: status.outcome.clone(),
             failure: status.failure.clone(),
-            scrub: state.is_copy().then(|| Scrub {
+            scrub: state.is_copy().then(|| ScrubStatus {
                 verified_age: status.verified_at.map(since),
                 damaged_blocks: status.damaged_blocks,
             }),

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use agent::VolumeEnds;
-use backup::Snapshots;
+use agent::VolumeChannels;
+use backup::BackupList;
 use futures::future::BoxFuture;
 use interfaces::peers::PeerStream;
-use interfaces::volumes::{OpenPeer, VolumeLinks, VolumeOrder};
+use interfaces::volumes::{OpenPeer, VolumeOrder, VolumeWorkerChannels};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{ErrorCode, Fault, NodeId};
 use wire::v1::PeerRequest;
@@ -53,18 +53,18 @@ impl VolumeService {
     }
 
     /// Runs the workers of one membership until the future is dropped.
-    pub fn run(self: &Arc<Self>, node: NodeId, ends: VolumeEnds) -> BoxFuture<'static, ()> {
-        let VolumeEnds { orders, report, answers } = ends;
+    pub fn run(self: &Arc<Self>, node: NodeId, ends: VolumeChannels) -> BoxFuture<'static, ()> {
+        let VolumeChannels { orders, report, answers: acks } = ends;
         let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
         let (stop_requests, stop) = mpsc::channel(1);
         let channels = Channels { incoming: arrivals, orders: orders.clone(), stop: stop_requests };
         self.channels.send_replace(Some(channels));
         let this = Arc::clone(self);
         let open: OpenPeer =
-            Arc::new(move |holder| Box::pin(Arc::clone(&this).reach_holder(holder)));
-        Box::pin(crate::keep(
+            Arc::new(move |standby| Box::pin(Arc::clone(&this).connect_to_standby(standby)));
+        Box::pin(crate::run(
             self.runtime.clone(),
-            VolumeLinks { node, orders, report, answers, open, incoming, stop },
+            VolumeWorkerChannels { node, orders, report, acks, open, incoming, stop },
         ))
     }
 
@@ -89,17 +89,17 @@ impl VolumeService {
         channels.as_ref()?.orders.borrow().iter().find(|order| is_meant(&order.volume)).cloned()
     }
 
-    async fn reach_holder(self: Arc<Self>, holder: NodeId) -> std::io::Result<PeerStream> {
+    async fn connect_to_standby(self: Arc<Self>, standby: NodeId) -> std::io::Result<PeerStream> {
         let address = self
-            .volume_order(|volume| volume.holder == Some(holder))
-            .and_then(|order| order.holder_address);
-        let request = PeerRequest { node: wire::bytes_of(holder.0), ..PeerRequest::default() };
+            .volume_order(|volume| volume.standby == Some(standby))
+            .and_then(|order| order.standby_address);
+        let request = PeerRequest { node: wire::id_bytes(standby.0), ..PeerRequest::default() };
         let (reply, stream) = self.peers.request(address, &request).await?;
         Ok(self.peers.connect(reply, stream).await?.stream)
     }
 
     /// Lists the backups of a volume whose primary is this node.
-    pub async fn volume_backups(&self, name: &str) -> Result<Snapshots, Fault> {
+    pub async fn volume_backups(&self, name: &str) -> Result<BackupList, Fault> {
         let missing = || {
             Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))
         };

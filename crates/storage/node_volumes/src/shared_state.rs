@@ -7,39 +7,39 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use base::{Millis, Timestamp};
-use interfaces::volumes::{VolumeOrder, Word};
-use replication::frame::Head;
-use replication::{Checksums, Round};
+use interfaces::volumes::{LeasePromise, VolumeOrder};
+use replication::frame::SyncHeader;
+use replication::{CopyChecksums, SyncStats};
 use tokio::sync::{mpsc, watch};
 use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
 
-use crate::group::Member;
-use crate::holder::Arrived;
-use crate::link::ended;
+use crate::blocking_stream::aborted;
+use crate::group_sync::GroupMember;
+use crate::standby::IncomingStream;
 use crate::{lock, now};
 
-pub(crate) struct Slot {
+pub(crate) struct SharedVolume {
     pub(crate) id: VolumeId,
     pub(crate) name: String,
     pub(crate) orders: watch::Receiver<Option<VolumeOrder>>,
     /// Passes incoming sync streams to the worker.
-    pub(crate) streams: mpsc::Sender<Arrived>,
+    pub(crate) streams: mpsc::Sender<IncomingStream>,
     /// A change closes the current sync stream, because its peer is gone or has opened a new one.
-    pub(crate) breaks: watch::Sender<()>,
+    pub(crate) close_stream: watch::Sender<()>,
     /// A change asks the primary for a sync right away.
     pub(crate) sync_now: watch::Sender<()>,
     /// Held during a sync, and while the directory or its record is being replaced.
-    pub(crate) folder: Mutex<()>,
+    pub(crate) directory_lock: Mutex<()>,
     /// On the primary: the volume's part in its group's syncs.
-    pub(crate) member: Mutex<Weak<Member>>,
+    pub(crate) member: Mutex<Weak<GroupMember>>,
     /// On the standby: what is known about the copy while it is closed.
-    pub(crate) checksums: Mutex<Checksums>,
-    status: Mutex<Status>,
+    pub(crate) checksums: Mutex<CopyChecksums>,
+    status: Mutex<VolumeStatus>,
 }
 
 /// The directory or the copy that this node has on disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct LocalVolumeData {
     pub(crate) name: String,
     pub(crate) generation: u64,
     /// `Open` for a directory.
@@ -49,17 +49,17 @@ pub(crate) struct Found {
 }
 
 /// Its times are by the monotonic clock.
-pub(crate) struct Status {
-    pub(crate) found: Option<Found>,
-    pub(crate) word: Word,
+pub(crate) struct VolumeStatus {
+    pub(crate) data: Option<LocalVolumeData>,
+    pub(crate) promise: LeasePromise,
     /// The moment that the last complete sync captured.
-    pub(crate) copied_at: Option<Millis>,
-    pub(crate) home_heard_at: Option<Millis>,
-    pub(crate) round: Option<Round>,
+    pub(crate) synced_at: Option<Millis>,
+    pub(crate) primary_heard_at: Option<Millis>,
+    pub(crate) last_sync: Option<SyncStats>,
     /// The last delay after a pause that was too long. A complete sync resets it.
-    pub(crate) rest_ticks: u32,
+    pub(crate) backoff_ticks: u32,
     /// The step that a move has reached. It counts only while the order asks for it.
-    pub(crate) step: Option<ReplicaState>,
+    pub(crate) move_step: Option<ReplicaState>,
     pub(crate) problem: Option<String>,
     pub(crate) remark: Option<String>,
     pub(crate) outcome: Option<JobOutcome>,
@@ -74,46 +74,47 @@ pub(crate) struct Status {
     pub(crate) promotion_warning: Option<(u64, String)>,
 }
 
-impl Status {
+impl VolumeStatus {
     /// Records what is on the disk. The age of the last sync says nothing about another copy, such
     /// as an old one that has reappeared with its disk.
-    pub(crate) fn observe(&mut self, found: Option<Found>) {
-        let moment = |found: &Option<Found>| found.as_ref().and_then(|found| found.copy_of);
-        if moment(&self.found) != moment(&found) {
-            self.copied_at = None;
+    pub(crate) fn observe(&mut self, found: Option<LocalVolumeData>) {
+        let moment =
+            |found: &Option<LocalVolumeData>| found.as_ref().and_then(|found| found.copy_of);
+        if moment(&self.data) != moment(&found) {
+            self.synced_at = None;
             self.verified_at = None;
         }
-        self.found = found;
+        self.data = found;
     }
 }
 
-impl Found {
+impl LocalVolumeData {
     pub(crate) fn new(name: &str, generation: u64, state: ReplicaState) -> Self {
         Self { name: name.to_owned(), generation, state, copy_of: None }
     }
 
-    pub(crate) fn copy(name: &str, head: &Head) -> Self {
+    pub(crate) fn copy(name: &str, head: &SyncHeader) -> Self {
         let copy_of = (head.round > 0).then_some(Timestamp(head.moment_ms));
-        let state = copy_of.map_or(ReplicaState::Partial, |_| ReplicaState::Whole);
+        let state = copy_of.map_or(ReplicaState::Partial, |_| ReplicaState::Complete);
         Self { copy_of, ..Self::new(name, head.generation, state) }
     }
 }
 
-impl Slot {
+impl SharedVolume {
     pub(crate) fn new(
         id: VolumeId,
         name: String,
-        found: Option<Found>,
+        data: Option<LocalVolumeData>,
         orders: watch::Receiver<Option<VolumeOrder>>,
-    ) -> (Arc<Self>, mpsc::Receiver<Arrived>) {
-        let status = Mutex::new(Status {
-            found,
-            word: Word::new(now()),
-            copied_at: None,
-            home_heard_at: None,
-            round: None,
-            rest_ticks: 0,
-            step: None,
+    ) -> (Arc<Self>, mpsc::Receiver<IncomingStream>) {
+        let status = Mutex::new(VolumeStatus {
+            data,
+            promise: LeasePromise::new(now()),
+            synced_at: None,
+            primary_heard_at: None,
+            last_sync: None,
+            backoff_ticks: 0,
+            move_step: None,
             problem: None,
             remark: None,
             outcome: None,
@@ -129,9 +130,9 @@ impl Slot {
             name,
             orders,
             streams,
-            breaks: watch::Sender::default(),
+            close_stream: watch::Sender::default(),
             sync_now: watch::Sender::default(),
-            folder: Mutex::default(),
+            directory_lock: Mutex::default(),
             member: Mutex::default(),
             checksums: Mutex::default(),
             status,
@@ -139,29 +140,34 @@ impl Slot {
         (Arc::new(slot), arrived)
     }
 
-    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+    pub(crate) fn status(&self) -> MutexGuard<'_, VolumeStatus> {
         lock(&self.status)
     }
 
-    pub(crate) fn set_found(&self, generation: u64, state: ReplicaState) {
-        self.status().found = Some(Found::new(&self.name, generation, state));
+    pub(crate) fn set_local_data(&self, generation: u64, state: ReplicaState) {
+        self.status().data = Some(LocalVolumeData::new(&self.name, generation, state));
     }
 
     /// Promises the primary not to promote the copy before its lease has expired. Fails if this
     /// node is no longer the standby of that primary and generation.
-    pub(crate) fn give_word(&self, me: NodeId, home: NodeId, generation: u64) -> io::Result<()> {
+    pub(crate) fn renew_promise(
+        &self,
+        me: NodeId,
+        primary: NodeId,
+        generation: u64,
+    ) -> io::Result<()> {
         let mut status = self.status();
         let is_ordered =
             self.orders.borrow().as_ref().is_some_and(|VolumeOrder { volume, .. }| {
-                (volume.holder, volume.home, volume.generation)
-                    == (Some(me), Some(home), generation)
+                (volume.standby, volume.primary, volume.generation)
+                    == (Some(me), Some(primary), generation)
             });
         // Managers that were restored may not know of the last failover.
-        let has_newer = status.found.as_ref().is_some_and(|found| found.generation > generation);
-        if !is_ordered || has_newer || !status.word.give(now()) {
-            return Err(ended("this node does not hold that generation's copy"));
+        let has_newer = status.data.as_ref().is_some_and(|found| found.generation > generation);
+        if !is_ordered || has_newer || !status.promise.renew(now()) {
+            return Err(aborted("this node does not hold that generation's copy"));
         }
-        status.home_heard_at = Some(now());
+        status.primary_heard_at = Some(now());
         Ok(())
     }
 }
@@ -172,14 +178,19 @@ mod tests {
 
     #[test]
     fn an_older_copy_does_not_inherit_the_age_of_the_last_sync() {
-        let copy =
-            |moment_ms| Some(Found::copy("data", &Head { round: 1, moment_ms, ..Head::default() }));
-        let (slot, _) = Slot::new(VolumeId::MAX, "data".into(), copy(9), watch::channel(None).1);
+        let copy = |moment_ms| {
+            Some(LocalVolumeData::copy(
+                "data",
+                &SyncHeader { round: 1, moment_ms, ..SyncHeader::default() },
+            ))
+        };
+        let (slot, _) =
+            SharedVolume::new(VolumeId::MAX, "data".into(), copy(9), watch::channel(None).1);
         let mut status = slot.status();
-        status.copied_at = Some(Millis(5));
+        status.synced_at = Some(Millis(5));
         status.observe(copy(9));
-        assert_eq!(status.copied_at, Some(Millis(5)));
+        assert_eq!(status.synced_at, Some(Millis(5)));
         status.observe(copy(2));
-        assert_eq!(status.copied_at, None);
+        assert_eq!(status.synced_at, None);
     }
 }

@@ -11,34 +11,35 @@ use base::Millis;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::slot::Slot;
-use crate::{Node, lock, now};
+use crate::shared_state::SharedVolume;
+use crate::{VolumeHost, lock, now};
 
 /// Shims of earlier releases cannot pause their container, and never report that they have.
-const PAUSE_LIMIT: Duration = Duration::from_secs(1);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Well within the 90 s that systemd gives a service to stop.
-const SYNC_LIMIT: Duration = Duration::from_secs(30);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// A standby that is silent for longer is probably down, or is being shut down too.
 const SILENCE_LIMIT: Millis = Millis::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 pub(crate) async fn sync_before_stop(
-    node: Arc<Node>,
+    node: Arc<VolumeHost>,
     mut requests: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let Some(_done) = requests.recv().await else { return };
-    let mut slots: Vec<Arc<Slot>> = lock(&node.slots).values().cloned().collect();
+    let mut slots: Vec<Arc<SharedVolume>> = lock(&node.volumes).values().cloned().collect();
     slots.retain(|slot| node.can_sync(slot));
     for slot in &slots {
         node.runtime.hold_writers(&slot.name).await;
     }
-    wait(PAUSE_LIMIT, || slots.iter().all(|slot| node.runtime.are_writers_held(&slot.name))).await;
+    wait(PAUSE_TIMEOUT, || slots.iter().all(|slot| node.runtime.are_writers_held(&slot.name)))
+        .await;
     // A sync that began in the same millisecond may have come before the pause.
     let paused_at = now();
     sleep(Duration::from_millis(2)).await;
     slots.iter().for_each(|slot| slot.sync_now.send_replace(()));
-    let is_synced = |slot: &Slot| slot.status().copied_at.is_some_and(|at| at > paused_at);
-    wait(SYNC_LIMIT, || slots.iter().all(|slot| is_synced(slot) || !node.can_sync(slot))).await;
+    let is_synced = |slot: &SharedVolume| slot.status().synced_at.is_some_and(|at| at > paused_at);
+    wait(SYNC_TIMEOUT, || slots.iter().all(|slot| is_synced(slot) || !node.can_sync(slot))).await;
     for slot in slots.iter().filter(|slot| !is_synced(slot)) {
         tracing::warn!(volume = slot.name, "stopping without a last sync to the standby");
     }
@@ -51,13 +52,13 @@ async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
     }
 }
 
-impl Node {
+impl VolumeHost {
     /// `true` if this node is the volume's primary, and its standby has a copy and is answering.
-    fn can_sync(&self, slot: &Slot) -> bool {
+    fn can_sync(&self, slot: &SharedVolume) -> bool {
         let is_primary =
             slot.orders.borrow().as_ref().is_some_and(|order| self.is_replicating(&order.volume));
-        let answered = self.answers.borrow().get(&slot.id).map(|answer| answer.asked);
+        let responded = self.standby_answers.borrow().get(&slot.id).map(|answer| answer.sent_at);
         let is_recent = |at: Millis| now().0 < at.0 + SILENCE_LIMIT.0;
-        is_primary && answered.is_some_and(is_recent) && slot.status().failure.is_none()
+        is_primary && responded.is_some_and(is_recent) && slot.status().failure.is_none()
     }
 }

@@ -9,56 +9,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use interfaces::volumes::VolumeOrder;
-use replication::{Round, Sender, Verdict};
+use replication::{ReplicationSender, SyncStats, VerifyOutcome};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::TICK;
-use crate::duty::Duty;
-use crate::group::{Member, Synced};
-use crate::home::{Source, is_catching_up, rest};
-use crate::link::{Link, ended};
+use crate::blocking_stream::{BlockingStream, aborted};
+use crate::group_sync::{GroupMember, SyncResult};
+use crate::primary::{SyncSource, is_catching_up, min_sync_interval};
+use crate::worker::VolumeWorker;
 
-struct Schedule {
-    member: Arc<Member>,
+struct SyncSchedule {
+    member: Arc<GroupMember>,
     standby: NodeId,
     orders: watch::Receiver<Option<VolumeOrder>>,
-    results: watch::Receiver<Option<Synced>>,
+    results: watch::Receiver<Option<SyncResult>>,
     sync_now: watch::Receiver<()>,
     /// A sync that began before this does not satisfy the last request for one.
     not_before: Instant,
     /// `None` until the sender, which outlives duties, has been told.
     is_proving: Option<bool>,
     /// Consecutive syncs of a move that took longer than a second.
-    slow: u32,
+    slow_syncs: u32,
     /// The target of a move needs more than one period to read its copy back.
     is_proof_slow: bool,
 }
 
-impl Duty {
+impl VolumeWorker {
     /// Returns when the role has ended.
-    pub(crate) async fn send_rounds(&self, standby: NodeId, source: &Source) {
+    pub(crate) async fn send_syncs(&self, standby: NodeId, source: &SyncSource) {
         if matches!(self.volume.phase, VolumePhase::Opening | VolumePhase::Replacing) {
-            return self.over().await;
+            return self.superseded().await;
         }
-        let member = Member::join(self, standby, source);
-        let mut schedule = Schedule {
+        let member = GroupMember::join(self, standby, source);
+        let mut schedule = SyncSchedule {
             standby,
-            orders: self.slot.orders.clone(),
+            orders: self.shared.orders.clone(),
             results: member.results.subscribe(),
-            sync_now: self.slot.sync_now.subscribe(),
+            sync_now: self.shared.sync_now.subscribe(),
             not_before: Instant::now(),
             is_proving: None,
-            slow: 0,
+            slow_syncs: 0,
             is_proof_slow: false,
             member,
         };
-        while self.check().is_ok() {
-            if let Err(error) = schedule.turn().await {
+        while self.check_current().is_ok() {
+            if let Err(error) = schedule.sync_and_wait().await {
                 tokio::select! {
                     biased;
-                    () = self.complain(&error) => {}
+                    () = self.report_and_back_off(&error) => {}
                     _ = schedule.sync_now.changed() => schedule.not_before = Instant::now(),
                 }
             }
@@ -68,21 +68,21 @@ impl Duty {
     }
 }
 
-impl Schedule {
+impl SyncSchedule {
     /// Runs one sync, and waits until the next is due.
-    async fn turn(&mut self) -> io::Result<()> {
-        let Synced { volume, began, round } = self.sync().await?;
-        let round = round.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
-        let period = round.map_or(TICK, |round| period(&volume, &round));
-        let (step, next) = if volume.phase == VolumePhase::Sealing && round.is_some() {
+    async fn sync_and_wait(&mut self) -> io::Result<()> {
+        let SyncResult { volume, began, stats } = self.sync().await?;
+        let stats = stats.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
+        let period = stats.map_or(TICK, |stats| period(&volume, &stats));
+        let (step, next) = if volume.phase == VolumePhase::Sealing && stats.is_some() {
             self.seal(&volume).await?
         } else if is_catching_up(&volume) {
-            self.catch_up(&volume, began, round.map(|_| period)).await?
+            self.catch_up(&volume, began, stats.map(|_| period)).await?
         } else {
-            self.slow = 0;
+            self.slow_syncs = 0;
             self.is_proof_slow = false;
             self.report(None);
-            let needs_repair = round.is_some() && self.scrub(&volume, began, period).await?;
+            let needs_repair = stats.is_some() && self.scrub(&volume, began, period).await?;
             (None, if needs_repair { Instant::now() } else { began + period })
         };
         self.report(step);
@@ -91,17 +91,18 @@ impl Schedule {
     }
 
     fn report(&self, step: Option<ReplicaState>) {
-        self.member.duty.slot.status().step = step;
-        self.member.duty.node.publish();
+        self.member.worker.shared.status().move_step = step;
+        self.member.worker.host.publish();
     }
 
-    async fn sync(&mut self) -> io::Result<Synced> {
+    async fn sync(&mut self) -> io::Result<SyncResult> {
         if self.sync_now.borrow_and_update().has_changed() {
             self.not_before = Instant::now();
         }
         let version = self.member.volume()?.version;
-        let is_current =
-            |synced: &Synced| synced.volume.version == version && synced.began >= self.not_before;
+        let is_current = |synced: &SyncResult| {
+            synced.volume.version == version && synced.began >= self.not_before
+        };
         let is_done = || {
             self.results.has_changed().unwrap_or(false)
                 && self.results.borrow().as_ref().is_some_and(is_current)
@@ -109,7 +110,7 @@ impl Schedule {
         if !is_done() {
             self.member.sync(is_done).await?;
         }
-        self.results.borrow_and_update().clone().ok_or_else(|| ended("the sync has no result"))
+        self.results.borrow_and_update().clone().ok_or_else(|| aborted("the sync has no result"))
     }
 
     /// Waits until `deadline`. Returns `true` if a sync is needed or has happened before that.
@@ -121,7 +122,7 @@ impl Schedule {
             phase => phase != volume.phase || next.labels != volume.labels,
         };
         let changed =
-            self.orders.wait_for(|next| next.as_ref().is_none_or(|one| is_urgent(&one.volume)));
+            self.orders.wait_for(|next| next.as_ref().is_none_or(|item| is_urgent(&item.volume)));
         // The clones leave the news unseen, so that the next wait ends at once too.
         let mut sync_now = self.sync_now.clone();
         let mut results = self.results.clone();
@@ -133,7 +134,10 @@ impl Schedule {
                 _ = async { changed.await.is_ok() } => {}
             }
         };
-        !matches!(self.member.duty.during(timeout_at(deadline, news)).await, Ok(Err(_)))
+        !matches!(
+            self.member.worker.unless_superseded(timeout_at(deadline, news)).await,
+            Ok(Err(_))
+        )
     }
 
     /// Checks some of the primary's files, and has the standby check some of its copy. Returns
@@ -148,20 +152,23 @@ impl Schedule {
         if volume.phase != VolumePhase::Open {
             return Ok(false);
         }
-        let duty = self.member.duty.clone();
-        let check = move |sender: &mut Sender, _: &mut Link| {
-            Ok(sender.scanner.check_some().inspect_err(|error| duty.note_read_error(error)))
+        let worker = self.member.worker.clone();
+        let check = move |sender: &mut ReplicationSender, _: &mut BlockingStream| {
+            Ok(sender
+                .scanner
+                .audit_next_blocks()
+                .inspect_err(|error| worker.note_read_error(error)))
         };
         self.with_stream(check).await??;
         loop {
             let batch_began = Instant::now();
-            let verify = move |sender: &mut Sender, link: &mut Link| {
+            let verify = move |sender: &mut ReplicationSender, link: &mut BlockingStream| {
                 let was_verified = sender.was_verified();
                 let bytes = if was_verified { scrub_bytes(sender, period) } else { BATCH_BYTES };
                 Ok((sender.verify(link, bytes)?, was_verified))
             };
             let (verdict, was_verified) = self.with_stream(verify).await?;
-            if verdict != Verdict::Unfinished || was_verified {
+            if verdict != VerifyOutcome::Unfinished || was_verified {
                 return Ok(self.needs_repair(verdict));
             }
             // A new copy is verified as soon as possible, using half of the disk's time.
@@ -182,7 +189,7 @@ impl Schedule {
         if let Some(period) = period {
             if self.is_proof_slow {
                 let remark = "the move waits until the target has read back its whole copy";
-                self.member.duty.slot.status().remark.get_or_insert_with(|| remark.into());
+                self.member.worker.shared.status().remark.get_or_insert_with(|| remark.into());
             }
             // Verifying has to outpace the writes, but syncs must keep the copy fresh meanwhile.
             let deadline = Instant::now() + (period / 2).max(2 * began.elapsed());
@@ -192,8 +199,8 @@ impl Schedule {
             }
         }
         self.is_proof_slow = false;
-        self.slow += 1;
-        if began.elapsed() < TICK || self.slow >= SLOW_ROUNDS_MAX {
+        self.slow_syncs += 1;
+        if began.elapsed() < TICK || self.slow_syncs >= SLOW_SYNCS_MAX {
             let step = ReplicaState::CaughtUp { holder: self.standby };
             return Ok((Some(step), Instant::now() + 2 * TICK));
         }
@@ -204,10 +211,11 @@ impl Schedule {
         if !self.prove(volume, None).await? {
             return Ok((None, Instant::now()));
         }
-        let build = |sender: &mut Sender, link: &mut Link| match sender.can_verify() {
-            true => sender.ask_to_build(link),
-            false => Ok(()),
-        };
+        let build =
+            |sender: &mut ReplicationSender, link: &mut BlockingStream| match sender.can_verify() {
+                true => sender.request_build(link),
+                false => Ok(()),
+            };
         self.with_stream(build).await?;
         Ok((Some(ReplicaState::Sealed { version: volume.version }), Instant::now() + 3_600 * TICK))
     }
@@ -218,17 +226,17 @@ impl Schedule {
         let is_first = self.set_proving(true).await?;
         loop {
             match self.with_stream(|sender, link| sender.verify(link, BATCH_BYTES)).await? {
-                Verdict::Verified => return Ok(true),
+                VerifyOutcome::Verified => return Ok(true),
                 // An earlier release reads its copy only when a stream starts over.
-                Verdict::Unsupported if is_first && deadline.is_some() => {
-                    let start_over = |sender: &mut Sender, _: &mut Link| {
+                VerifyOutcome::Unsupported if is_first && deadline.is_some() => {
+                    let start_over = |sender: &mut ReplicationSender, _: &mut BlockingStream| {
                         sender.start_over();
-                        Err(ended("the target has to compare its whole copy"))
+                        Err(aborted("the target has to compare its whole copy"))
                     };
                     return self.with_stream(start_over).await;
                 }
-                Verdict::Unsupported => return Ok(true),
-                Verdict::Unfinished => {}
+                VerifyOutcome::Unsupported => return Ok(true),
+                VerifyOutcome::Unfinished => {}
                 verdict => {
                     self.needs_repair(verdict);
                     return Ok(false);
@@ -246,7 +254,7 @@ impl Schedule {
         if self.is_proving == Some(is_proving) {
             return Ok(false);
         }
-        let set = move |sender: &mut Sender, _: &mut Link| {
+        let set = move |sender: &mut ReplicationSender, _: &mut BlockingStream| {
             sender.set_proving(is_proving);
             Ok(())
         };
@@ -255,9 +263,9 @@ impl Schedule {
         Ok(true)
     }
 
-    fn needs_repair(&mut self, verdict: Verdict) -> bool {
-        let Verdict::Damaged(blocks) = verdict else { return false };
-        let volume = &self.member.duty.slot.name;
+    fn needs_repair(&mut self, verdict: VerifyOutcome) -> bool {
+        let VerifyOutcome::Damaged(blocks) = verdict else { return false };
+        let volume = &self.member.worker.shared.name;
         tracing::warn!(volume, standby = %self.standby, blocks, "repairing the standby's copy");
         self.not_before = Instant::now();
         true
@@ -266,27 +274,27 @@ impl Schedule {
     /// Runs blocking work between two syncs. An error closes the stream.
     async fn with_stream<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Sender, &mut Link) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut ReplicationSender, &mut BlockingStream) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let Member { duty, source, stream, .. } = &*self.member;
-        let mut stream = duty.during(Arc::clone(stream).lock_owned()).await?;
+        let GroupMember { worker, source, stream, .. } = &*self.member;
+        let mut stream = worker.unless_superseded(Arc::clone(stream).lock_owned()).await?;
         let source = source.clone();
-        let work = move |_: &Duty| {
+        let work = move |_: &VolumeWorker| {
             let mut source = source.lock();
             let both = source.as_mut().zip(stream.link.as_mut());
-            let ((sender, _), link) = both.ok_or_else(|| ended("the stream has been closed"))?;
+            let ((sender, _), link) = both.ok_or_else(|| aborted("the stream has been closed"))?;
             work(sender, link).inspect_err(|_| stream.link = None)
         };
-        duty.blocking(work).await
+        worker.blocking(work).await
     }
 }
 
-fn period(volume: &Volume, round: &Round) -> Duration {
-    volume.policy().round_period().as_duration().max(rest(round))
+fn period(volume: &Volume, stats: &SyncStats) -> Duration {
+    volume.policy().sync_period().as_duration().max(min_sync_interval(stats))
 }
 
 /// The standby's share of scrubbing for one period.
-fn scrub_bytes(sender: &Sender, period: Duration) -> u64 {
+fn scrub_bytes(sender: &ReplicationSender, period: Duration) -> u64 {
     let per_second = SCRUB_BYTES_PER_SECOND.max(sender.scanner.bytes() / SCRUB_PASS_SECONDS_MAX);
     per_second.saturating_mul(period.as_secs().max(1))
 }
@@ -300,4 +308,4 @@ const SCRUB_PASS_SECONDS_MAX: u64 = 24 * 3_600;
 const BATCH_BYTES: u64 = 32 * 1024 * 1024;
 
 /// After this many, the tasks are stopped for a move even though syncs still take over a second.
-const SLOW_ROUNDS_MAX: u32 = 5;
+const SLOW_SYNCS_MAX: u32 = 5;

@@ -13,15 +13,15 @@ use std::time::SystemTime;
 use safefs::Root;
 
 use crate::Scanner;
-use crate::blocks::{Reader, pieces};
-use crate::walk::Stamp;
+use crate::blocks::{BlockReader, pieces};
+use crate::listing::InodeTimes;
 
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     /// The object and block at which the next check begins.
     cursor: (u64, usize),
     /// The times of that object at its first block, as long as all of its blocks have matched.
-    candidate: Option<Stamp>,
+    candidate: Option<InodeTimes>,
     /// The tree entry at which the next check of the listing begins.
     entry: usize,
     /// Blocks that the last check found changed. The next freeze has to report them as written.
@@ -41,22 +41,22 @@ impl Scanner {
     /// A file that changed outside the reported ranges. Once there is one, reported ranges are no
     /// longer trusted.
     #[must_use]
-    pub fn missed(&self) -> Option<&PathBuf> {
+    pub fn missed_write(&self) -> Option<&PathBuf> {
         self.audit.missed.as_ref()
     }
 
     /// A file whose content has changed although nothing wrote to it.
     #[must_use]
-    pub fn damaged(&self) -> Option<PathBuf> {
+    pub fn damaged_file(&self) -> Option<PathBuf> {
         self.audit.damaged.iter().find_map(|object| self.listing.path(*object))
     }
 
     /// Compares the next 8 MiB with their hashes while the writers run. The next sync checks
     /// whether any differences were reported as writes.
-    pub fn check_some(&mut self) -> io::Result<()> {
-        self.mark_some_names();
-        let root = Root::open(&self.folder)?;
-        let mut reader = Reader::new(self.seed);
+    pub fn audit_next_blocks(&mut self) -> io::Result<()> {
+        self.audit_next_names();
+        let root = Root::open(&self.dir)?;
+        let mut reader = BlockReader::new(self.seed);
         let audit = &mut self.audit;
         let (first, start) = std::mem::take(&mut audit.cursor);
         let mut left = CHECKED_BLOCKS;
@@ -68,7 +68,7 @@ impl Scanner {
             let Some(mut file) = self.listing.open(&root, *id)? else { continue };
             let start = if *id == first { start } else { 0 };
             if start == 0 {
-                audit.candidate = Some(Stamp::new(&file.facts, now));
+                audit.candidate = Some(InodeTimes::new(&file.metadata, now));
             }
             for piece in pieces(start..object.hashes.len()) {
                 if left == 0 {
@@ -79,7 +79,7 @@ impl Scanner {
                 let found = reader.read(&mut file, &piece, object.size())?;
                 let found = piece.zip(found.map(|read| read.hashes).unwrap_or_default());
                 for (block, _) in found.filter(|(block, hash)| object.hashes[*block] != *hash) {
-                    let stamp = Stamp::new(&file.file.metadata()?, now);
+                    let stamp = InodeTimes::new(&file.file.metadata()?, now);
                     let is_file_unchanged =
                         object.matched.is_some_and(|matched| stamp.is_unchanged_since(&matched));
                     audit.suspects.push(Suspect { object: *id, block, is_file_unchanged });
@@ -95,7 +95,7 @@ impl Scanner {
     }
 
     /// Makes the next sync list some more names, in case a change was never reported.
-    fn mark_some_names(&mut self) {
+    fn audit_next_names(&mut self) {
         let start = Some(self.audit.entry).filter(|at| *at < self.tree.entries.len()).unwrap_or(0);
         self.audit.entry = start + CHECKED_NAMES;
         for entry in self.tree.entries.iter().skip(start).take(CHECKED_NAMES) {
@@ -105,7 +105,7 @@ impl Scanner {
     }
 
     /// After a write that nobody reported, everything is due except the damaged files.
-    pub(crate) fn judge_suspects(&mut self) {
+    pub(crate) fn classify_suspects(&mut self) {
         self.audit.damaged.retain(|object| self.objects.contains_key(object));
         for Suspect { object, block, is_file_unchanged } in std::mem::take(&mut self.audit.suspects)
         {

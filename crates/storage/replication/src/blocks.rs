@@ -14,18 +14,18 @@ use crate::{BLOCK_BYTES, PIECE_BYTES};
 pub(crate) const BLOCK: usize = BLOCK_BYTES as usize;
 
 /// Stands in for the hash of a block whose contents at the receiver are unknown.
-pub(crate) const UNKNOWN: u64 = 0;
+pub(crate) const UNKNOWN_HASH: u64 = 0;
 
 /// An open regular file.
 pub(crate) struct BlockFile {
     pub(crate) file: File,
-    pub(crate) facts: Metadata,
+    pub(crate) metadata: Metadata,
     /// The hole that was found last.
     hole: Range<u64>,
 }
 
 /// Reads one piece at a time.
-pub(crate) struct Reader {
+pub(crate) struct BlockReader {
     seed: u64,
     buffer: Vec<u8>,
     /// Never written to, so that it takes no memory.
@@ -41,13 +41,13 @@ pub(crate) struct Piece<'a> {
 
 impl BlockFile {
     pub(crate) fn new(file: File) -> io::Result<Self> {
-        Ok(Self { facts: file.metadata()?, file, hole: 0..0 })
+        Ok(Self { metadata: file.metadata()?, file, hole: 0..0 })
     }
 
     /// `true` if the range lies within the file and has no data on disk.
     pub(crate) fn is_hole(&mut self, bytes: Range<u64>) -> bool {
-        let length = self.facts.len();
-        if self.facts.blocks() * 512 >= length || bytes.end > length {
+        let length = self.metadata.len();
+        if self.metadata.blocks() * 512 >= length || bytes.end > length {
             return false;
         }
         if !self.hole.contains(&bytes.start) {
@@ -62,7 +62,7 @@ impl BlockFile {
     }
 }
 
-impl Reader {
+impl BlockReader {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -98,7 +98,7 @@ impl Reader {
 }
 
 pub(crate) fn hash(seed: u64, block: &[u8]) -> u64 {
-    XxHash3_64::oneshot_with_seed(seed, block).max(UNKNOWN + 1)
+    XxHash3_64::oneshot_with_seed(seed, block).max(UNKNOWN_HASH + 1)
 }
 
 pub(crate) fn hashes(seed: u64, bytes: &[u8]) -> impl Iterator<Item = u64> {
@@ -111,7 +111,7 @@ pub(crate) fn blocks(bytes: &Range<u64>) -> Range<usize> {
 }
 
 /// The number of blocks in a file of this size.
-pub(crate) fn count(size: u64) -> usize {
+pub(crate) fn block_count(size: u64) -> usize {
     size.div_ceil(BLOCK_BYTES) as usize
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn pieces(range: Range<usize>) -> impl Iterator<Item = Range<usize>> 
 }
 
 /// Sorts the ranges, joins those that touch, and cuts them off at `end`.
-pub(crate) fn merged(mut ranges: Vec<Range<usize>>, end: usize) -> Vec<Range<usize>> {
+pub(crate) fn merge_ranges(mut ranges: Vec<Range<usize>>, end: usize) -> Vec<Range<usize>> {
     ranges.iter_mut().for_each(|range| range.end = range.end.min(end));
     ranges.retain(|range| !range.is_empty());
     ranges.sort_unstable_by_key(|range| range.start);

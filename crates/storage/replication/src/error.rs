@@ -6,26 +6,26 @@ use std::{fmt, io};
 
 /// The failure of a sync of several directories.
 #[derive(Debug)]
-pub struct GroupError {
+pub struct GroupSyncError {
     /// The index of the member that caused it, if it was a single one.
     pub member: Option<usize>,
     pub error: io::Error,
 }
 
-impl GroupError {
-    pub(crate) fn of(member: usize) -> impl Fn(io::Error) -> Self {
+impl GroupSyncError {
+    pub(crate) fn in_member(member: usize) -> impl Fn(io::Error) -> Self {
         move |error| Self { member: Some(member), error }
     }
 }
 
-impl From<io::Error> for GroupError {
+impl From<io::Error> for GroupSyncError {
     fn from(error: io::Error) -> Self {
         Self { member: None, error }
     }
 }
 
-impl From<GroupError> for io::Error {
-    fn from(failure: GroupError) -> Self {
+impl From<GroupSyncError> for io::Error {
+    fn from(failure: GroupSyncError) -> Self {
         failure.error
     }
 }
@@ -42,7 +42,7 @@ impl fmt::Display for AtPath {
 impl Error for AtPath {}
 
 /// Adds a path to an error's message, keeping its kind and its error number.
-pub(crate) fn about(path: &Path) -> impl Fn(io::Error) -> io::Error {
+pub(crate) fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), AtPath(path.to_owned(), error))
 }
 
@@ -79,6 +79,6 @@ pub fn is_other_directory(error: &io::Error) -> bool {
 }
 
 /// An error for a directory that cannot be replicated as it is.
-pub(crate) fn unfit(problem: String) -> io::Error {
+pub(crate) fn unsupported(problem: String) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, problem)
 }

@@ -9,18 +9,18 @@ use std::io::{self, Read, Write};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use crate::walk::ENTRIES_MAX;
-use crate::{Entry, PIECE_BYTES, Tree, bad};
+use crate::listing::ENTRIES_MAX;
+use crate::{FileTree, PIECE_BYTES, TreeEntry, invalid_data};
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Frame {
     /// Opens a stream of syncs.
     #[prost(message, tag = "1")]
-    Rounds(Head),
+    Rounds(SyncHeader),
     /// Opens a lease stream. Each byte is a request, and the standby echoes it to renew its lease
     /// promise.
     #[prost(message, tag = "2")]
-    Questions(Head),
+    Questions(SyncHeader),
     /// `true` if the standby has the sync that the greeting names, or the one after it.
     #[prost(bool, tag = "3")]
     Welcome(bool),
@@ -28,12 +28,12 @@ pub enum Frame {
     #[prost(fixed64, tag = "4")]
     Seed(u64),
     #[prost(message, tag = "5")]
-    Hashes(Hashes),
+    Hashes(BlockHashes),
     #[prost(message, tag = "6")]
-    Data(Data),
+    Data(BlockData),
     /// Ends the data of a sync.
     #[prost(message, tag = "7")]
-    End(State),
+    End(CopyState),
     /// Commits the sync. The value is the number of milliseconds since its freeze.
     #[prost(uint64, tag = "8")]
     Commit(u64),
@@ -45,15 +45,15 @@ pub enum Frame {
     Offer(Offer),
     /// The primary's tree, so that the standby can match the data it already has by path.
     #[prost(message, tag = "11")]
-    Names(State),
+    Names(CopyState),
     /// Like `End`, with the differences from the tree of the stream's previous sync.
     #[prost(message, tag = "12")]
-    Patch(Patch),
+    Patch(TreePatch),
     /// Asks the standby to read blocks back from its disk. The response is `Damage`.
     #[prost(message, tag = "13")]
-    Check(Check),
+    Check(CheckRequest),
     #[prost(message, tag = "14")]
-    Damage(Damage),
+    Damage(DamageReport),
     /// Asks the standby to build the directory of its copy. The response is `Done`.
     #[prost(message, tag = "15")]
     Build(()),
@@ -61,7 +61,7 @@ pub enum Frame {
 
 /// Identifies a volume and one of its syncs.
 #[derive(Clone, PartialEq, Message)]
-pub struct Head {
+pub struct SyncHeader {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
@@ -102,10 +102,10 @@ pub struct Head {
     pub progress: u64,
 }
 
-impl Head {
+impl SyncHeader {
     /// The fields that stay the same for all syncs of a stream.
     #[must_use]
-    pub fn volume(&self) -> Self {
+    pub fn without_sync_fields(&self) -> Self {
         Self {
             seed: 0,
             round: 0,
@@ -134,11 +134,11 @@ pub struct Offer {
 
 /// A tree, described as edits to the previous tree.
 #[derive(Clone, PartialEq, Message)]
-pub struct Patch {
+pub struct TreePatch {
     #[prost(message, required, tag = "1")]
-    pub head: Head,
+    pub head: SyncHeader,
     #[prost(message, repeated, tag = "2")]
-    pub steps: Vec<Step>,
+    pub steps: Vec<PatchStep>,
     /// The hash of the encoded result.
     #[prost(fixed64, tag = "3")]
     pub checksum: u64,
@@ -146,7 +146,7 @@ pub struct Patch {
 
 /// Appends `count` entries of the previous tree, starting at `from`, and then `entries`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Step {
+pub struct PatchStep {
     #[prost(uint32, tag = "1")]
     pub from: u32,
     #[prost(uint32, tag = "2")]
@@ -155,14 +155,14 @@ pub struct Step {
     #[prost(uint32, tag = "3")]
     pub shift: u32,
     #[prost(message, repeated, tag = "4")]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TreeEntry>,
 }
 
 /// The hashes that blocks of the standby's copy should have.
 #[derive(Clone, PartialEq, Message)]
-pub struct Check {
+pub struct CheckRequest {
     #[prost(message, repeated, tag = "1")]
-    pub runs: Vec<Hashes>,
+    pub runs: Vec<BlockHashes>,
     /// Set on the last part of a pass over the whole copy: milliseconds since the pass began.
     #[prost(uint64, optional, tag = "2")]
     pub pass_age_ms: Option<u64>,
@@ -170,14 +170,14 @@ pub struct Check {
 
 /// The blocks that the standby needs again.
 #[derive(Clone, PartialEq, Message)]
-pub struct Damage {
+pub struct DamageReport {
     #[prost(message, repeated, tag = "1")]
-    pub runs: Vec<Blocks>,
+    pub runs: Vec<BlockRun>,
 }
 
 /// Consecutive blocks of an object.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Blocks {
+pub struct BlockRun {
     #[prost(uint64, tag = "1")]
     pub object: u64,
     #[prost(uint32, tag = "2")]
@@ -188,16 +188,16 @@ pub struct Blocks {
 
 /// Everything about a copy except the contents of its files.
 #[derive(Clone, PartialEq, Message)]
-pub struct State {
+pub struct CopyState {
     #[prost(message, required, tag = "1")]
-    pub head: Head,
+    pub head: SyncHeader,
     #[prost(message, required, tag = "2")]
-    pub tree: Tree,
+    pub tree: FileTree,
 }
 
 /// The next blocks of an object.
 #[derive(Clone, PartialEq, Message)]
-pub struct Hashes {
+pub struct BlockHashes {
     #[prost(uint64, tag = "1")]
     pub object: u64,
     #[prost(fixed64, repeated, tag = "2")]
@@ -209,7 +209,7 @@ pub struct Hashes {
 
 /// Bytes of an object, or a run of zeros.
 #[derive(Clone, PartialEq, Message)]
-pub struct Data {
+pub struct BlockData {
     #[prost(uint64, tag = "1")]
     pub object: u64,
     #[prost(uint64, tag = "2")]
@@ -244,7 +244,7 @@ impl Frame {
         from.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(bad(format!("a frame of {length} bytes")));
+            return Err(invalid_data(format!("a frame of {length} bytes")));
         }
         let mut bytes = vec![0; length];
         from.read_exact(&mut bytes)?;
@@ -254,7 +254,7 @@ impl Frame {
     /// Reads a frame without its length.
     pub fn parse(bytes: &[u8]) -> io::Result<Self> {
         check_counts(bytes)?;
-        Envelope::decode(bytes)?.frame.ok_or_else(|| bad("a frame of a later release"))
+        Envelope::decode(bytes)?.frame.ok_or_else(|| invalid_data("a frame of a later release"))
     }
 }
 
@@ -279,10 +279,12 @@ fn check_counts(frame: &[u8]) -> io::Result<()> {
     each_field(frame, END_TAG, &mut count)?;
     each_field(frame, NAMES_TAG, &mut count)?;
     if entries > ENTRIES_MAX || attributes > ATTRIBUTES_MAX {
-        return Err(bad(format!("a tree of {entries} entries with {attributes} attributes")));
+        return Err(invalid_data(format!(
+            "a tree of {entries} entries with {attributes} attributes"
+        )));
     }
     match frame.len() - tree_bytes {
-        bytes if bytes > OTHER_BYTES_MAX => Err(bad(format!("a frame of {bytes} bytes"))),
+        bytes if bytes > OTHER_BYTES_MAX => Err(invalid_data(format!("a frame of {bytes} bytes"))),
         _ => Ok(()),
     }
 }
@@ -300,7 +302,7 @@ fn each_field(
             continue;
         }
         let length = usize::try_from(decode_varint(&mut message)?).unwrap_or(usize::MAX);
-        visit(message.split_off(..length).ok_or_else(|| bad("a frame that is cut off"))?)?;
+        visit(message.split_off(..length).ok_or_else(|| invalid_data("a frame that is cut off"))?)?;
     }
     Ok(())
 }

@@ -19,10 +19,10 @@ use nix::fcntl::OFlag;
 use nix::libc;
 use safefs::{Root, fd_path};
 
-use crate::FOLDER_BYTES_MAX;
+use crate::DIRECTORY_BYTES_MAX;
 use crate::blocks::{BlockFile, hash};
-use crate::error::{about, unfit};
-use crate::tree::{Attribute, Entry, Tree};
+use crate::error::{unsupported, with_path};
+use crate::tree::{ExtendedAttribute, FileTree, TreeEntry};
 
 type Name = Arc<[u8]>;
 
@@ -51,8 +51,8 @@ pub(crate) struct Listing {
 #[derive(Debug)]
 pub(crate) struct Inode {
     /// Without a name and a parent.
-    pub(crate) entry: Entry,
-    pub(crate) stamp: Stamp,
+    pub(crate) entry: TreeEntry,
+    pub(crate) stamp: InodeTimes,
     /// Its names, each with its directory. A directory has at most one.
     links: Vec<(u64, Name)>,
     children: BTreeMap<Name, u64>,
@@ -60,7 +60,7 @@ pub(crate) struct Inode {
 
 /// The times that show whether an inode has changed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stamp {
+pub(crate) struct InodeTimes {
     changed: (i64, i64),
     born: Option<SystemTime>,
     /// File times are coarse, so a second change shortly after this one may leave them as they are.
@@ -83,20 +83,20 @@ struct Walk<'a> {
     postponed: Vec<(u64, Name)>,
 }
 
-impl Stamp {
+impl InodeTimes {
     /// `now` must have been read before `facts`.
-    pub(crate) fn new(facts: &Metadata, now: SystemTime) -> Self {
+    pub(crate) fn new(metadata: &Metadata, now: SystemTime) -> Self {
         let is_within = |time: SystemTime, span| {
             now.duration_since(time)
                 .map_or_else(|ahead| ahead.duration() < WALK_MAX, |age| age < span)
         };
-        let changed = UNIX_EPOCH + Duration::from_secs(facts.ctime().try_into().unwrap_or(0));
-        let born = facts.created().ok();
+        let changed = UNIX_EPOCH + Duration::from_secs(metadata.ctime().try_into().unwrap_or(0));
+        let born = metadata.created().ok();
         Self {
-            changed: (facts.ctime(), facts.ctime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
             born,
             was_just_changed: is_within(changed, Duration::from_secs(2)),
-            was_just_born: born.is_some_and(|born| is_within(born, TICK)),
+            was_just_born: born.is_some_and(|born| is_within(born, CLOCK_GRANULARITY)),
         }
     }
 
@@ -187,14 +187,14 @@ impl Listing {
 
     fn walk(&mut self, walk: &mut Walk<'_>) -> io::Result<()> {
         let now = SystemTime::now();
-        let top = File::from(walk.root.open_plain(Path::new(""), DIRECTORY)?);
-        let facts = top.metadata()?;
-        if (identity(&facts), facts.dev()) != (self.identity, self.device) {
+        let top = File::from(walk.root.open_no_symlinks(Path::new(""), DIRECTORY)?);
+        let metadata = top.metadata()?;
+        if (identity(&metadata), metadata.dev()) != (self.identity, self.device) {
             self.clear();
-            self.update(&facts, &|| fd_path(&top).join("."), now)?;
-            self.root = facts.ino();
-            self.device = facts.dev();
-            self.identity = identity(&facts);
+            self.update(&metadata, &|| fd_path(&top).join("."), now)?;
+            self.root = metadata.ino();
+            self.device = metadata.dev();
+            self.identity = identity(&metadata);
         }
         if std::mem::take(&mut self.is_all_stale) {
             for (dir, _) in self.inodes.iter().filter(|(_, inode)| inode.entry.is_dir()) {
@@ -230,12 +230,12 @@ impl Listing {
         let is_dir = self.find(id).is_some_and(|inode| inode.entry.is_dir());
         let Some(path) = self.path(id).filter(|_| is_dir) else { return Ok(None) };
         check_length(path.as_os_str().len().saturating_sub(1))?;
-        let dir = match root.open_plain(&path, DIRECTORY) {
+        let dir = match root.open_no_symlinks(&path, DIRECTORY) {
             Err(error) if has_moved(&error) => return Ok(None),
-            opened => File::from(opened.map_err(about(&path))?),
+            opened => File::from(opened.map_err(with_path(&path))?),
         };
-        let facts = dir.metadata()?;
-        Ok(((facts.dev(), facts.ino()) == (self.device, id)).then_some((dir, path)))
+        let metadata = dir.metadata()?;
+        Ok(((metadata.dev(), metadata.ino()) == (self.device, id)).then_some((dir, path)))
     }
 
     fn examine(
@@ -254,12 +254,12 @@ impl Listing {
         if stale.is_whole {
             let known = self.find(id).into_iter().flat_map(|inode| inode.children.keys());
             listed.extend(known.map(|name| (Arc::clone(name), None)));
-            for one in fs::read_dir(&place)?.take(ENTRIES_MAX + 1) {
-                let one = one.map_err(about(path))?;
-                listed.insert(one.file_name().as_bytes().into(), Some(one));
+            for item in fs::read_dir(&place)?.take(ENTRIES_MAX + 1) {
+                let item = item.map_err(with_path(path))?;
+                listed.insert(item.file_name().as_bytes().into(), Some(item));
             }
         }
-        for (name, one) in listed {
+        for (name, item) in listed {
             self.examined += 1;
             if self.examined.is_multiple_of(256) {
                 (walk.proceed)()?;
@@ -267,23 +267,24 @@ impl Listing {
             let now = SystemTime::now();
             let own_place = || place.join(OsStr::from_bytes(&name));
             let own_path = || path.join(OsStr::from_bytes(&name));
-            let facts = one.map_or_else(|| own_place().symlink_metadata(), |one| one.metadata());
-            let found = facts.and_then(|facts| {
-                if facts.is_dir() && facts.dev() != self.device {
-                    return Err(unfit(format!("{:?} is another file system", own_path())));
+            let metadata =
+                item.map_or_else(|| own_place().symlink_metadata(), |item| item.metadata());
+            let found = metadata.and_then(|metadata| {
+                if metadata.is_dir() && metadata.dev() != self.device {
+                    return Err(unsupported(format!("{:?} is another file system", own_path())));
                 }
                 // A socket is nothing without its program.
-                if facts.file_type().is_socket() {
+                if metadata.file_type().is_socket() {
                     return Err(io::ErrorKind::NotFound.into());
                 }
                 check_length(path.as_os_str().len() + name.len())?;
-                self.update(&facts, &own_place, now).map(|()| facts.ino())
+                self.update(&metadata, &own_place, now).map(|()| metadata.ino())
             });
             match found {
                 Ok(child) => self.link(walk, id, &name, child)?,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => self.unlink(id, &name),
                 Err(error) if error.raw_os_error().is_none() => return Err(error),
-                Err(error) => return Err(about(&own_path())(error)),
+                Err(error) => return Err(with_path(&own_path())(error)),
             }
             // Removed names count until the end of the refresh.
             self.check_limits(2)?;
@@ -294,31 +295,32 @@ impl Listing {
     /// Records an inode's metadata.
     fn update(
         &mut self,
-        facts: &Metadata,
+        metadata: &Metadata,
         place: &dyn Fn() -> PathBuf,
         now: SystemTime,
     ) -> io::Result<()> {
-        let id = facts.ino();
-        let stamp = Stamp::new(facts, now);
-        let mut entry = Entry {
+        let id = metadata.ino();
+        let stamp = InodeTimes::new(metadata, now);
+        let mut entry = TreeEntry {
             object: id,
-            mode: facts.mode(),
-            uid: facts.uid(),
-            gid: facts.gid(),
-            modified_s: facts.mtime(),
-            modified_ns: facts.mtime_nsec(),
-            size: if facts.is_file() { facts.len() } else { 0 },
-            device: facts.rdev(),
-            ..Entry::default()
+            mode: metadata.mode(),
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+            modified_s: metadata.mtime(),
+            modified_ns: metadata.mtime_nsec(),
+            size: if metadata.is_file() { metadata.len() } else { 0 },
+            device: metadata.rdev(),
+            ..TreeEntry::default()
         };
-        let visible = |entry: &Entry| (entry.mode, entry.size, entry.modified_s, entry.modified_ns);
+        let visible =
+            |entry: &TreeEntry| (entry.mode, entry.size, entry.modified_s, entry.modified_ns);
         let old = self.inodes.get(&id);
         if old.is_some_and(|old| {
             stamp.is_unchanged_since(&old.stamp) && visible(&old.entry) == visible(&entry)
         }) {
             return Ok(());
         }
-        if facts.is_symlink() {
+        if metadata.is_symlink() {
             entry.target = match fs::read_link(place()) {
                 // Something else has taken the name since.
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
@@ -372,7 +374,8 @@ impl Listing {
                 // While programs run, a directory can be seen before and after a rename.
                 walk.postponed.push((dir, Arc::clone(name)));
                 let path = self.path(child).unwrap_or_default();
-                let twice = unfit(format!("{path:?} is mounted a second time inside the volume"));
+                let twice =
+                    unsupported(format!("{path:?} is mounted a second time inside the volume"));
                 return if walk.is_frozen { Err(twice) } else { Ok(()) };
             }
             self.unlink(dir, name);
@@ -414,8 +417,8 @@ impl Listing {
     }
 
     fn check_limits(&self, factor: usize) -> io::Result<()> {
-        if self.names >= factor * ENTRIES_MAX || self.bytes > factor as u64 * FOLDER_BYTES_MAX {
-            return Err(unfit(format!("it has more than {ENTRIES_MAX} files or 2 TiB")));
+        if self.names >= factor * ENTRIES_MAX || self.bytes > factor as u64 * DIRECTORY_BYTES_MAX {
+            return Err(unsupported(format!("it has more than {ENTRIES_MAX} files or 2 TiB")));
         }
         Ok(())
     }
@@ -442,21 +445,21 @@ impl Listing {
     /// `None` if the file is no longer where it was.
     pub(crate) fn open(&self, root: &Root, object: u64) -> io::Result<Option<BlockFile>> {
         let Some(path) = self.path(object) else { return Ok(None) };
-        let found = match root.open_plain(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+        let found = match root.open_no_symlinks(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Err(error) if has_moved(&error) => return Ok(None),
             found => File::from(found?),
         };
-        let facts = found.metadata()?;
-        if !facts.is_file() || facts.ino() != object {
+        let metadata = found.metadata()?;
+        if !metadata.is_file() || metadata.ino() != object {
             return Ok(None);
         }
         // A frozen program cannot give up a lease on its file.
         let flags = libc::O_NOATIME | libc::O_NONBLOCK;
         let file = File::options().read(true).custom_flags(flags).open(fd_path(&found));
-        file.and_then(BlockFile::new).map(Some).map_err(about(&path))
+        file.and_then(BlockFile::new).map(Some).map_err(with_path(&path))
     }
 
-    pub(crate) fn tree(&self) -> io::Result<Tree> {
+    pub(crate) fn tree(&self) -> io::Result<FileTree> {
         let mut entries = Vec::with_capacity(self.names + 1);
         let mut waiting = Vec::new();
         let mut seen = HashSet::new();
@@ -472,18 +475,18 @@ impl Listing {
                     let own_length = length + usize::from(parent > 0) + name.len();
                     waiting.push((entries.len() as u32, inode, own_length));
                 }
-                entries.push(Entry { parent, name: name.to_vec(), ..inode.entry.clone() });
+                entries.push(TreeEntry { parent, name: name.to_vec(), ..inode.entry.clone() });
             }
         }
-        Ok(Tree { entries })
+        Ok(FileTree { entries })
     }
 }
 
 /// Tells a directory from any other that takes its place. Device numbers change between boots, so
 /// they are left out.
-pub(crate) fn identity(facts: &Metadata) -> u64 {
-    let born = facts.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
-    hash(facts.ino(), &born.unwrap_or_default().as_nanos().to_le_bytes())
+pub(crate) fn identity(metadata: &Metadata) -> u64 {
+    let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    hash(metadata.ino(), &born.unwrap_or_default().as_nanos().to_le_bytes())
 }
 
 fn has_moved(error: &io::Error) -> bool {
@@ -492,12 +495,12 @@ fn has_moved(error: &io::Error) -> bool {
 
 fn check_length(bytes: usize) -> io::Result<()> {
     if bytes > PATH_BYTES_MAX {
-        return Err(unfit(format!("a path has more than {PATH_BYTES_MAX} bytes")));
+        return Err(unsupported(format!("a path has more than {PATH_BYTES_MAX} bytes")));
     }
     Ok(())
 }
 
-fn attributes(path: &Path) -> io::Result<Vec<Attribute>> {
+fn attributes(path: &Path) -> io::Result<Vec<ExtendedAttribute>> {
     let names = match xattr::list(path) {
         Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) => return Ok(Vec::new()),
         names => names?,
@@ -505,10 +508,11 @@ fn attributes(path: &Path) -> io::Result<Vec<Attribute>> {
     let mut all = Vec::new();
     // SELinux's labels belong to the host.
     for name in
-        names.filter(|name| name != "security.selinux" && name != crate::progress::ATTRIBUTE)
+        names.filter(|name| name != "security.selinux" && name != crate::sync_counter::ATTRIBUTE)
     {
         all.extend(
-            xattr::get(path, &name)?.map(|value| Attribute { name: name.into_vec(), value }),
+            xattr::get(path, &name)?
+                .map(|value| ExtendedAttribute { name: name.into_vec(), value }),
         );
     }
     all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -523,7 +527,7 @@ pub(crate) const ENTRIES_MAX: usize = 2_000_000;
 const PATH_BYTES_MAX: usize = 3_800;
 
 /// Two steps of the kernel's coarse clock at its slowest.
-const TICK: Duration = Duration::from_millis(20);
+const CLOCK_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// A time further ahead than this means that the clock was set back, not that the file changed
 /// during the walk.

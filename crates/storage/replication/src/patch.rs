@@ -6,17 +6,17 @@ use std::io;
 use prost::Message;
 
 use crate::blocks::hash;
-use crate::frame::{Head, Patch, State, Step};
-use crate::walk::ENTRIES_MAX;
-use crate::{Entry, Tree, bad};
+use crate::frame::{CopyState, PatchStep, SyncHeader, TreePatch};
+use crate::listing::ENTRIES_MAX;
+use crate::{FileTree, TreeEntry, invalid_data};
 
-impl Patch {
+impl TreePatch {
     /// `None` if so much has changed that the whole tree has to be sent.
-    pub(crate) fn between(old: &Tree, new: &Tree, head: Head) -> Option<Self> {
+    pub(crate) fn between(old: &FileTree, new: &FileTree, head: SyncHeader) -> Option<Self> {
         let mut by_object: Option<HashMap<u64, usize>> = None;
         let mut is_used = vec![false; old.entries.len()];
         let mut steps = Vec::new();
-        let mut step = Step::default();
+        let mut step = PatchStep::default();
         let mut next = 0;
         let mut bytes = 0;
         for entry in &new.entries {
@@ -39,7 +39,7 @@ impl Patch {
             if (step.from + step.count, step.shift) != (at as u32, shift)
                 || !step.entries.is_empty()
             {
-                let fresh = Step { from: at as u32, shift, ..Step::default() };
+                let fresh = PatchStep { from: at as u32, shift, ..PatchStep::default() };
                 steps.push(std::mem::replace(&mut step, fresh));
             }
             step.count += 1;
@@ -51,39 +51,40 @@ impl Patch {
         (patch.encoded_len() <= PATCH_BYTES_MAX).then_some(patch)
     }
 
-    pub(crate) fn apply(self, old: &Tree) -> io::Result<State> {
+    pub(crate) fn apply(self, old: &FileTree) -> io::Result<CopyState> {
         // No entry may be used twice, so that a small patch cannot make a huge tree.
         let mut is_used = vec![false; old.entries.len()];
         let mut entries = Vec::with_capacity(old.entries.len());
-        let misfit = || bad("a patch that does not fit the previous tree");
+        let mismatch = || invalid_data("a patch that does not fit the previous tree");
         for step in self.steps {
             for at in (step.from as usize..).take(step.count as usize) {
-                let entry = old.entries.get(at).filter(|_| !is_used[at]).ok_or_else(misfit)?;
+                let entry = old.entries.get(at).filter(|_| !is_used[at]).ok_or_else(mismatch)?;
                 let parent = entry.parent.wrapping_add(step.shift);
-                entries.push(Entry { parent, ..entry.clone() });
+                entries.push(TreeEntry { parent, ..entry.clone() });
                 is_used[at] = true;
             }
             entries.extend(step.entries);
         }
-        let tree = Tree { entries };
+        let tree = FileTree { entries };
         if tree.entries.len() > ENTRIES_MAX || checksum(&tree) != self.checksum {
-            return Err(misfit());
+            return Err(mismatch());
         }
-        Ok(State { head: self.head, tree })
+        Ok(CopyState { head: self.head, tree })
     }
 }
 
 /// Compares everything except the index of the parent.
-fn is_same(old: &Entry, new: &Entry) -> bool {
-    let numbers = |entry: &Entry| {
-        let Entry { object, mode, uid, gid, modified_s, modified_ns, size, device, .. } = *entry;
+fn is_same(old: &TreeEntry, new: &TreeEntry) -> bool {
+    let numbers = |entry: &TreeEntry| {
+        let TreeEntry { object, mode, uid, gid, modified_s, modified_ns, size, device, .. } =
+            *entry;
         (object, mode, uid, gid, modified_s, modified_ns, size, device)
     };
     numbers(old) == numbers(new)
         && (&old.name, &old.target, &old.attributes) == (&new.name, &new.target, &new.attributes)
 }
 
-fn checksum(tree: &Tree) -> u64 {
+fn checksum(tree: &FileTree) -> u64 {
     hash(0, &tree.encode_to_vec())
 }
 

@@ -13,17 +13,17 @@ use std::{fs, io};
 
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use crate::error::{about, unfit};
-use crate::{Entry, Tree};
+use crate::error::{unsupported, with_path};
+use crate::{FileTree, TreeEntry};
 
 /// The shapes of entries that have been created successfully.
 #[derive(Debug, Default)]
-pub(crate) struct Probe(HashSet<u64>);
+pub(crate) struct PromotionProbe(HashSet<u64>);
 
-impl Probe {
+impl PromotionProbe {
     /// `copy` is the copy's directory. `tree` must have been checked.
-    pub(crate) fn try_tree(&mut self, tree: &Tree, copy: &Path) -> io::Result<()> {
-        let refuse = |error| unfit(format!("this node could not promote it: {error}"));
+    pub(crate) fn try_tree(&mut self, tree: &FileTree, copy: &Path) -> io::Result<()> {
+        let refuse = |error| unsupported(format!("this node could not promote it: {error}"));
         check_space(tree, &statvfs(copy)?).map_err(refuse)?;
         if self.0.len() > SHAPES_MAX {
             self.0.clear();
@@ -38,7 +38,7 @@ impl Probe {
                 fs::create_dir(&place)?;
                 let tried = try_entry(entry, &place);
                 safefs::remove(&place)?;
-                tried.map_err(about(&Path::new(".").join(tree.path(at)))).map_err(refuse)?;
+                tried.map_err(with_path(&Path::new(".").join(tree.path(at)))).map_err(refuse)?;
                 self.0.insert(shape);
             }
         }
@@ -47,7 +47,7 @@ impl Probe {
 }
 
 /// Hashes the properties by which a file system accepts or rejects an entry.
-fn shape(entry: &Entry) -> u64 {
+fn shape(entry: &TreeEntry) -> u64 {
     let mut hasher = DefaultHasher::new();
     (entry.kind().bits(), entry.name.len().max(128), entry.target.len().max(1_000))
         .hash(&mut hasher);
@@ -57,20 +57,20 @@ fn shape(entry: &Entry) -> u64 {
     hasher.finish()
 }
 
-fn try_entry(entry: &Entry, place: &Path) -> io::Result<()> {
+fn try_entry(entry: &TreeEntry, place: &Path) -> io::Result<()> {
     let parent = safefs::open(place)?;
     // The root has no name of its own.
     let name =
         if entry.is_dir() { b"d".repeat(entry.name.len().max(1)) } else { entry.name.clone() };
-    let entry = Entry { name, ..entry.clone() };
+    let entry = TreeEntry { name, ..entry.clone() };
     let name = OsStr::from_bytes(&entry.name);
     if entry.is_file() {
         safefs::create_file(&parent, name)?;
     } else {
-        entry.make(&parent, place)?;
+        entry.create(&parent, place)?;
     }
-    let (made, _) = safefs::find(&parent, name)?.ok_or(io::ErrorKind::NotFound)?;
-    entry.dress(&made).map_err(|error| {
+    let (created, _) = safefs::find(&parent, name)?.ok_or(io::ErrorKind::NotFound)?;
+    entry.apply_metadata(&created).map_err(|error| {
         let bytes: usize = entry.attributes.iter().map(|attribute| attribute.value.len()).sum();
         let what = format!("its owner, mode and {bytes} bytes of extended attributes");
         io::Error::other(format!("cannot set {what}: {error}"))
@@ -78,7 +78,7 @@ fn try_entry(entry: &Entry, place: &Path) -> io::Result<()> {
 }
 
 /// Regular files exist already, but everything else needs an inode and may need a block.
-fn check_space(tree: &Tree, disk: &Statvfs) -> io::Result<()> {
+fn check_space(tree: &FileTree, disk: &Statvfs) -> io::Result<()> {
     let inodes = tree.entries.iter().filter(|entry| !entry.is_file()).count() as u64;
     let directories = tree.entries.iter().filter(|entry| entry.is_dir()).count() as u64;
     // File systems without a fixed number of inodes report none.

@@ -9,72 +9,72 @@ use std::path::{Path, PathBuf};
 use base::Millis;
 
 use crate::Replica;
-use crate::frame::{Frame, Head, Offer};
-use crate::round::now;
-use crate::stream::{ask, out_of_turn, tell};
+use crate::frame::{Frame, Offer, SyncHeader};
+use crate::stream::{exchange_frames, send_frame, unexpected_frame};
+use crate::sync_pass::now;
 
 /// Data on the standby's node that may save the primary from sending everything.
 #[derive(Clone, Copy, Debug)]
-pub struct Reusable<'a> {
+pub struct ReusableData<'a> {
     /// Directories with earlier versions of the volume, best first. They are only read.
     pub directories: &'a [PathBuf],
     /// An unused path on the copy's file system, where nothing outlives a crash.
     pub scratch: &'a Path,
 }
 
-/// What [`receive`] has done.
+/// What [`handle_request`] has done.
 #[derive(Clone, Debug)]
-pub enum Received {
-    /// This sync is on disk, and [`commit_round`] has to follow.
-    Prepared(Head),
+pub enum HandledRequest {
+    /// This sync is on disk, and [`commit_sync`] has to follow.
+    Prepared(SyncHeader),
     Checked,
     Built,
 }
 
 /// Responds to the greeting that began a stream.
-pub fn welcome<L: Read + Write>(
+pub fn answer_greeting<L: Read + Write>(
     link: &mut L,
     copy: &mut Replica,
-    head: &Head,
-    reusable: Reusable<'_>,
+    head: &SyncHeader,
+    reusable: ReusableData<'_>,
 ) -> io::Result<()> {
     let own = copy.head();
     // An earlier release can repair the copy only by comparing all of it.
     let can_resume = head.round > 0
         && own.seed == head.seed
         && own.round >= head.round
-        && (head.is_extended || copy.sums.damaged_blocks() == 0);
+        && (head.is_extended || copy.checksums.damaged_blocks() == 0);
     let wants_names = match own.round {
         0 => !reusable.directories.is_empty(),
         _ => !copy.has_numbers_of(head),
     };
-    let is_verified = copy.sums.verified_at().is_some();
+    let is_verified = copy.checksums.verified_at().is_some();
     let response = match head.is_extended {
         true => Frame::Offer(Offer { can_resume, wants_names, is_verified }),
         false => Frame::Welcome(can_resume),
     };
     if can_resume {
-        copy.sums.use_seed(head.seed);
-        return tell(link, &response);
+        copy.checksums.use_seed(head.seed);
+        return send_frame(link, &response);
     }
-    let mut frame = ask(link, &response)?;
+    let mut frame = exchange_frames(link, &response)?;
     if let Frame::Names(names) = &frame {
-        names.tree.check()?;
+        names.tree.validate()?;
         copy.check_same_directory(head, Some(&names.tree))?;
         copy.reuse(&names.tree, reusable, &mut || link.flush())?;
         frame = Frame::read(link)?;
     }
-    let Frame::Seed(seed) = frame else { return Err(out_of_turn()) };
+    let Frame::Seed(seed) = frame else { return Err(unexpected_frame()) };
     copy.hash_all(seed, &mut |hashes| Frame::Hashes(hashes).write(link))?;
-    tell(link, &Frame::Done(()))
+    send_frame(link, &Frame::Done(()))
 }
 
 /// Handles the primary's next request. A request to build the directory builds it at `dest`.
-pub fn receive<L: Read + Write>(
+pub fn handle_request<L: Read + Write>(
     link: &mut L,
     copy: &mut Replica,
     dest: &Path,
-) -> io::Result<Received> {
+) -> io::Result<HandledRequest> {
     let state = loop {
         match Frame::read(link)? {
             Frame::Data(data) => copy.add(data)?,
@@ -82,32 +82,34 @@ pub fn receive<L: Read + Write>(
             Frame::Patch(patch) => break patch.apply(&copy.state.tree)?,
             Frame::Check(check) => {
                 let damage = copy.check(&check)?;
-                return tell(link, &Frame::Damage(damage)).map(|()| Received::Checked);
+                return send_frame(link, &Frame::Damage(damage)).map(|()| HandledRequest::Checked);
             }
             Frame::Build(()) => {
                 copy.build(dest)?;
-                return tell(link, &Frame::Done(())).map(|()| Received::Built);
+                return send_frame(link, &Frame::Done(())).map(|()| HandledRequest::Built);
             }
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         }
     };
     let head = state.head.clone();
     copy.check_same_directory(&head, Some(&state.tree))?;
     copy.discard_directory(dest)?;
     copy.prepare(state)?;
-    Ok(Received::Prepared(head))
+    Ok(HandledRequest::Prepared(head))
 }
 
 /// Finishes a prepared sync. `accept` has to call [`Replica::commit`], or refuse. It gets the
 /// sync's moment by this host's `CLOCK_BOOTTIME`, unless that was before the host booted.
-pub fn commit_round<L: Read + Write>(
+pub fn commit_sync<L: Read + Write>(
     link: &mut L,
     copy: &mut Replica,
     accept: impl FnOnce(Option<Millis>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let asked = now();
-    let Frame::Commit(age) = ask(link, &Frame::Done(()))? else { return Err(out_of_turn()) };
-    accept(asked.0.checked_sub(age).map(Millis))?;
-    let told = tell(link, &Frame::Done(()));
-    copy.apply().and(told)
+    let requested_at = now();
+    let Frame::Commit(age) = exchange_frames(link, &Frame::Done(()))? else {
+        return Err(unexpected_frame());
+    };
+    accept(requested_at.0.checked_sub(age).map(Millis))?;
+    let sent = send_frame(link, &Frame::Done(()));
+    copy.apply().and(sent)
 }

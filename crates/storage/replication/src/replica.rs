@@ -16,22 +16,22 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
 
 use crate::error::OtherDirectory;
-use crate::frame::{Data, FRAME_BYTES_MAX, Frame, Head, State};
-use crate::probe::Probe;
-use crate::seed::create_objects_dir;
-use crate::tree::sync;
-use crate::{BLOCK_BYTES, Checksums, FOLDER_BYTES_MAX, PIECE_BYTES, Tree, bad};
+use crate::frame::{BlockData, CopyState, FRAME_BYTES_MAX, Frame, SyncHeader};
+use crate::probe::PromotionProbe;
+use crate::reuse::create_objects_dir;
+use crate::tree::fsync_all;
+use crate::{BLOCK_BYTES, CopyChecksums, DIRECTORY_BYTES_MAX, FileTree, PIECE_BYTES, invalid_data};
 
 /// The copy in one directory, which has one user at a time.
 #[derive(Debug)]
 pub struct Replica {
     pub(crate) dir: PathBuf,
-    pub(crate) state: State,
+    pub(crate) state: CopyState,
     /// Of the objects that the state names.
     pub(crate) sizes: BTreeMap<u64, u64>,
-    pub(crate) sums: Checksums,
-    probe: Probe,
-    prepared: Option<State>,
+    pub(crate) checksums: CopyChecksums,
+    probe: PromotionProbe,
+    prepared: Option<CopyState>,
     journal: Option<BufWriter<File>>,
     journal_bytes: u64,
     /// The objects that the sync in progress has in its journal, and those it has written directly.
@@ -42,15 +42,15 @@ pub struct Replica {
     /// The object that was written last.
     current: Option<(u64, File)>,
     /// The number of bytes that may be written before the free disk space is checked again.
-    room: u64,
+    free_budget: u64,
 }
 
 impl Replica {
     /// Returns the header of the copy in `dir`, unless there is no copy or its state is damaged.
     /// The copy is complete if its sync number is not zero.
-    pub fn peek(dir: &Path) -> io::Result<Option<Head>> {
-        let head = match read_head(&dir.join(COMMITTED)) {
-            Ok(None) => read_head(&dir.join(STATE)),
+    pub fn read_header(dir: &Path) -> io::Result<Option<SyncHeader>> {
+        let head = match read_header_file(&dir.join(COMMITTED)) {
+            Ok(None) => read_header_file(&dir.join(STATE)),
             committed => committed,
         };
         head.or_else(|error| if is_damage(&error) { Ok(None) } else { Err(error) })
@@ -64,13 +64,17 @@ impl Replica {
 
     /// Like [`Self::open`], but a copy whose state or journal is damaged starts over as an
     /// incomplete one. Its objects stay, so that the primary sends only what differs.
-    pub fn open_for_sync(dir: &Path, volume: &Head, sums: Checksums) -> io::Result<Self> {
-        match Self::open(dir, volume, sums) {
+    pub fn open_for_sync(
+        dir: &Path,
+        volume: &SyncHeader,
+        checksums: CopyChecksums,
+    ) -> io::Result<Self> {
+        match Self::open(dir, volume, checksums) {
             Err(error) if is_damage(&error) => {
                 for name in [STATE, COMMITTED] {
                     remove_file(&dir.join(name))?;
                 }
-                Self::open(dir, volume, Checksums::default())
+                Self::open(dir, volume, CopyChecksums::default())
             }
             opened => opened,
         }
@@ -79,30 +83,35 @@ impl Replica {
     /// Opens the copy in `dir` and finishes its last sync. If there is no copy, starts an empty one
     /// of `volume`. `checksums` is the result of the last [`Self::close`], and is ignored if it is
     /// out of date.
-    pub fn open(dir: &Path, volume: &Head, sums: Checksums) -> io::Result<Self> {
+    pub fn open(dir: &Path, volume: &SyncHeader, checksums: CopyChecksums) -> io::Result<Self> {
         create_objects_dir(dir)?;
-        let state: State = match read(&dir.join(STATE))? {
+        let state: CopyState = match read(&dir.join(STATE))? {
             Some(state) => state,
             None => {
-                let state =
-                    State { head: Head { round: 0, ..volume.clone() }, tree: Tree::default() };
+                let state = CopyState {
+                    head: SyncHeader { round: 0, ..volume.clone() },
+                    tree: FileTree::default(),
+                };
                 safefs::write_atomic(&dir.join(STATE), &state.encode_to_vec())?;
-                sync(&dir.ancestors().skip(1).take(3).map(Path::to_owned).collect::<Vec<_>>())?;
+                fsync_all(
+                    &dir.ancestors().skip(1).take(3).map(Path::to_owned).collect::<Vec<_>>(),
+                )?;
                 state
             }
         };
         if state.head.round > 0 {
-            state.tree.check()?;
+            state.tree.validate()?;
         }
-        let mut sums = Some(sums).filter(|sums| sums.head == state.head).unwrap_or_default();
-        sums.head = state.head.clone();
-        sums.use_seed(Self::peek(dir)?.map_or(0, |head| head.seed));
+        let mut checksums =
+            Some(checksums).filter(|checksums| checksums.head == state.head).unwrap_or_default();
+        checksums.head = state.head.clone();
+        checksums.use_seed(Self::read_header(dir)?.map_or(0, |head| head.seed));
         let mut copy = Self {
             dir: dir.to_owned(),
             sizes: state.tree.sizes(),
             state,
-            sums,
-            probe: Probe::default(),
+            checksums,
+            probe: PromotionProbe::default(),
             prepared: None,
             journal: None,
             journal_bytes: 0,
@@ -110,19 +119,19 @@ impl Replica {
             created: BTreeSet::new(),
             has_unknown_strays: true,
             current: None,
-            room: 0,
+            free_budget: 0,
         };
         copy.apply()?;
         Ok(copy)
     }
 
     #[must_use]
-    pub fn close(self) -> Checksums {
-        self.sums
+    pub fn close(self) -> CopyChecksums {
+        self.checksums
     }
 
     #[must_use]
-    pub fn head(&self) -> &Head {
+    pub fn head(&self) -> &SyncHeader {
         &self.state.head
     }
 
@@ -135,10 +144,10 @@ impl Replica {
     /// shares its files with the copy, so the copy must not accept syncs once the directory is in
     /// use.
     pub fn build(&mut self, dest: &Path) -> io::Result<()> {
-        if !self.sums.is_built || !dest.exists() {
+        if !self.checksums.is_built || !dest.exists() {
             self.discard_directory(dest)?;
             self.state.tree.build(&self.dir.join(OBJECTS), dest)?;
-            self.sums.is_built = true;
+            self.checksums.is_built = true;
         }
         Ok(())
     }
@@ -146,18 +155,18 @@ impl Replica {
     /// `true` if [`Self::build`] has nothing left to do.
     #[must_use]
     pub fn is_built(&self) -> bool {
-        self.sums.is_built
+        self.checksums.is_built
     }
 
     /// Fills vanished and truncated objects with zeros, so that the rest of a damaged copy can be
     /// built.
     pub fn fill_gaps(&mut self) -> io::Result<()> {
-        self.begin_check()?;
-        for object in self.sums.damaged_objects() {
+        self.begin_scrub()?;
+        for object in self.checksums.damaged_objects() {
             let size = self.sizes.get(&object).copied().unwrap_or(0);
-            if self.open_object(object)?.is_none_or(|file| file.facts.len() < size) {
+            if self.open_object(object)?.is_none_or(|file| file.metadata.len() < size) {
                 self.resize(object, size)?;
-                sync(&[self.path(object)])?;
+                fsync_all(&[self.path(object)])?;
             }
         }
         Ok(())
@@ -165,7 +174,7 @@ impl Replica {
 
     /// Removes a directory that was built for a move which then did not happen.
     pub(crate) fn discard_directory(&mut self, dest: &Path) -> io::Result<()> {
-        self.sums.is_built = false;
+        self.checksums.is_built = false;
         safefs::remove(dest)
     }
 
@@ -179,7 +188,11 @@ impl Replica {
     /// Fails if the primary's directory is no longer the one that this copy was made of, although
     /// no failover, move or restore explains it. Its disk is probably not mounted, or has been
     /// rolled back to a snapshot.
-    pub fn check_same_directory(&self, head: &Head, tree: Option<&Tree>) -> io::Result<()> {
+    pub fn check_same_directory(
+        &self,
+        head: &SyncHeader,
+        tree: Option<&FileTree>,
+    ) -> io::Result<()> {
         let own = self.head();
         let is_explained = (own.generation, own.replaced_by) != (head.generation, head.replaced_by);
         let differs = match (own.directory, head.directory) {
@@ -193,25 +206,26 @@ impl Replica {
         Ok(())
     }
 
-    pub(crate) fn set_renumbered(&mut self, state: State) {
+    pub(crate) fn set_renumbered(&mut self, state: CopyState) {
         self.sizes = state.tree.sizes();
-        self.sums.head = state.head.clone();
-        self.sums.is_built = false;
+        self.checksums.head = state.head.clone();
+        self.checksums.is_built = false;
         self.state = state;
         self.current = None;
     }
 
-    pub(crate) fn add(&mut self, data: Data) -> io::Result<()> {
+    pub(crate) fn add(&mut self, data: BlockData) -> io::Result<()> {
         let length = data.bytes.len() as u64;
-        if data.offset > FOLDER_BYTES_MAX || length + u64::from(data.zeros) > PIECE_BYTES {
-            return Err(bad("data beyond the end of any file"));
+        if data.offset > DIRECTORY_BYTES_MAX || length + u64::from(data.zeros) > PIECE_BYTES {
+            return Err(invalid_data("data beyond the end of any file"));
         }
-        if self.room < length + BLOCK_BYTES {
+        if self.free_budget < length + BLOCK_BYTES {
             // Applying the journal may take as much again.
             let free = free_bytes(&self.dir)?.saturating_sub(self.journal_bytes);
-            self.room = (free / 2).min(16 * PIECE_BYTES);
+            self.free_budget = (free / 2).min(16 * PIECE_BYTES);
         }
-        self.room = self.room.checked_sub(length + BLOCK_BYTES).ok_or(Errno::ENOSPC)?;
+        self.free_budget =
+            self.free_budget.checked_sub(length + BLOCK_BYTES).ok_or(Errno::ENOSPC)?;
         if !self.sizes.contains_key(&data.object) {
             self.created.insert(data.object);
             return self.write(&data);
@@ -222,18 +236,18 @@ impl Replica {
     }
 
     /// Writes everything of a sync to disk, so that a rename can commit it.
-    pub(crate) fn prepare(&mut self, state: State) -> io::Result<()> {
-        state.tree.check()?;
+    pub(crate) fn prepare(&mut self, state: CopyState) -> io::Result<()> {
+        state.tree.validate()?;
         let encoded = state.encode_to_vec();
         if encoded.len() > FRAME_BYTES_MAX {
-            return Err(bad(format!("a tree of {} bytes", encoded.len())));
+            return Err(invalid_data(format!("a tree of {} bytes", encoded.len())));
         }
         // A sync that cannot be promoted must not replace one that can.
         self.probe.try_tree(&state.tree, &self.dir)?;
         let mut written = [JOURNAL, PREPARED].map(|name| self.dir.join(name)).to_vec();
         for (object, size) in state.tree.sizes() {
-            if size > FOLDER_BYTES_MAX {
-                return Err(bad(format!("a file of {size} bytes")));
+            if size > DIRECTORY_BYTES_MAX {
+                return Err(invalid_data(format!("a file of {size} bytes")));
             }
             match self.sizes.get(&object) {
                 None => {
@@ -251,7 +265,7 @@ impl Replica {
         fs::write(self.dir.join(PREPARED), encoded)?;
         written.extend([self.dir.join(OBJECTS), self.dir.clone()]);
         self.prepared = Some(state);
-        sync(&written)
+        fsync_all(&written)
     }
 
     /// Applies the journal if its sync is committed, and then removes it.
@@ -272,7 +286,7 @@ impl Replica {
             let mut touched = BTreeSet::new();
             while !journal.fill_buf()?.is_empty() {
                 let Frame::Data(data) = Frame::read(&mut journal)? else {
-                    return Err(bad("the journal is damaged"));
+                    return Err(invalid_data("the journal is damaged"));
                 };
                 touched.insert(data.object);
                 self.write(&data)?;
@@ -286,9 +300,9 @@ impl Replica {
                     written.push(self.path(*object));
                 }
             }
-            sync(&written)?;
+            fsync_all(&written)?;
             rename(&self.dir, COMMITTED, STATE)?;
-            self.sums.note_committed(&state.head);
+            self.checksums.note_committed(&state.head);
             self.state = state;
             let former = std::mem::replace(&mut self.sizes, sizes);
             self.remove_strays(&former)?;
@@ -299,7 +313,7 @@ impl Replica {
     }
 
     fn resize(&mut self, object: u64, size: u64) -> io::Result<()> {
-        self.sums.note_size(object, size);
+        self.checksums.note_size(object, size);
         self.file(object)?.set_len(size)
     }
 
@@ -308,24 +322,24 @@ impl Replica {
         let mut candidates = Vec::from_iter(std::mem::take(&mut self.created));
         candidates.extend(former.keys());
         if std::mem::take(&mut self.has_unknown_strays) {
-            candidates.extend(self.stored()?);
+            candidates.extend(self.stored_objects()?);
         }
         for object in candidates.into_iter().filter(|object| !self.sizes.contains_key(object)) {
-            self.sums.note_size(object, 0);
+            self.checksums.note_size(object, 0);
             remove_file(&self.path(object))?;
         }
         Ok(())
     }
 
-    pub(crate) fn stored(&self) -> io::Result<Vec<u64>> {
+    pub(crate) fn stored_objects(&self) -> io::Result<Vec<u64>> {
         let number = |file: fs::DirEntry| file.file_name().to_str()?.parse().ok();
         fs::read_dir(self.dir.join(OBJECTS))?
             .filter_map(|file| file.map(number).transpose())
             .collect()
     }
 
-    fn write(&mut self, data: &Data) -> io::Result<()> {
-        self.sums.note_written(data);
+    fn write(&mut self, data: &BlockData) -> io::Result<()> {
+        self.checksums.note_written(data);
         let file = self.file(data.object)?;
         if data.zeros == 0 {
             return file.write_all_at(&data.bytes, data.offset);
@@ -377,12 +391,12 @@ fn read<M: Message + Default>(path: &Path) -> io::Result<Option<M>> {
     }
 }
 
-pub(crate) fn read_head(path: &Path) -> io::Result<Option<Head>> {
-    /// A [`State`] whose tree is skipped.
+pub(crate) fn read_header_file(path: &Path) -> io::Result<Option<SyncHeader>> {
+    /// A [`CopyState`] whose tree is skipped.
     #[derive(Message)]
     struct HeadOnly {
         #[prost(message, required, tag = "1")]
-        head: Head,
+        head: SyncHeader,
     }
     Ok(read::<HeadOnly>(path)?.map(|state| state.head))
 }

@@ -16,15 +16,15 @@ use prost::Message;
 use safefs::Root;
 
 use crate::blocks::BlockFile;
-use crate::frame::{Head, State};
-use crate::receive::Reusable;
+use crate::frame::{CopyState, SyncHeader};
+use crate::receive::ReusableData;
 use crate::replica::{OBJECTS, STATE};
-use crate::tree::sync;
-use crate::{PIECE_BYTES, Replica, Tree, free_bytes};
+use crate::tree::fsync_all;
+use crate::{FileTree, PIECE_BYTES, Replica, free_bytes};
 
 impl Replica {
     /// `true` if the objects are named by the inodes of the directory that `head` describes.
-    pub(crate) fn has_numbers_of(&self, head: &Head) -> bool {
+    pub(crate) fn has_numbers_of(&self, head: &SyncHeader) -> bool {
         let own = self.head();
         match own.directory {
             0 => (own.generation, own.replaced_by) == (head.generation, head.replaced_by),
@@ -35,8 +35,8 @@ impl Replica {
     /// Gives each file of the primary's tree the best local data there is for its path.
     pub(crate) fn reuse(
         &mut self,
-        tree: &Tree,
-        reusable: Reusable<'_>,
+        tree: &FileTree,
+        reusable: ReusableData<'_>,
         proceed: &mut dyn FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
         let renumbered = self.renumber(tree, reusable.scratch, proceed);
@@ -44,7 +44,7 @@ impl Replica {
         renumbered?;
         let roots = reusable.directories.iter().filter_map(|path| Root::open(path).ok());
         let roots: Vec<Root> = roots.collect();
-        let mut present = BTreeSet::from_iter(self.stored()?);
+        let mut present = BTreeSet::from_iter(self.stored_objects()?);
         present.extend(self.sizes.keys());
         for (at, entry) in tree.entries.iter().enumerate() {
             if !entry.is_file() || entry.size == 0 || !present.insert(entry.object) {
@@ -53,7 +53,7 @@ impl Replica {
             proceed()?;
             let path = tree.path(at);
             let open = |root: &Root| {
-                let found = root.open_plain(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+                let found = root.open_no_symlinks(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
                 BlockFile::new(safefs::open_regular(found, OFlag::O_NONBLOCK | OFlag::O_NOATIME)?)
             };
             let Some(mut source) = roots.iter().find_map(|root| open(root).ok()) else { continue };
@@ -75,7 +75,7 @@ impl Replica {
         size: u64,
         proceed: &mut dyn FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        let size = size.min(source.facts.len());
+        let size = size.min(source.metadata.len());
         let mut dest = File::create_new(dest)?;
         for offset in (0..size).step_by(PIECE_BYTES as usize) {
             let length = PIECE_BYTES.min(size - offset);
@@ -97,7 +97,7 @@ impl Replica {
     /// throughout, because a second directory of hard links is swapped in atomically.
     fn renumber(
         &mut self,
-        tree: &Tree,
+        tree: &FileTree,
         scratch: &Path,
         proceed: &mut dyn FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
@@ -116,25 +116,25 @@ impl Replica {
             }
         }
         // Without its seed, no primary can resume with the former numbers.
-        let head = Head { seed: 0, ..self.state.head.clone() };
-        let mut state = State { head, tree: self.state.tree.clone() };
+        let head = SyncHeader { seed: 0, ..self.state.head.clone() };
+        let mut state = CopyState { head, tree: self.state.tree.clone() };
         for entry in state.tree.entries.iter_mut().filter(|entry| entry.is_file()) {
             entry.object = numbers.get(&entry.object).copied().unwrap_or(entry.object);
         }
         safefs::write_atomic(&scratch.join(STATE), &state.encode_to_vec())?;
-        sync(&[objects])?;
+        fsync_all(&[objects])?;
         match renameat2(AT_FDCWD, scratch, AT_FDCWD, &self.dir, RenameFlags::RENAME_EXCHANGE) {
             // The file system cannot swap directories, so the primary sends everything.
             Err(Errno::EINVAL) => return Ok(()),
             swapped => swapped?,
         }
         self.set_renumbered(state);
-        sync(&[self.dir.with_file_name(""), scratch.with_file_name("")])
+        fsync_all(&[self.dir.with_file_name(""), scratch.with_file_name("")])
     }
 }
 
 /// Maps every object of `old` to a distinct number: the one at the same path in `new`, if any.
-fn new_numbers(old: &Tree, new: &Tree) -> BTreeMap<u64, u64> {
+fn new_numbers(old: &FileTree, new: &FileTree) -> BTreeMap<u64, u64> {
     let named = old.entries.iter().enumerate().skip(1);
     let by_name: HashMap<_, _> =
         named.map(|(at, entry)| ((entry.parent as usize, &entry.name), at)).collect();
@@ -165,7 +165,7 @@ fn new_numbers(old: &Tree, new: &Tree) -> BTreeMap<u64, u64> {
 }
 
 /// Creates a copy in `dest` whose objects are hard links to the files of `source`.
-pub(crate) fn adopt(state: &State, source: &Path, dest: &Path) -> io::Result<()> {
+pub(crate) fn adopt(state: &CopyState, source: &Path, dest: &Path) -> io::Result<()> {
     let root = Root::open(source)?;
     let objects = create_objects_dir(dest)?;
     let mut linked = BTreeSet::new();
@@ -182,7 +182,7 @@ pub(crate) fn adopt(state: &State, source: &Path, dest: &Path) -> io::Result<()>
             written.push(object);
         }
     }
-    sync(&written)?;
+    fsync_all(&written)?;
     safefs::write_atomic(&dest.join(STATE), &state.encode_to_vec())
 }
 

@@ -15,22 +15,25 @@ use std::time::SystemTime;
 use safefs::Root;
 
 use crate::audit::Audit;
-use crate::blocks::{BLOCK, Reader, UNKNOWN, blocks, count, merged, pieces};
-use crate::round::PAUSE_NAMES;
-use crate::tree::Tree;
-use crate::walk::{Inode, Listing, Stamp};
-use crate::{BLOCK_BYTES, Changes, FOLDER_BYTES_MAX, Sink, Touched, Writers, bad};
+use crate::blocks::{BLOCK, BlockReader, UNKNOWN_HASH, block_count, blocks, merge_ranges, pieces};
+use crate::listing::{Inode, InodeTimes, Listing};
+use crate::sync_pass::PAUSE_NAMES;
+use crate::tree::FileTree;
+use crate::{
+    BLOCK_BYTES, BlockSink, DIRECTORY_BYTES_MAX, DirectoryWriters, MetadataChanges, WrittenRanges,
+    invalid_data,
+};
 
 /// Tracks how one directory differs from one receiver's copy.
 #[derive(Debug)]
 pub struct Scanner {
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Containers must not learn this, or they could write a block that has the same hash as the
     /// old one.
     pub(crate) seed: u64,
     pub(crate) listing: Listing,
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) objects: BTreeMap<u64, Object>,
+    pub(crate) tree: Arc<FileTree>,
+    pub(crate) objects: BTreeMap<u64, TrackedFile>,
     pub(crate) audit: Audit,
     /// Objects with blocks to read.
     due: BTreeSet<u64>,
@@ -38,7 +41,7 @@ pub struct Scanner {
     unconfirmed: BTreeSet<u64>,
     /// Some writes since the last plan were not reported, so file times have to show what has
     /// changed.
-    is_blind: bool,
+    has_unknown_writes: bool,
     /// The writers report ranges.
     is_tracked: bool,
     /// The writers report names.
@@ -50,26 +53,26 @@ pub struct Scanner {
 
 /// The state of one regular file. Its ranges are in blocks.
 #[derive(Debug, Default)]
-pub(crate) struct Object {
+pub(crate) struct TrackedFile {
     pub(crate) hashes: Vec<u64>,
     pub(crate) due: Vec<Range<usize>>,
     /// Blocks that were sent since the receiver last confirmed a sync.
     unconfirmed: Vec<Range<usize>>,
     /// The file at the last plan.
-    seen: Option<Seen>,
+    seen: Option<PlannedMetadata>,
     /// The file's times when all of it was last known to match `hashes`.
-    pub(crate) matched: Option<Stamp>,
+    pub(crate) matched: Option<InodeTimes>,
     was_written: bool,
     was_mapped: bool,
     /// The whole file will be due next time too.
-    recurs: bool,
+    is_always_due: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct PlannedMetadata {
     size: u64,
     modified: (i64, i64),
-    stamp: Stamp,
+    stamp: InodeTimes,
 }
 
 /// Opening a file takes about as long as reading this much.
@@ -77,7 +80,7 @@ const FILE_COST_BYTES: u64 = 32 * 1024;
 
 /// Bytes that are due.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Due {
+pub(crate) struct DueBytes {
     pub(crate) once: u64,
     /// Of files that will be due as a whole next time too: reading ahead gains nothing.
     pub(crate) always: u64,
@@ -86,17 +89,17 @@ pub(crate) struct Due {
 impl Scanner {
     /// Creates a scanner for a receiver that has nothing.
     #[must_use]
-    pub fn new(folder: PathBuf) -> Self {
+    pub fn new(dir: PathBuf) -> Self {
         Self {
-            seed: RandomState::new().hash_one(&folder),
-            folder,
+            seed: RandomState::new().hash_one(&dir),
+            dir,
             listing: Listing::default(),
             tree: Arc::default(),
             objects: BTreeMap::new(),
             audit: Audit::default(),
             due: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
-            is_blind: false,
+            has_unknown_writes: false,
             is_tracked: false,
             has_names: false,
             wants_names: false,
@@ -105,7 +108,7 @@ impl Scanner {
 
     /// The tree of the last round.
     #[must_use]
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &FileTree {
         &self.tree
     }
 
@@ -118,16 +121,21 @@ impl Scanner {
     /// Starts over, for a receiver that will report what it has.
     pub(crate) fn reset(&mut self) {
         let missed = self.audit.missed.take();
-        *self = Self { wants_names: self.wants_names, ..Self::new(self.folder.clone()) };
+        *self = Self { wants_names: self.wants_names, ..Self::new(self.dir.clone()) };
         self.audit.missed = missed;
     }
 
     /// Records the receiver's next hashes of an object. `total` counts all hashes so far, to bound
     /// the memory.
-    pub(crate) fn learn(&mut self, object: u64, hashes: &[u64], told: &mut u64) -> io::Result<()> {
-        *told += hashes.len() as u64 + 16;
-        if *told > 2 * FOLDER_BYTES_MAX / BLOCK_BYTES {
-            return Err(bad("more hashes than a copy can have"));
+    pub(crate) fn add_receiver_hashes(
+        &mut self,
+        object: u64,
+        hashes: &[u64],
+        total: &mut u64,
+    ) -> io::Result<()> {
+        *total += hashes.len() as u64 + 16;
+        if *total > 2 * DIRECTORY_BYTES_MAX / BLOCK_BYTES {
+            return Err(invalid_data("more hashes than a copy can have"));
         }
         self.objects.entry(object).or_default().hashes.extend(hashes);
         self.listing.changed.insert(object);
@@ -138,13 +146,13 @@ impl Scanner {
     pub(crate) fn confirm(&mut self) -> Vec<(u64, Vec<Range<usize>>)> {
         let take = |id| {
             let object = self.objects.get_mut(&id)?;
-            Some((id, merged(std::mem::take(&mut object.unconfirmed), object.hashes.len())))
+            Some((id, merge_ranges(std::mem::take(&mut object.unconfirmed), object.hashes.len())))
         };
         std::mem::take(&mut self.unconfirmed).into_iter().filter_map(take).collect()
     }
 
     /// Marks unconfirmed blocks to be sent again, because the receiver may or may not have them.
-    pub(crate) fn take_back(&mut self) {
+    pub(crate) fn resend_unconfirmed(&mut self) {
         for (id, ranges) in self.confirm() {
             ranges.into_iter().for_each(|range| self.send_again(id, range));
         }
@@ -155,7 +163,7 @@ impl Scanner {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let end = range.end.min(object.hashes.len());
         let range = range.start.min(end)..end;
-        object.hashes[range.clone()].fill(UNKNOWN);
+        object.hashes[range.clone()].fill(UNKNOWN_HASH);
         object.due.push(range);
         self.due.insert(id);
     }
@@ -176,25 +184,30 @@ impl Scanner {
     }
 
     /// Marks what has to be listed again. Returns `false` if the writers never report names.
-    pub(crate) fn note_touched(&mut self, writers: &mut dyn Writers, member: usize) -> bool {
+    pub(crate) fn note_touched(
+        &mut self,
+        writers: &mut dyn DirectoryWriters,
+        member: usize,
+    ) -> bool {
         self.wants_names |= self.listing.names > PAUSE_NAMES;
-        let touched = if self.wants_names { writers.touched(member) } else { Touched::Untracked };
-        self.has_names = !matches!(touched, Touched::Untracked);
+        let touched =
+            if self.wants_names { writers.touched(member) } else { MetadataChanges::Untracked };
+        self.has_names = !matches!(touched, MetadataChanges::Untracked);
         match touched {
-            Touched::Known { inodes, names } => {
+            MetadataChanges::Known { inodes, names } => {
                 inodes.into_iter().for_each(|inode| self.listing.mark_inode(inode));
                 names.iter().for_each(|(dir, name)| self.listing.mark_name(*dir, name));
             }
-            Touched::Lost | Touched::Untracked => self.listing.mark_all(),
+            MetadataChanges::Lost | MetadataChanges::Untracked => self.listing.mark_all(),
         }
         self.has_names
     }
 
     /// Records the writes up to a freeze. They stay recorded even if the pass then fails.
-    pub(crate) fn note_changes(&mut self, changes: &Changes) {
+    pub(crate) fn note_changes(&mut self, changes: &WrittenRanges) {
         self.is_tracked = changes.is_tracked;
         if changes.ranges.is_none() || self.audit.missed.is_some() {
-            self.is_blind = true;
+            self.has_unknown_writes = true;
             self.listing.mark_all();
         }
         let written = changes.ranges.iter().flatten().map(|(id, ranges)| (*id, Some(ranges)));
@@ -206,30 +219,34 @@ impl Scanner {
             object.was_written |= ranges.is_some();
             object.was_mapped |= ranges.is_none();
             object.due.extend(ranges.into_iter().flatten().map(blocks));
-            object.due = merged(std::mem::take(&mut object.due), usize::MAX);
+            object.due = merge_ranges(std::mem::take(&mut object.due), usize::MAX);
         }
     }
 
     /// Decides what to read of the files that have changed since the last plan.
-    pub(crate) fn plan(&mut self) -> Due {
-        let is_blind = std::mem::take(&mut self.is_blind);
-        let is_always_blind = self.audit.missed.is_some() || !self.is_tracked;
+    pub(crate) fn plan(&mut self) -> DueBytes {
+        let has_unknown_writes = std::mem::take(&mut self.has_unknown_writes);
+        let is_untracked = self.audit.missed.is_some() || !self.is_tracked;
         for id in std::mem::take(&mut self.listing.changed) {
             match self.listing.find(id).filter(|inode| inode.entry.is_file()) {
                 Some(inode) => {
-                    self.objects.entry(id).or_default().plan(inode, is_blind, is_always_blind);
+                    self.objects.entry(id).or_default().plan(
+                        inode,
+                        has_unknown_writes,
+                        is_untracked,
+                    );
                     self.due.insert(id);
                 }
                 None => drop(self.objects.remove(&id)),
             }
         }
-        self.judge_suspects();
-        let mut due = Due::default();
+        self.classify_suspects();
+        let mut due = DueBytes::default();
         self.due.retain(|id| {
             let Some(object) = self.objects.get_mut(id) else { return false };
-            object.due = merged(std::mem::take(&mut object.due), object.hashes.len());
+            object.due = merge_ranges(std::mem::take(&mut object.due), object.hashes.len());
             let bytes = object.due.iter().map(Range::len).sum::<usize>() as u64 * BLOCK_BYTES;
-            let recurs = std::mem::take(&mut object.recurs);
+            let recurs = std::mem::take(&mut object.is_always_due);
             match bytes {
                 0 => {}
                 _ if recurs => due.always += bytes,
@@ -251,8 +268,8 @@ impl Scanner {
     /// Reads the blocks that are due, and sends those that differ. After each piece, `sink` gets an
     /// empty slice as a sign of progress. Returns `false` if files have moved or shrunk since the
     /// listing; they stay due.
-    pub(crate) fn read_due(&mut self, root: &Root, sink: &mut Sink<'_>) -> io::Result<bool> {
-        let mut reader = Reader::new(self.seed);
+    pub(crate) fn read_due(&mut self, root: &Root, sink: &mut BlockSink<'_>) -> io::Result<bool> {
+        let mut reader = BlockReader::new(self.seed);
         for id in self.due.clone() {
             let object = self.objects.get_mut(&id).filter(|object| !object.hashes.is_empty());
             let Some(object) = object else {
@@ -280,7 +297,7 @@ impl Scanner {
             if rest.is_empty() {
                 self.due.remove(&id);
                 if object.due.first() == Some(&(0..object.hashes.len())) {
-                    object.matched = Some(Stamp::new(&file.facts, now));
+                    object.matched = Some(InodeTimes::new(&file.metadata, now));
                 }
             } else {
                 self.listing.mark_inode(id);
@@ -304,11 +321,11 @@ impl Scanner {
         &mut self,
         proceed: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<bool> {
-        let root = Root::open(&self.folder)?;
+        let root = Root::open(&self.dir)?;
         let mut listing = Listing::default();
         let is_listed = listing.refresh(&root, true, &mut || proceed())?;
         let mut is_same = is_listed && listing.tree()? == *self.tree;
-        self.take_back();
+        self.resend_unconfirmed();
         self.make_all_due(&BTreeSet::new());
         let is_whole = self.read_due(&root, &mut |_, _, bytes| {
             is_same &= bytes.is_empty();
@@ -318,20 +335,20 @@ impl Scanner {
     }
 }
 
-impl Object {
+impl TrackedFile {
     pub(crate) fn size(&self) -> u64 {
         self.seen.map_or(0, |seen| seen.size)
     }
 
-    fn plan(&mut self, inode: &Inode, is_blind: bool, is_always_blind: bool) {
+    fn plan(&mut self, inode: &Inode, has_unknown_writes: bool, is_untracked: bool) {
         let size = inode.entry.size;
         let modified = (inode.entry.modified_s, inode.entry.modified_ns);
-        let old = self.seen.replace(Seen { size, modified, stamp: inode.stamp });
+        let old = self.seen.replace(PlannedMetadata { size, modified, stamp: inode.stamp });
         let was_written = std::mem::take(&mut self.was_written);
         let was_mapped = std::mem::take(&mut self.was_mapped);
-        let is_known = |old: &Seen| {
+        let is_known = |old: &PlannedMetadata| {
             let is_alike = (old.size, old.modified) == (size, modified);
-            if !is_blind && inode.stamp.is_same_file(&old.stamp) {
+            if !has_unknown_writes && inode.stamp.is_same_file(&old.stamp) {
                 // Extending a file writes nothing.
                 is_alike || was_written || size > old.size
             } else {
@@ -341,10 +358,10 @@ impl Object {
         match old.filter(|old| is_known(old) && !was_mapped) {
             Some(old) if old.size == size => {}
             Some(old) => self.due.push(blocks(&(old.size.min(size)..size))),
-            None => self.due.push(0..count(size)),
+            None => self.due.push(0..block_count(size)),
         }
-        self.hashes.resize(count(size), UNKNOWN);
-        self.recurs = old.is_some() && (was_mapped || is_always_blind);
+        self.hashes.resize(block_count(size), UNKNOWN_HASH);
+        self.is_always_due = old.is_some() && (was_mapped || is_untracked);
     }
 
     /// Stores the hashes of the blocks from `first` on, and returns the runs of blocks that differ.
@@ -355,7 +372,7 @@ impl Object {
                 runs.push(block..block + 1);
             }
         }
-        let runs = merged(runs, usize::MAX);
+        let runs = merge_ranges(runs, usize::MAX);
         self.unconfirmed.extend(runs.iter().cloned());
         runs
     }

@@ -12,17 +12,18 @@ use base::Millis;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::blocks::{
-    BLOCK, BlockFile, Reader, UNKNOWN, count, hash, hashes, merged, pieces, subtract,
+    BLOCK, BlockFile, BlockReader, UNKNOWN_HASH, block_count, hash, hashes, merge_ranges, pieces,
+    subtract,
 };
-use crate::frame::{Blocks, Check, Damage, Data, Hashes, Head};
-use crate::round::now;
-use crate::{BLOCK_BYTES, Replica, bad};
+use crate::frame::{BlockData, BlockHashes, BlockRun, CheckRequest, DamageReport, SyncHeader};
+use crate::sync_pass::now;
+use crate::{BLOCK_BYTES, Replica, invalid_data};
 
 /// What a standby knows about its copy beyond the files. It outlives a [`Replica`].
 #[derive(Debug, Default)]
-pub struct Checksums {
+pub struct CopyChecksums {
     /// The state of the copy that all of this describes.
-    pub(crate) head: Head,
+    pub(crate) head: SyncHeader,
     seed: u64,
     /// The expected hashes by object, `UNKNOWN` where the standby has not seen a block yet.
     expected: BTreeMap<u64, Vec<u64>>,
@@ -33,7 +34,7 @@ pub struct Checksums {
     /// Damaged blocks that the primary has learned about from a greeting.
     awaiting_repair: u64,
     /// The first damaged run of the last check, and how many checks in a row began with it.
-    recurring: Option<(Blocks, u32)>,
+    recurring: Option<(BlockRun, u32)>,
     verified_at: Option<Millis>,
     /// Where the standby's own pass continues, and when it began.
     cursor: Option<(u64, usize, Millis)>,
@@ -41,7 +42,7 @@ pub struct Checksums {
     pub(crate) is_built: bool,
 }
 
-impl Checksums {
+impl CopyChecksums {
     #[must_use]
     pub fn damaged_blocks(&self) -> u64 {
         self.awaiting_repair + self.damaged.values().flatten().map(Range::len).sum::<usize>() as u64
@@ -66,7 +67,7 @@ impl Checksums {
         }
     }
 
-    pub(crate) fn note_written(&mut self, data: &Data) {
+    pub(crate) fn note_written(&mut self, data: &BlockData) {
         let first = (data.offset / BLOCK_BYTES) as usize;
         let written = match data.zeros {
             0 => hashes(self.seed, &data.bytes).collect(),
@@ -79,16 +80,16 @@ impl Checksums {
     /// Forgets everything beyond an object's new size.
     pub(crate) fn note_size(&mut self, object: u64, size: u64) {
         if let Some(expected) = self.expected.get_mut(&object) {
-            self.stored -= expected.len().saturating_sub(count(size));
-            expected.truncate(count(size));
+            self.stored -= expected.len().saturating_sub(block_count(size));
+            expected.truncate(block_count(size));
         }
         if size == 0 {
             self.expected.remove(&object);
         }
-        self.note_intact(object, &(count(size)..usize::MAX));
+        self.note_intact(object, &(block_count(size)..usize::MAX));
     }
 
-    pub(crate) fn note_committed(&mut self, head: &Head) {
+    pub(crate) fn note_committed(&mut self, head: &SyncHeader) {
         if self.head.generation != head.generation {
             self.verified_at = None;
         }
@@ -99,7 +100,7 @@ impl Checksums {
 
     pub(crate) fn note_damaged(&mut self, object: u64, mut found: Vec<Range<usize>>) {
         found.extend(self.damaged.remove(&object).unwrap_or_default());
-        let mut found = merged(found, usize::MAX);
+        let mut found = merge_ranges(found, usize::MAX);
         if found.len() > RUNS_MAX {
             found[0].end = found[found.len() - 1].end;
             found.truncate(1);
@@ -123,7 +124,10 @@ impl Checksums {
         let growth = end.saturating_sub(self.expected.get(&object).map_or(0, Vec::len));
         if self.stored + growth <= STORED_MAX && !hashes.is_empty() {
             self.stored += growth;
-            self.expected.entry(object).or_default().extend(std::iter::repeat_n(UNKNOWN, growth));
+            self.expected
+                .entry(object)
+                .or_default()
+                .extend(std::iter::repeat_n(UNKNOWN_HASH, growth));
         }
         let own = self.expected.get_mut(&object).into_iter().flatten().skip(first);
         own.zip(hashes).for_each(|(own, hash)| *own = *hash);
@@ -132,8 +136,8 @@ impl Checksums {
 
 impl Replica {
     #[must_use]
-    pub fn checksums(&self) -> &Checksums {
-        &self.sums
+    pub fn checksums(&self) -> &CopyChecksums {
+        &self.checksums
     }
 
     /// Reports the hashes of everything on disk. That includes the objects of a sync that did not
@@ -141,69 +145,70 @@ impl Replica {
     pub(crate) fn hash_all(
         &mut self,
         seed: u64,
-        tell: &mut dyn FnMut(Hashes) -> io::Result<()>,
+        send: &mut dyn FnMut(BlockHashes) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.sums.awaiting_repair = self.sums.damaged_blocks();
-        self.sums.damaged.clear();
-        self.sums.use_seed(seed);
-        let mut reader = Reader::new(seed);
-        for object in self.stored()? {
+        self.checksums.awaiting_repair = self.checksums.damaged_blocks();
+        self.checksums.damaged.clear();
+        self.checksums.use_seed(seed);
+        let mut reader = BlockReader::new(seed);
+        for object in self.stored_objects()? {
             let mut file = BlockFile::new(File::open(self.path(object))?)?;
-            let size = self.sizes.get(&object).copied().unwrap_or(u64::MAX).min(file.facts.len());
-            for piece in pieces(0..count(size)) {
+            let size =
+                self.sizes.get(&object).copied().unwrap_or(u64::MAX).min(file.metadata.len());
+            for piece in pieces(0..block_count(size)) {
                 let hashes = read_hashes(&mut reader, &mut file, &piece, size);
-                self.sums.expect(object, piece.start, &hashes);
-                tell(Hashes { object, hashes, first: 0 })?;
+                self.checksums.expect(object, piece.start, &hashes);
+                send(BlockHashes { object, hashes, first: 0 })?;
             }
         }
-        self.sums.is_complete = true;
+        self.checksums.is_complete = true;
         Ok(())
     }
 
     /// Compares blocks with the primary's hashes, and returns all damage that is known.
-    pub(crate) fn check(&mut self, check: &Check) -> io::Result<Damage> {
-        let mut reader = Reader::new(self.sums.seed);
+    pub(crate) fn check(&mut self, check: &CheckRequest) -> io::Result<DamageReport> {
+        let mut reader = BlockReader::new(self.checksums.seed);
         for runs in check.runs.chunk_by(|a, b| a.object == b.object) {
             let object = runs[0].object;
-            let end = self.sizes.get(&object).map(|size| count(*size));
+            let end = self.sizes.get(&object).map(|size| block_count(*size));
             let ranges: Vec<_> = runs
                 .iter()
                 .map(|run| run.first as usize..run.first as usize + run.hashes.len())
                 .collect();
             if end.is_none_or(|end| ranges.iter().any(|range| range.end > end)) {
-                return Err(bad("a check of blocks that the copy does not have"));
+                return Err(invalid_data("a check of blocks that the copy does not have"));
             }
             let Some(mut file) = self.open_uncached(object, &ranges)? else { continue };
             for (run, range) in runs.iter().zip(ranges) {
-                self.sums.expect(object, range.start, &run.hashes);
+                self.checksums.expect(object, range.start, &run.hashes);
                 self.compare(&mut reader, &mut file, object, range.start, &run.hashes);
             }
         }
-        if let Some(age) = check.pass_age_ms.filter(|_| self.sums.damaged_blocks() == 0) {
-            self.sums.verified_at = Some(Millis(now().0.saturating_sub(age)));
+        if let Some(age) = check.pass_age_ms.filter(|_| self.checksums.damaged_blocks() == 0) {
+            self.checksums.verified_at = Some(Millis(now().0.saturating_sub(age)));
         }
-        let runs = self.sums.damaged.iter().flat_map(|(object, ranges)| {
+        let runs = self.checksums.damaged.iter().flat_map(|(object, ranges)| {
             let run = |range: &Range<usize>| (range.start as u32, range.len() as u32);
-            ranges.iter().map(run).map(|(first, count)| Blocks { object: *object, first, count })
+            ranges.iter().map(run).map(|(first, count)| BlockRun { object: *object, first, count })
         });
-        let runs: Vec<Blocks> = runs.take(REPORTED_RUNS_MAX).collect();
-        let before = self.sums.recurring.take().filter(|(run, _)| runs.first() == Some(run));
+        let runs: Vec<BlockRun> = runs.take(REPORTED_RUNS_MAX).collect();
+        let before = self.checksums.recurring.take().filter(|(run, _)| runs.first() == Some(run));
         let times = before.map_or(1, |(_, times)| times + 1);
         if times > REPAIRS_MAX {
             return Err(io::Error::other(
                 "repaired blocks are still wrong; check this node's disk",
             ));
         }
-        self.sums.recurring = runs.first().map(|run| (*run, times));
-        Ok(Damage { runs })
+        self.checksums.recurring = runs.first().map(|run| (*run, times));
+        Ok(DamageReport { runs })
     }
 
     /// Finds vanished and truncated objects, which is quick, and has the next call of
-    /// [`Self::check_alone`] begin a new pass.
-    pub fn begin_check(&mut self) -> io::Result<()> {
-        self.sums.cursor = None;
+    /// [`Self::scrub_locally`] begin a new pass.
+    pub fn begin_scrub(&mut self) -> io::Result<()> {
+        self.checksums.cursor = None;
         let is_wrong = |(object, size): &(&u64, &u64)| {
-            !self.path(**object).metadata().is_ok_and(|facts| facts.len() == **size)
+            !self.path(**object).metadata().is_ok_and(|metadata| metadata.len() == **size)
         };
         let wrong: Vec<u64> = self.sizes.iter().filter(is_wrong).map(|(id, _)| *id).collect();
         wrong.into_iter().try_for_each(|object| self.open_object(object).map(drop))
@@ -211,32 +216,36 @@ impl Replica {
 
     /// Compares about this many bytes with the standby's own hashes. Returns `true` when a pass
     /// over the whole copy has ended.
-    pub fn check_alone(&mut self, bytes: u64) -> io::Result<bool> {
-        let mut reader = Reader::new(self.sums.seed);
-        let mut left = count(bytes).max(1);
-        let (mut from, mut start, began) = self.sums.cursor.take().unwrap_or((0, 0, now()));
+    pub fn scrub_locally(&mut self, bytes: u64) -> io::Result<bool> {
+        let mut reader = BlockReader::new(self.checksums.seed);
+        let mut left = block_count(bytes).max(1);
+        let (mut from, mut start, began) = self.checksums.cursor.take().unwrap_or((0, 0, now()));
         while let Some((&object, &size)) = self.sizes.range(from..).next() {
-            let first = if object == from { start.min(count(size)) } else { 0 };
-            let range = first..count(size).min(first + left);
+            let first = if object == from { start.min(block_count(size)) } else { 0 };
+            let range = first..block_count(size).min(first + left);
             if let Some(mut file) = self.open_uncached(object, std::slice::from_ref(&range))? {
-                let known = self.sums.expected.get(&object).map_or(&[][..], Vec::as_slice);
-                let expected = range.clone().map(|at| known.get(at).copied().unwrap_or(UNKNOWN));
+                let known = self.checksums.expected.get(&object).map_or(&[][..], Vec::as_slice);
+                let expected =
+                    range.clone().map(|at| known.get(at).copied().unwrap_or(UNKNOWN_HASH));
                 let expected: Vec<u64> = expected.collect();
                 self.compare(&mut reader, &mut file, object, first, &expected);
             }
             left = left.saturating_sub(range.len() + 1);
             (from, start) = match object.checked_add(1) {
-                _ if range.end < count(size) => (object, range.end),
+                _ if range.end < block_count(size) => (object, range.end),
                 Some(next) => (next, 0),
                 None => break,
             };
             if left == 0 {
-                self.sums.cursor = Some((from, start, began));
+                self.checksums.cursor = Some((from, start, began));
                 return Ok(false);
             }
         }
-        if self.sums.is_complete && self.sums.damaged_blocks() == 0 && self.head().round > 0 {
-            self.sums.verified_at = Some(began);
+        if self.checksums.is_complete
+            && self.checksums.damaged_blocks() == 0
+            && self.head().round > 0
+        {
+            self.checksums.verified_at = Some(began);
         }
         Ok(true)
     }
@@ -250,10 +259,10 @@ impl Replica {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some(BlockFile::new(opened?)?),
         };
-        let length = file.as_ref().map_or(0, |file| file.facts.len());
+        let length = file.as_ref().map_or(0, |file| file.metadata.len());
         if length < size {
-            let lacking = (length / BLOCK_BYTES) as usize..count(size);
-            self.sums.note_damaged(object, std::iter::once(lacking).collect());
+            let lacking = (length / BLOCK_BYTES) as usize..block_count(size);
+            self.checksums.note_damaged(object, std::iter::once(lacking).collect());
         } else if let Some(file) = file.as_ref().filter(|_| length > size) {
             file.file.set_len(size)?;
         }
@@ -280,7 +289,7 @@ impl Replica {
 
     fn compare(
         &mut self,
-        reader: &mut Reader,
+        reader: &mut BlockReader,
         file: &mut BlockFile,
         object: u64,
         first: usize,
@@ -292,27 +301,29 @@ impl Replica {
             let found = read_hashes(reader, file, &piece, size);
             for (block, found) in piece.zip(found) {
                 match expected[block - first] {
-                    _ if found == UNKNOWN => damaged.push(block..block + 1),
-                    UNKNOWN => {}
-                    wanted if wanted == found => self.sums.note_intact(object, &(block..block + 1)),
+                    _ if found == UNKNOWN_HASH => damaged.push(block..block + 1),
+                    UNKNOWN_HASH => {}
+                    wanted if wanted == found => {
+                        self.checksums.note_intact(object, &(block..block + 1))
+                    }
                     _ => damaged.push(block..block + 1),
                 }
             }
         }
-        self.sums.note_damaged(object, damaged);
+        self.checksums.note_damaged(object, damaged);
     }
 }
 
 /// Blocks that cannot be read are `UNKNOWN`, so that the primary sends them again. Writing makes a
 /// disk replace a bad sector.
 fn read_hashes(
-    reader: &mut Reader,
+    reader: &mut BlockReader,
     file: &mut BlockFile,
     piece: &Range<usize>,
     size: u64,
 ) -> Vec<u64> {
     let read = reader.read(file, piece, size).ok().flatten();
-    read.map_or_else(|| vec![UNKNOWN; piece.len()], |read| read.hashes)
+    read.map_or_else(|| vec![UNKNOWN_HASH; piece.len()], |read| read.hashes)
 }
 
 /// 256 MiB of hashes cover 256 GiB. Beyond that, only the primary's hashes find damage.

@@ -12,33 +12,36 @@ use std::sync::Arc;
 use safefs::Root;
 
 use crate::blocks::BLOCK;
-use crate::frame::{Data, Frame, Head, Offer, Patch, State};
-use crate::round::now;
+use crate::frame::{BlockData, CopyState, Frame, Offer, SyncHeader, TreePatch};
+use crate::listing::identity;
+use crate::sync_pass::now;
 use crate::verify::Verification;
-use crate::walk::identity;
-use crate::{GroupError, Round, Scanner, Tree, Writers, bad, progress, round_together};
+use crate::{
+    DirectoryWriters, FileTree, GroupSyncError, Scanner, SyncStats, capture_together, invalid_data,
+    sync_counter,
+};
 
 /// Sends one directory to a standby. It outlives its streams, so that a new stream can resume
 /// without reading everything.
 #[derive(Debug)]
-pub struct Sender {
+pub struct ReplicationSender {
     pub scanner: Scanner,
-    head: Head,
+    head: SyncHeader,
     /// The standby has exactly the scanner's tree and hashes.
     pub(crate) is_confirmed: bool,
     /// The standby understands the newer frames.
     pub(crate) is_extended: bool,
     /// The tree of the last sync on the present stream.
-    base: Option<Arc<Tree>>,
+    base: Option<Arc<FileTree>>,
     pub(crate) verification: Verification,
 }
 
-impl Sender {
+impl ReplicationSender {
     #[must_use]
-    pub fn new(folder: PathBuf) -> Self {
+    pub fn new(dir: PathBuf) -> Self {
         Self {
-            scanner: Scanner::new(folder),
-            head: Head::default(),
+            scanner: Scanner::new(dir),
+            head: SyncHeader::default(),
             is_confirmed: false,
             is_extended: false,
             base: None,
@@ -53,53 +56,54 @@ impl Sender {
     }
 
     /// Begins a stream.
-    pub fn greet<L: Read + Write>(&mut self, link: &mut L, volume: Head) -> io::Result<()> {
-        let directory = identity(&self.scanner.folder.metadata()?);
+    pub fn greet<L: Read + Write>(&mut self, link: &mut L, volume: SyncHeader) -> io::Result<()> {
+        let directory = identity(&self.scanner.dir.metadata()?);
         if directory != self.head.directory {
             self.start_over();
         }
         let seed = self.scanner.seed;
-        self.head = Head { seed, round: self.head.round, is_extended: true, directory, ..volume };
-        self.head.progress = progress::read(&self.scanner.folder);
+        self.head =
+            SyncHeader { seed, round: self.head.round, is_extended: true, directory, ..volume };
+        self.head.progress = sync_counter::read(&self.scanner.dir);
         self.base = None;
-        let (offer, is_extended) = match ask(link, &Frame::Rounds(self.head.clone()))? {
+        let (offer, is_extended) = match exchange_frames(link, &Frame::Rounds(self.head.clone()))? {
             Frame::Offer(offer) => (offer, true),
             Frame::Welcome(can_resume) => (Offer { can_resume, ..Offer::default() }, false),
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         };
         self.is_extended = is_extended;
         if !offer.can_resume || !offer.is_verified {
             self.verification.restart();
         }
         if offer.can_resume {
-            self.scanner.take_back();
+            self.scanner.resend_unconfirmed();
             return Ok(());
         }
         self.start_over();
         self.scanner.reset();
         self.head.seed = self.scanner.seed;
         if offer.wants_names {
-            let root = Root::open(&self.scanner.folder)?;
+            let root = Root::open(&self.scanner.dir)?;
             self.scanner.listing.refresh(&root, false, &mut || link.flush())?;
             let tree = self.scanner.listing.tree()?;
-            Frame::Names(State { head: self.head.clone(), tree }).write(link)?;
+            Frame::Names(CopyState { head: self.head.clone(), tree }).write(link)?;
         }
-        let mut frame = ask(link, &Frame::Seed(self.head.seed))?;
-        let mut told = 0;
+        let mut frame = exchange_frames(link, &Frame::Seed(self.head.seed))?;
+        let mut reported = 0;
         while let Frame::Hashes(next) = &frame {
-            self.scanner.learn(next.object, &next.hashes, &mut told)?;
+            self.scanner.add_receiver_hashes(next.object, &next.hashes, &mut reported)?;
             frame = Frame::read(link)?;
         }
-        done(&frame)
+        expect_done(&frame)
     }
 
     /// Returns once the standby has the sync on disk. After any error except `ResourceBusy`, the
     /// stream is unusable.
-    pub fn round<L: Read + Write>(
+    pub fn sync<L: Read + Write>(
         &mut self,
         link: &mut L,
-        writers: &mut dyn Writers,
-    ) -> io::Result<Round> {
+        writers: &mut dyn DirectoryWriters,
+    ) -> io::Result<SyncStats> {
         Ok(sync_together(&mut [self], &mut [link], writers)?[0])
     }
 
@@ -113,11 +117,15 @@ impl Sender {
     /// The copy takes over its files, so `source` must be deleted afterwards. It is accurate only
     /// if [`Self::has_sent_all`] returned `true`.
     pub fn into_copy(self, source: &Path, dest: &Path) -> io::Result<()> {
-        let head = Head { seed: 0, group_sync: 0, group: Vec::new(), ..self.head };
-        crate::seed::adopt(&State { head, tree: Tree::clone(&self.scanner.tree) }, source, dest)
+        let head = SyncHeader { seed: 0, group_sync: 0, group: Vec::new(), ..self.head };
+        crate::reuse::adopt(
+            &CopyState { head, tree: FileTree::clone(&self.scanner.tree) },
+            source,
+            dest,
+        )
     }
 
-    fn end_frame(&self, head: &Head) -> io::Result<Frame> {
+    fn end_frame(&self, head: &SyncHeader) -> io::Result<Frame> {
         if self.scanner.listing.identity != head.directory {
             // The standby has to see this in a greeting, where it can retain its copy.
             let problem = "the volume's directory has been replaced";
@@ -125,9 +133,9 @@ impl Sender {
         }
         let tree = self.scanner.tree();
         let base = self.base.as_ref().filter(|_| self.is_extended);
-        Ok(match base.and_then(|base| Patch::between(base, tree, head.clone())) {
+        Ok(match base.and_then(|base| TreePatch::between(base, tree, head.clone())) {
             Some(patch) => Frame::Patch(patch),
-            None => Frame::End(State { head: head.clone(), tree: tree.clone() }),
+            None => Frame::End(CopyState { head: head.clone(), tree: tree.clone() }),
         })
     }
 }
@@ -135,18 +143,18 @@ impl Sender {
 /// Syncs a group of volumes to one standby, each on its own stream, with one freeze. The standby
 /// commits all of them or none. After an error other than `ResourceBusy` all streams are useless.
 pub fn sync_together<L: Read + Write>(
-    senders: &mut [&mut Sender],
+    senders: &mut [&mut ReplicationSender],
     links: &mut [&mut L],
-    writers: &mut dyn Writers,
-) -> Result<Vec<Round>, GroupError> {
+    writers: &mut dyn DirectoryWriters,
+) -> Result<Vec<SyncStats>, GroupSyncError> {
     let were_confirmed: Vec<bool> =
         senders.iter_mut().map(|sender| std::mem::take(&mut sender.is_confirmed)).collect();
     let mut scanners: Vec<_> = senders.iter_mut().map(|sender| &mut sender.scanner).collect();
-    let rounds = round_together(&mut scanners, writers, &mut |member, id, at, bytes| {
-        send(links[member], id, at, bytes)
+    let stats = capture_together(&mut scanners, writers, &mut |member, id, at, bytes| {
+        send_blocks(links[member], id, at, bytes)
     })?;
-    let Some(&Round { frozen_at, moment, .. }) = rounds.first() else { return Ok(rounds) };
-    let mut shared = Head { moment_ms: moment.0, ..Head::default() };
+    let Some(&SyncStats { frozen_at, moment, .. }) = stats.first() else { return Ok(stats) };
+    let mut shared = SyncHeader { moment_ms: moment.0, ..SyncHeader::default() };
     if senders.len() > 1 {
         shared.group = senders.iter().map(|sender| sender.head.id.clone()).collect();
         shared.group_sync = RandomState::new().hash_one(moment.0).max(1);
@@ -155,23 +163,23 @@ pub fn sync_together<L: Read + Write>(
         let is_same_tree =
             sender.base.as_ref().is_some_and(|base| Arc::ptr_eq(base, &sender.scanner.tree));
         // Without a confirmed sync, a failed one may have sent the changes.
-        if rounds[member].bytes > 0 || !is_same_tree || !were_confirmed[member] {
-            sender.head.progress = progress::advance(&sender.scanner.folder, sender.head.progress);
+        if stats[member].bytes > 0 || !is_same_tree || !were_confirmed[member] {
+            sender.head.progress = sync_counter::advance(&sender.scanner.dir, sender.head.progress);
         }
-        let head = Head {
+        let head = SyncHeader {
             round: sender.head.round + 1,
             moment_ms: shared.moment_ms,
             group_sync: shared.group_sync,
             group: shared.group.clone(),
             ..sender.head.clone()
         };
-        let told = sender.end_frame(&head).and_then(|end| tell(links[member], &end));
-        told.map_err(GroupError::of(member))?;
+        let reported = sender.end_frame(&head).and_then(|end| send_frame(links[member], &end));
+        reported.map_err(GroupSyncError::in_member(member))?;
     }
     await_all(links)?;
     // In a frame of its own, which waits behind no data.
     let commit = Frame::Commit(now().0 - frozen_at.0);
-    links.iter_mut().try_for_each(|link| tell(*link, &commit))?;
+    links.iter_mut().try_for_each(|link| send_frame(*link, &commit))?;
     await_all(links)?;
     for sender in senders {
         sender.verification.note_sent(sender.scanner.confirm());
@@ -180,45 +188,52 @@ pub fn sync_together<L: Read + Write>(
         sender.base = Some(Arc::clone(&sender.scanner.tree));
         sender.is_confirmed = true;
     }
-    Ok(rounds)
+    Ok(stats)
 }
 
-fn await_all<L: Read>(links: &mut [&mut L]) -> Result<(), GroupError> {
+fn await_all<L: Read>(links: &mut [&mut L]) -> Result<(), GroupSyncError> {
     for (member, link) in links.iter_mut().enumerate() {
-        Frame::read(*link).and_then(|frame| done(&frame)).map_err(GroupError::of(member))?;
+        Frame::read(*link)
+            .and_then(|frame| expect_done(&frame))
+            .map_err(GroupSyncError::in_member(member))?;
     }
     Ok(())
 }
 
 /// Sends blocks of zeros as a length, and the standby makes holes of them.
-fn send(link: &mut dyn Write, object: u64, mut offset: u64, mut rest: &[u8]) -> io::Result<()> {
+fn send_blocks(
+    link: &mut dyn Write,
+    object: u64,
+    mut offset: u64,
+    mut rest: &[u8],
+) -> io::Result<()> {
     let is_zero = |block: &[u8]| *block == [0; BLOCK];
     while let Some(is_hole) = rest.chunks(BLOCK).next().map(is_zero) {
         let alike = rest.chunks(BLOCK).take_while(|block| is_zero(block) == is_hole);
         let (run, after) = rest.split_at(alike.map(<[u8]>::len).sum());
         let (bytes, zeros) =
             if is_hole { (Vec::new(), run.len() as u32) } else { (run.to_vec(), 0) };
-        Frame::Data(Data { object, offset, bytes, zeros }).write(link)?;
+        Frame::Data(BlockData { object, offset, bytes, zeros }).write(link)?;
         offset += run.len() as u64;
         rest = after;
     }
     Ok(())
 }
 
-pub(crate) fn tell(link: &mut dyn Write, frame: &Frame) -> io::Result<()> {
+pub(crate) fn send_frame(link: &mut dyn Write, frame: &Frame) -> io::Result<()> {
     frame.write(link)?;
     link.flush()
 }
 
-pub(crate) fn ask<L: Read + Write>(link: &mut L, frame: &Frame) -> io::Result<Frame> {
-    tell(link, frame)?;
+pub(crate) fn exchange_frames<L: Read + Write>(link: &mut L, frame: &Frame) -> io::Result<Frame> {
+    send_frame(link, frame)?;
     Frame::read(link)
 }
 
-pub(crate) fn done(frame: &Frame) -> io::Result<()> {
-    matches!(frame, Frame::Done(())).then_some(()).ok_or_else(out_of_turn)
+pub(crate) fn expect_done(frame: &Frame) -> io::Result<()> {
+    matches!(frame, Frame::Done(())).then_some(()).ok_or_else(unexpected_frame)
 }
 
-pub(crate) fn out_of_turn() -> io::Error {
-    bad("a frame out of turn")
+pub(crate) fn unexpected_frame() -> io::Error {
+    invalid_data("a frame out of turn")
 }

@@ -12,12 +12,12 @@ use base::{Millis, Timestamp};
 use nix::time::{ClockId, clock_gettime};
 use safefs::Root;
 
-use crate::scan::{Due, Scanner};
-use crate::{GroupError, GroupSink, Sink, Writers};
+use crate::scan::{DueBytes, Scanner};
+use crate::{BlockSink, DirectoryWriters, GroupBlockSink, GroupSyncError};
 
 /// Statistics of a complete sync.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Round {
+pub struct SyncStats {
     /// The moment that the sync captured, by `CLOCK_BOOTTIME`.
     pub frozen_at: Millis,
     /// The same moment by the wall clock.
@@ -38,12 +38,12 @@ pub struct Round {
 
 /// The writers during a sync, and the blocks that wait for their thaw.
 struct Pass<'a, 'b> {
-    writers: &'a mut dyn Writers,
-    sink: &'a mut GroupSink<'b>,
+    writers: &'a mut dyn DirectoryWriters,
+    sink: &'a mut GroupBlockSink<'b>,
     /// One for each member.
-    rounds: Vec<Round>,
+    stats: Vec<SyncStats>,
     /// The total of the previous pass.
-    due: Due,
+    due: DueBytes,
     frozen_since: Option<Millis>,
     held: Vec<(usize, u64, u64, Vec<u8>)>,
     held_bytes: usize,
@@ -55,25 +55,29 @@ impl Scanner {
     /// # Errors
     /// `ResourceBusy` if no pass saw a single moment; the blocks sent so far count for the next
     /// sync. `Unsupported` if the directory cannot be replicated.
-    pub fn round(&mut self, writers: &mut dyn Writers, sink: &mut Sink<'_>) -> io::Result<Round> {
-        let rounds =
-            round_together(&mut [self], writers, &mut |_, id, at, bytes| sink(id, at, bytes))?;
-        Ok(rounds[0])
+    pub fn capture(
+        &mut self,
+        writers: &mut dyn DirectoryWriters,
+        sink: &mut BlockSink<'_>,
+    ) -> io::Result<SyncStats> {
+        let stats =
+            capture_together(&mut [self], writers, &mut |_, id, at, bytes| sink(id, at, bytes))?;
+        Ok(stats[0])
     }
 }
 
-/// Like [`Scanner::round`] for several directories, which are all seen at the same moment.
+/// Like [`Scanner::capture`] for several directories, which are all seen at the same moment.
 /// `writers` must have the same members in the same order.
-pub fn round_together(
+pub fn capture_together(
     scanners: &mut [&mut Scanner],
-    writers: &mut dyn Writers,
-    sink: &mut GroupSink<'_>,
-) -> Result<Vec<Round>, GroupError> {
+    writers: &mut dyn DirectoryWriters,
+    sink: &mut GroupBlockSink<'_>,
+) -> Result<Vec<SyncStats>, GroupSyncError> {
     let mut pass = Pass {
         writers,
         sink,
-        rounds: vec![Round::default(); scanners.len()],
-        due: Due { once: u64::MAX, always: 0 },
+        stats: vec![SyncStats::default(); scanners.len()],
+        due: DueBytes { once: u64::MAX, always: 0 },
         frozen_since: None,
         held: Vec::new(),
         held_bytes: 0,
@@ -81,17 +85,17 @@ pub fn round_together(
     for number in 0..PASSES_MAX {
         if pass.run(scanners, number)? {
             for (member, scanner) in scanners.iter_mut().enumerate() {
-                scanner.update_tree().map_err(GroupError::of(member))?;
-                pass.rounds[member].files = scanner.tree().entries.len();
+                scanner.update_tree().map_err(GroupSyncError::in_member(member))?;
+                pass.stats[member].files = scanner.tree().entries.len();
             }
-            return Ok(std::mem::take(&mut pass.rounds));
+            return Ok(std::mem::take(&mut pass.stats));
         }
     }
     Err(io::Error::new(io::ErrorKind::ResourceBusy, "it changes faster than it is copied").into())
 }
 
 /// How long a pass may read while the writers are frozen. It reads the rest after thawing them.
-fn decide_patience_ms(before: Due, due: Due) -> u64 {
+fn frozen_read_limit_ms(before: DueBytes, due: DueBytes) -> u64 {
     match due.once {
         ..=PAUSE_BYTES => u64::MAX,
         once if once < before.once / 4 * 3 => 0,
@@ -102,11 +106,11 @@ fn decide_patience_ms(before: Due, due: Due) -> u64 {
 
 impl Pass<'_, '_> {
     /// Returns `true` if this pass saw one moment.
-    fn run(&mut self, scanners: &mut [&mut Scanner], number: u32) -> Result<bool, GroupError> {
+    fn run(&mut self, scanners: &mut [&mut Scanner], number: u32) -> Result<bool, GroupSyncError> {
         let mut roots = Vec::new();
         for (member, scanner) in scanners.iter_mut().enumerate() {
-            let root = Root::open(&scanner.folder).map_err(GroupError::of(member))?;
-            self.list_ahead(member, scanner, &root).map_err(GroupError::of(member))?;
+            let root = Root::open(&scanner.dir).map_err(GroupSyncError::in_member(member))?;
+            self.list_ahead(member, scanner, &root).map_err(GroupSyncError::in_member(member))?;
             roots.push(root);
         }
         // Later passes stay frozen, so that a sync ends even if the changes never let up.
@@ -121,22 +125,23 @@ impl Pass<'_, '_> {
         }
         let budget_end = now().0 + EARLY_PAUSE_BUDGET_MS;
         let mut is_whole = true;
-        let mut due = Due::default();
+        let mut due = DueBytes::default();
         for (member, (scanner, root)) in scanners.iter_mut().zip(&roots).enumerate() {
             let is_frozen = self.frozen_since.is_some();
             scanner.listing.examined = 0;
-            let listed = scanner.listing.refresh(root, is_frozen, &mut || self.writers.proceed());
-            is_whole &= listed.map_err(GroupError::of(member))?;
+            let listed =
+                scanner.listing.refresh(root, is_frozen, &mut || self.writers.keep_alive());
+            is_whole &= listed.map_err(GroupSyncError::in_member(member))?;
             let own = scanner.plan();
-            self.rounds[member].listed = scanner.listing.examined;
-            self.rounds[member].whole_bytes = own.always;
-            due = Due { once: due.once + own.once, always: due.always + own.always };
+            self.stats[member].listed = scanner.listing.examined;
+            self.stats[member].whole_bytes = own.always;
+            due = DueBytes { once: due.once + own.once, always: due.always + own.always };
         }
         let before = std::mem::replace(&mut self.due, due);
-        let mut thaw_at = now().0.saturating_add(decide_patience_ms(before, due));
+        let mut thaw_at = now().0.saturating_add(frozen_read_limit_ms(before, due));
         // The estimates cannot foresee a cold cache or a busy disk. If reading turns out to be
         // slow, it goes on while the writers run, and the next pass has little left to do.
-        let can_read_ahead = due.always == 0 && scanners.iter().all(|one| one.can_read_ahead());
+        let can_read_ahead = due.always == 0 && scanners.iter().all(|item| item.can_read_ahead());
         if number < EARLY_PASSES && can_read_ahead {
             thaw_at = thaw_at.min(budget_end);
         }
@@ -145,9 +150,9 @@ impl Pass<'_, '_> {
                 if now().0 >= thaw_at {
                     self.thaw()?;
                 }
-                self.take(member, id, offset, bytes)
+                self.accept_blocks(member, id, offset, bytes)
             });
-            is_whole &= read.map_err(lost_blocks).map_err(GroupError::of(member))?;
+            is_whole &= read.map_err(lost_blocks).map_err(GroupSyncError::in_member(member))?;
         }
         Ok(self.thaw().map_err(lost_blocks)? && is_whole)
     }
@@ -156,14 +161,14 @@ impl Pass<'_, '_> {
     fn list_ahead(&mut self, member: usize, scanner: &mut Scanner, root: &Root) -> io::Result<()> {
         if scanner.listing.identity == 0 {
             // The first listing is the slowest, and shows how large the directory is.
-            scanner.listing.refresh(root, false, &mut || self.writers.proceed())?;
+            scanner.listing.refresh(root, false, &mut || self.writers.keep_alive())?;
         }
         for _ in 0..LISTINGS_AHEAD_MAX {
             if !scanner.note_touched(self.writers, member) {
                 break;
             }
             scanner.listing.examined = 0;
-            scanner.listing.refresh(root, false, &mut || self.writers.proceed())?;
+            scanner.listing.refresh(root, false, &mut || self.writers.keep_alive())?;
             if scanner.listing.examined < PAUSE_NAMES / 8 {
                 break;
             }
@@ -173,7 +178,11 @@ impl Pass<'_, '_> {
 
     /// Needed for reading ahead too: a write is reported before it is done, and a freeze waits for
     /// it to finish.
-    fn freeze(&mut self, scanners: &mut [&mut Scanner], may_thaw: bool) -> Result<(), GroupError> {
+    fn freeze(
+        &mut self,
+        scanners: &mut [&mut Scanner],
+        may_thaw: bool,
+    ) -> Result<(), GroupSyncError> {
         let began = now();
         self.frozen_since = Some(began);
         let mut first = Some(self.writers.freeze()?);
@@ -186,7 +195,7 @@ impl Pass<'_, '_> {
             match changes {
                 Ok(changes) => all.push(changes),
                 Err(error) => {
-                    result = Err(GroupError::of(member)(error));
+                    result = Err(GroupSyncError::in_member(member)(error));
                     break;
                 }
             }
@@ -194,24 +203,30 @@ impl Pass<'_, '_> {
         // The writes cover the whole file system, so there can be many that concern no member.
         let written = all.iter().filter_map(|changes| changes.ranges.as_ref().map(BTreeMap::len));
         if may_thaw && written.sum::<usize>() > PAUSE_WRITTEN_FILES {
-            result = result.and(self.thaw().map(drop).map_err(GroupError::from));
+            result = result.and(self.thaw().map(drop).map_err(GroupSyncError::from));
         }
         for (member, (scanner, changes)) in scanners.iter_mut().zip(all).enumerate() {
             scanner.note_changes(&changes);
             scanner.note_touched(self.writers, member);
-            let round = &mut self.rounds[member];
-            round.frozen_at = frozen_at;
-            round.moment = moment;
-            round.freeze_time = round.freeze_time.max(Millis(frozen_at.0 - began.0));
+            let stats = &mut self.stats[member];
+            stats.frozen_at = frozen_at;
+            stats.moment = moment;
+            stats.freeze_time = stats.freeze_time.max(Millis(frozen_at.0 - began.0));
         }
         result
     }
 
-    fn take(&mut self, member: usize, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn accept_blocks(
+        &mut self,
+        member: usize,
+        object: u64,
+        offset: u64,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         if bytes.is_empty() {
-            return self.writers.proceed();
+            return self.writers.keep_alive();
         }
-        self.rounds[member].bytes += bytes.len() as u64;
+        self.stats[member].bytes += bytes.len() as u64;
         if self.frozen_since.is_none() {
             return (self.sink)(member, object, offset, bytes);
         }
@@ -226,14 +241,14 @@ impl Pass<'_, '_> {
     /// Returns `true` if the writers were frozen until now.
     fn thaw(&mut self) -> io::Result<bool> {
         let Some(since) = self.frozen_since.take() else { return Ok(false) };
-        let stood_still = self.writers.thaw();
+        let was_frozen = self.writers.thaw();
         let pause = Millis(now().0 - since.0);
-        self.rounds.iter_mut().for_each(|round| round.pause = round.pause.max(pause));
+        self.stats.iter_mut().for_each(|stats| stats.pause = stats.pause.max(pause));
         self.held_bytes = 0;
         for (member, id, offset, bytes) in self.held.drain(..) {
             (self.sink)(member, id, offset, &bytes)?;
         }
-        Ok(stood_still)
+        Ok(was_frozen)
     }
 }
 
@@ -285,10 +300,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bulk_load_is_held_for_a_second_at_most() {
-        let due = |mebibytes: u64| Due { once: mebibytes << 20, always: 0 };
-        assert_eq!(decide_patience_ms(due(900), due(200)), 0);
-        assert_eq!(decide_patience_ms(due(200), due(900)), 1_000);
-        assert_eq!(decide_patience_ms(due(200), due(5)), u64::MAX);
+    fn a_bulk_load_is_frozen_for_at_most_a_second() {
+        let due = |mebibytes: u64| DueBytes { once: mebibytes << 20, always: 0 };
+        assert_eq!(frozen_read_limit_ms(due(900), due(200)), 0);
+        assert_eq!(frozen_read_limit_ms(due(200), due(900)), 1_000);
+        assert_eq!(frozen_read_limit_ms(due(200), due(5)), u64::MAX);
     }
 }

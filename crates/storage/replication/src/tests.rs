@@ -12,19 +12,19 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::frame::{Frame, Head};
+use super::frame::{Frame, SyncHeader};
 use super::*;
 
 /// Writers that report their ranges if they have a map for them.
-struct Told(Option<BTreeMap<u64, Vec<Range<u64>>>>);
+struct FakeWriters(Option<BTreeMap<u64, Vec<Range<u64>>>>);
 
-impl Writers for Told {
-    fn freeze(&mut self) -> io::Result<Changes> {
+impl DirectoryWriters for FakeWriters {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
         let ranges = self.0.as_mut().map(std::mem::take);
-        Ok(Changes { is_tracked: ranges.is_some(), ranges, ..Changes::default() })
+        Ok(WrittenRanges { is_tracked: ranges.is_some(), ranges, ..WrittenRanges::default() })
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
+    fn keep_alive(&mut self) -> io::Result<()> {
         Ok(())
     }
 
@@ -34,33 +34,33 @@ impl Writers for Told {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+enum Crash {
     None,
-    HomeRestarts,
-    HolderDiesBeforeCommit,
-    HolderDiesAfterCommit,
-    HolderDiesWhileApplying,
+    PrimaryRestarts,
+    StandbyDiesBeforeCommit,
+    StandbyDiesAfterCommit,
+    StandbyDiesWhileApplying,
 }
 
 struct Pair {
     dir: tempfile::TempDir,
-    home: PathBuf,
-    sender: Sender,
-    writers: Told,
+    primary: PathBuf,
+    sender: ReplicationSender,
+    writers: FakeWriters,
 }
 
 impl Pair {
     fn new(is_tracked: bool) -> Self {
         // In memory where that is possible: a round syncs ten times.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        let home = dir.path().join("home");
-        fs::create_dir_all(home.join("dir")).unwrap();
-        let writers = Told(is_tracked.then(BTreeMap::new));
-        Self { dir, sender: Sender::new(home.clone()), home, writers }
+        let primary = dir.path().join("home");
+        fs::create_dir_all(primary.join("dir")).unwrap();
+        let writers = FakeWriters(is_tracked.then(BTreeMap::new));
+        Self { dir, sender: ReplicationSender::new(primary.clone()), primary, writers }
     }
 
     fn change(&mut self, (kind, name, at, length): Change) -> io::Result<()> {
-        let path = |n: usize| self.home.join(["a", "b", "dir/c", "dir/d"][n % 4]);
+        let path = |n: usize| self.primary.join(["a", "b", "dir/c", "dir/d"][n % 4]);
         let (path, other) = (path(name), path(at as usize));
         let file = || File::options().write(true).create(true).truncate(false).open(&path);
         let written = match kind {
@@ -81,55 +81,54 @@ impl Pair {
         Ok(())
     }
 
-    fn round(&mut self, fault: Fault) -> io::Result<Round> {
-        if fault == Fault::HomeRestarts {
-            self.sender = Sender::new(self.home.clone());
+    fn sync(&mut self, fault: Crash) -> io::Result<SyncStats> {
+        if fault == Crash::PrimaryRestarts {
+            self.sender = ReplicationSender::new(self.primary.clone());
         }
         let ((mut ours, mut theirs), dir) = (UnixStream::pair()?, self.dir.path().join("copy"));
-        let holder = std::thread::spawn(move || {
+        let standby = std::thread::spawn(move || {
             let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
-            let mut copy = Replica::open(&dir, &head, Checksums::default())?;
+            let mut copy = Replica::open(&dir, &head, CopyChecksums::default())?;
             let unused = dir.with_file_name("unused");
-            welcome(
+            answer_greeting(
                 &mut theirs,
                 &mut copy,
                 &head,
-                Reusable { directories: &[], scratch: &unused },
+                ReusableData { directories: &[], scratch: &unused },
             )?;
-            receive(&mut theirs, &mut copy, &unused)?;
-            commit_round(&mut theirs, &mut copy, |_| {
+            handle_request(&mut theirs, &mut copy, &unused)?;
+            commit_sync(&mut theirs, &mut copy, |_| {
                 match fault {
-                    Fault::None | Fault::HomeRestarts => return Replica::commit(&dir),
-                    Fault::HolderDiesBeforeCommit => {}
-                    Fault::HolderDiesAfterCommit => Replica::commit(&dir)?,
-                    Fault::HolderDiesWhileApplying => {
+                    Crash::None | Crash::PrimaryRestarts => return Replica::commit(&dir),
+                    Crash::StandbyDiesBeforeCommit => {}
+                    Crash::StandbyDiesAfterCommit => Replica::commit(&dir)?,
+                    Crash::StandbyDiesWhileApplying => {
                         Replica::commit(&dir)?;
                         let paths = ["state", "committed", "journal"].map(|name| dir.join(name));
                         let before = paths.map(|path| (fs::read(&path).unwrap(), path));
-                        Replica::open(&dir, &head, Checksums::default())?;
+                        Replica::open(&dir, &head, CopyChecksums::default())?;
                         before.iter().try_for_each(|(bytes, path)| fs::write(path, bytes))?;
                     }
                 }
-                Err(bad("killed"))
+                Err(invalid_data("killed"))
             })
         });
-        self.sender.greet(&mut ours, Head::default())?;
-        let round = self.sender.round(&mut ours, &mut self.writers);
+        self.sender.greet(&mut ours, SyncHeader::default())?;
+        let round = self.sender.sync(&mut ours, &mut self.writers);
         drop(ours);
-        holder.join().unwrap().and(round)
+        standby.join().unwrap().and(round)
     }
 
     fn opened(&self) -> Vec<String> {
-        let [copy, twin, folder] =
-            ["copy", "twin", "folder"].map(|name| self.dir.path().join(name));
+        let [copy, twin, dir] = ["copy", "twin", "folder"].map(|name| self.dir.path().join(name));
         let copied = std::process::Command::new("cp").arg("-r").args([&copy, &twin]).status();
         assert!(copied.unwrap().success());
-        Replica::open(&twin, &Head::default(), Checksums::default())
+        Replica::open(&twin, &SyncHeader::default(), CopyChecksums::default())
             .unwrap()
-            .build(&folder)
+            .build(&dir)
             .unwrap();
         safefs::remove(&twin).unwrap();
-        described(&folder)
+        described(&dir)
     }
 }
 
@@ -139,9 +138,9 @@ fn described(path: &Path) -> Vec<String> {
     let extra = (fs::read_link(path).ok(), xattr::get(path, "user.note").ok());
     let links = facts.is_file().then_some(facts.nlink());
     let mut lines = vec![format!("{:?}", (facts.mode(), facts.modified(), links, content, extra))];
-    for one in fs::read_dir(path).into_iter().flatten().flatten() {
+    for item in fs::read_dir(path).into_iter().flatten().flatten() {
         lines.extend(
-            described(&one.path()).iter().map(|line| format!("{:?}/{line}", one.file_name())),
+            described(&item.path()).iter().map(|line| format!("{:?}/{line}", item.file_name())),
         );
     }
     lines.sort();
@@ -151,14 +150,14 @@ fn described(path: &Path) -> Vec<String> {
 /// Kind, file, offset and length.
 type Change = (u8, usize, u64, u64);
 
-fn rounds() -> impl Strategy<Value = Vec<(Vec<Change>, Fault)>> {
+fn rounds() -> impl Strategy<Value = Vec<(Vec<Change>, Crash)>> {
     let size = || prop_oneof![0..50_000u64, (0..5u64).prop_map(|blocks| blocks * BLOCK_BYTES)];
     let faults = prop::sample::select(vec![
-        Fault::None,
-        Fault::HomeRestarts,
-        Fault::HolderDiesBeforeCommit,
-        Fault::HolderDiesAfterCommit,
-        Fault::HolderDiesWhileApplying,
+        Crash::None,
+        Crash::PrimaryRestarts,
+        Crash::StandbyDiesBeforeCommit,
+        Crash::StandbyDiesAfterCommit,
+        Crash::StandbyDiesWhileApplying,
     ]);
     let changes = prop::collection::vec((0..11u8, 0..4usize, size(), size()), 0..8);
     prop::collection::vec((changes, faults), 1..12)
@@ -170,7 +169,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_copy_is_its_last_committed_round(rounds in rounds(), is_tracked: bool) {
+    fn a_copy_equals_its_last_committed_sync(rounds in rounds(), is_tracked: bool) {
         let (mut pair, mut expected) = (Pair::new(is_tracked), None);
         for (at, (changes, fault)) in rounds.into_iter().enumerate() {
             // Some are impossible, such as the removal of what is not there.
@@ -178,10 +177,10 @@ proptest! {
             if is_tracked && at == 1 {
                 let_files_age();
             }
-            let is_confirmed = matches!(fault, Fault::None | Fault::HomeRestarts);
-            prop_assert_eq!(pair.round(fault).is_ok(), is_confirmed);
-            if fault != Fault::HolderDiesBeforeCommit {
-                expected = Some(described(&pair.home));
+            let is_confirmed = matches!(fault, Crash::None | Crash::PrimaryRestarts);
+            prop_assert_eq!(pair.sync(fault).is_ok(), is_confirmed);
+            if fault != Crash::StandbyDiesBeforeCommit {
+                expected = Some(described(&pair.primary));
             }
             if let Some(expected) = &expected {
                 prop_assert_eq!(&pair.opened(), expected);
@@ -196,57 +195,57 @@ fn let_files_age() {
 }
 
 #[test]
-fn only_changed_blocks_travel_also_after_a_rename_and_a_restart() {
+fn only_changed_blocks_are_sent_even_after_a_rename_or_restart() {
     let mut pair = Pair::new(true);
     pair.change((1, 0, 0, 9 * PIECE_BYTES)).unwrap();
-    assert_eq!(pair.round(Fault::None).unwrap().bytes, 9 * PIECE_BYTES);
-    for (fault, name) in [(Fault::None, 0), (Fault::HomeRestarts, 1)] {
+    assert_eq!(pair.sync(Crash::None).unwrap().bytes, 9 * PIECE_BYTES);
+    for (fault, name) in [(Crash::None, 0), (Crash::PrimaryRestarts, 1)] {
         pair.change((2 + name as u8, name, PIECE_BYTES - 1, 2)).unwrap();
         pair.change((5, name, name as u64 + 1, 0)).unwrap();
-        assert_eq!(pair.round(fault).unwrap().bytes, 2 * BLOCK_BYTES);
+        assert_eq!(pair.sync(fault).unwrap().bytes, 2 * BLOCK_BYTES);
     }
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
 }
 
 #[test]
-fn a_write_that_nobody_told_of_is_found() {
+fn an_unreported_write_is_found() {
     let deceived = || {
         let mut pair = Pair::new(true);
         pair.change((1, 0, 0, 50_000)).unwrap();
         let_files_age();
-        pair.round(Fault::None).unwrap();
+        pair.sync(Crash::None).unwrap();
         pair.change((2, 0, 40_000, 1)).unwrap();
         pair.writers.freeze().unwrap();
         pair.change((2, 0, 0, 1)).unwrap();
-        pair.round(Fault::None).unwrap();
+        pair.sync(Crash::None).unwrap();
         pair
     };
     assert!(!deceived().sender.has_sent_all(&|| Ok(())).unwrap());
     let mut pair = deceived();
-    pair.sender.scanner.check_some().unwrap();
-    pair.round(Fault::None).unwrap();
-    assert_eq!(pair.sender.scanner.missed(), Some(&"a".into()));
-    assert_eq!(pair.opened(), described(&pair.home));
+    pair.sender.scanner.audit_next_blocks().unwrap();
+    pair.sync(Crash::None).unwrap();
+    assert_eq!(pair.sender.scanner.missed_write(), Some(&"a".into()));
+    assert_eq!(pair.opened(), described(&pair.primary));
     assert!(pair.sender.has_sent_all(&|| Ok(())).unwrap());
 }
 
 #[test]
-fn a_round_that_lost_blocks_does_not_ask_for_another_try() {
+fn a_sync_that_lost_blocks_is_not_retryable() {
     let mut pair = Pair::new(false);
     pair.change((1, 0, 0, 1)).unwrap();
     let busy = io::ErrorKind::ResourceBusy;
-    let round = pair.sender.scanner.round(&mut NoWriters, &mut |_, _, _| Err(busy.into()));
+    let round = pair.sender.scanner.capture(&mut NoWriters, &mut |_, _, _| Err(busy.into()));
     assert_ne!(round.unwrap_err().kind(), busy);
 }
 
 #[test]
-fn a_tree_makes_nothing_outside_its_folder() {
-    let entry = |parent, name: &str, mode| Entry {
+fn a_tree_creates_nothing_outside_its_directory() {
+    let entry = |parent, name: &str, mode| TreeEntry {
         parent,
         name: name.into(),
         mode,
         target: "..".into(),
-        ..Entry::default()
+        ..TreeEntry::default()
     };
     let (dir, link) = (0o40_755, 0o120_777);
     for rest in [
@@ -256,7 +255,7 @@ fn a_tree_makes_nothing_outside_its_folder() {
         vec![entry(0, "twice", link), entry(0, "twice", dir), entry(2, "out", dir)],
     ] {
         let place = tempfile::tempdir().unwrap();
-        let tree = Tree { entries: [vec![entry(0, "", dir)], rest].concat() };
+        let tree = FileTree { entries: [vec![entry(0, "", dir)], rest].concat() };
         assert!(tree.build(place.path(), &place.path().join("folder")).is_err());
         assert!(!place.path().join("out").exists());
     }
@@ -264,14 +263,14 @@ fn a_tree_makes_nothing_outside_its_folder() {
 
 #[test]
 fn a_tree_25000_levels_deep_is_refused_before_anything_is_made() {
-    let level = |at: u32| Entry {
+    let level = |at: u32| TreeEntry {
         parent: at.saturating_sub(1),
         name: "d".into(),
         mode: 0o40_755,
-        ..Entry::default()
+        ..TreeEntry::default()
     };
     let place = tempfile::tempdir().unwrap();
-    let tree = Tree { entries: (0..25_000).map(level).collect() };
+    let tree = FileTree { entries: (0..25_000).map(level).collect() };
     let error = tree.build(place.path(), &place.path().join("folder")).unwrap_err().to_string();
     assert!(error.ends_with("is longer than the limit of 4095 bytes"), "{error}");
     assert_eq!(fs::read_dir(place.path()).unwrap().count(), 0);
@@ -280,9 +279,9 @@ fn a_tree_25000_levels_deep_is_refused_before_anything_is_made() {
 #[test]
 fn a_volume_that_is_too_deep_is_refused_with_the_limit() {
     let mut pair = Pair::new(false);
-    let top = safefs::open(&pair.home).unwrap();
+    let top = safefs::open(&pair.primary).unwrap();
     (0..2_500).fold(top, |dir, _| safefs::create_dir(dir, "d".as_ref()).unwrap());
-    let round = pair.sender.scanner.round(&mut NoWriters, &mut |_, _, _| Ok(()));
-    safefs::remove(&pair.home).unwrap();
+    let round = pair.sender.scanner.capture(&mut NoWriters, &mut |_, _, _| Ok(()));
+    safefs::remove(&pair.primary).unwrap();
     assert_eq!(round.unwrap_err().to_string(), "a path has more than 3800 bytes");
 }

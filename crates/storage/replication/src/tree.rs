@@ -16,19 +16,19 @@ use nix::sys::stat::{Mode, SFlag, mkdirat};
 use nix::sys::time::TimeSpec;
 use safefs::{PATH_BYTES_MAX, Root};
 
-use crate::bad;
-use crate::error::about;
+use crate::error::with_path;
+use crate::invalid_data;
 
 /// The root comes first, and each directory comes before its entries, which are sorted by name.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Tree {
+pub struct FileTree {
     #[prost(message, repeated, tag = "1")]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TreeEntry>,
 }
 
 /// One name in a directory, with the metadata of its inode.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Entry {
+pub struct TreeEntry {
     /// Index of its directory.
     #[prost(uint32, tag = "1")]
     pub parent: u32,
@@ -57,18 +57,18 @@ pub struct Entry {
     #[prost(uint64, tag = "11")]
     pub device: u64,
     #[prost(message, repeated, tag = "12")]
-    pub attributes: Vec<Attribute>,
+    pub attributes: Vec<ExtendedAttribute>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Attribute {
+pub struct ExtendedAttribute {
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
 }
 
-impl Entry {
+impl TreeEntry {
     #[must_use]
     pub fn kind(&self) -> SFlag {
         SFlag::from_bits_truncate(self.mode) & SFlag::S_IFMT
@@ -84,7 +84,7 @@ impl Entry {
         self.kind() == SFlag::S_IFDIR
     }
 
-    pub(crate) fn make(&self, parent: &OwnedFd, objects: &Path) -> io::Result<()> {
+    pub(crate) fn create(&self, parent: &OwnedFd, objects: &Path) -> io::Result<()> {
         let name = OsStr::from_bytes(&self.name);
         match self.kind() {
             // Not `create_dir`, which would accept a name that comes twice.
@@ -96,7 +96,8 @@ impl Entry {
                 let object = objects.join(self.object.to_string());
                 nix::unistd::linkat(AT_FDCWD, &object, parent, name, AtFlags::empty())?;
                 let size = object.metadata()?.len();
-                let wrong = || bad(format!("it has {size} bytes instead of {}", self.size));
+                let wrong =
+                    || invalid_data(format!("it has {size} bytes instead of {}", self.size));
                 (size == self.size).then_some(()).ok_or_else(wrong)
             }
             kind => safefs::create_node(parent, name, kind, self.device).map(drop),
@@ -104,12 +105,12 @@ impl Entry {
     }
 
     /// Sets the owner first, because changing it clears the setuid bit and capabilities.
-    pub(crate) fn dress(&self, fd: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn apply_metadata(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
         if self.is_file() {
             remove_attributes(fd)?;
         }
-        for Attribute { name, value } in &self.attributes {
+        for ExtendedAttribute { name, value } in &self.attributes {
             safefs::set_attribute(fd, name, value)?;
         }
         safefs::set_mode(fd, self.mode)?;
@@ -118,19 +119,23 @@ impl Entry {
     }
 }
 
-impl Tree {
+impl FileTree {
     /// Rejects a tree that no real directory could have.
-    pub fn check(&self) -> io::Result<()> {
-        if !self.entries.first().is_some_and(Entry::is_dir) {
-            return Err(bad("a tree without a root"));
+    pub fn validate(&self) -> io::Result<()> {
+        if !self.entries.first().is_some_and(TreeEntry::is_dir) {
+            return Err(invalid_data("a tree without a root"));
         }
         // The length of each entry's path, counting a slash after it.
         let mut lengths = vec![0];
-        for (at, Entry { parent, name, .. }) in self.entries.iter().enumerate().skip(1) {
+        for (at, TreeEntry { parent, name, .. }) in self.entries.iter().enumerate().skip(1) {
             let is_plain = !matches!(&name[..], b"" | b"." | b"..")
                 && !name.iter().any(|byte| matches!(byte, b'/' | 0));
-            if !is_plain || !self.entries[..at].get(*parent as usize).is_some_and(Entry::is_dir) {
-                return Err(bad(format!("`{}` is no name in a directory", name.escape_ascii())));
+            if !is_plain || !self.entries[..at].get(*parent as usize).is_some_and(TreeEntry::is_dir)
+            {
+                return Err(invalid_data(format!(
+                    "`{}` is no name in a directory",
+                    name.escape_ascii()
+                )));
             }
             let length = lengths[*parent as usize] + name.len();
             if length > PATH_BYTES_MAX {
@@ -167,22 +172,22 @@ impl Tree {
     /// Builds the directory `dest` from hard links to the files in `objects`, which must be on disk
     /// already.
     pub fn build(&self, objects: &Path, dest: &Path) -> io::Result<()> {
-        self.check()?;
-        fs::create_dir(dest).map_err(about(dest))?;
+        self.validate()?;
+        fs::create_dir(dest).map_err(with_path(dest))?;
         let root = Root::open(dest)?;
-        self.for_each_below(&root, |entry, parent| entry.make(parent, objects))?;
+        self.for_each_below(&root, |entry, parent| entry.create(parent, objects))?;
         // Only now: new entries change a directory's time, and inherit its access list.
         self.for_each_below(&root, |entry, parent| {
             let found = safefs::find(parent, OsStr::from_bytes(&entry.name))?;
-            entry.dress(&found.ok_or(io::ErrorKind::NotFound)?.0)
+            entry.apply_metadata(&found.ok_or(io::ErrorKind::NotFound)?.0)
         })?;
-        self.entries[0].dress(&root.duplicate()?).map_err(about(dest))?;
+        self.entries[0].apply_metadata(&root.try_clone()?).map_err(with_path(dest))?;
         let mut dirs = (0..self.entries.len()).filter(|at| self.entries[*at].is_dir());
-        if dirs.clone().count() > SINGLE_SYNCS_MAX {
+        if dirs.clone().count() > SINGLE_FSYNCS_MAX {
             return Ok(nix::unistd::syncfs(File::open(dest)?)?);
         }
         dirs.try_for_each(|at| {
-            File::from(root.open_plain(&self.path(at), OFlag::O_DIRECTORY)?).sync_all()
+            File::from(root.open_no_symlinks(&self.path(at), OFlag::O_DIRECTORY)?).sync_all()
         })
     }
 
@@ -190,14 +195,14 @@ impl Tree {
     fn for_each_below(
         &self,
         root: &Root,
-        each: impl Fn(&Entry, &OwnedFd) -> io::Result<()>,
+        each: impl Fn(&TreeEntry, &OwnedFd) -> io::Result<()>,
     ) -> io::Result<()> {
         for siblings in self.entries[1..].chunk_by(|a, b| a.parent == b.parent) {
             let path = self.path(siblings[0].parent as usize);
             let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
-            let parent = root.open_plain(&path, flags).map_err(about(&path))?;
+            let parent = root.open_no_symlinks(&path, flags).map_err(with_path(&path))?;
             for entry in siblings {
-                let named = |error| about(&path.join(OsStr::from_bytes(&entry.name)))(error);
+                let named = |error| with_path(&path.join(OsStr::from_bytes(&entry.name)))(error);
                 each(entry, &parent).map_err(named)?;
             }
         }
@@ -217,12 +222,12 @@ fn remove_attributes(fd: &OwnedFd) -> io::Result<()> {
 }
 
 /// Flushes files that are all on one file system.
-pub(crate) fn sync(paths: &[PathBuf]) -> io::Result<()> {
-    if paths.len() > SINGLE_SYNCS_MAX {
+pub(crate) fn fsync_all(paths: &[PathBuf]) -> io::Result<()> {
+    if paths.len() > SINGLE_FSYNCS_MAX {
         return Ok(nix::unistd::syncfs(File::open(&paths[0])?)?);
     }
     paths.iter().try_for_each(|path| File::open(path)?.sync_all())
 }
 
 /// For more files than this, one `syncfs` is faster, although it waits for unrelated writes too.
-const SINGLE_SYNCS_MAX: usize = 128;
+const SINGLE_FSYNCS_MAX: usize = 128;

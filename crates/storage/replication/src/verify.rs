@@ -10,15 +10,15 @@ use std::ops::Range;
 
 use base::Millis;
 
-use crate::blocks::merged;
-use crate::frame::{Check, Frame, Hashes};
-use crate::round::now;
-use crate::stream::{ask, done, out_of_turn};
-use crate::{BLOCK_BYTES, Sender};
+use crate::blocks::merge_ranges;
+use crate::frame::{BlockHashes, CheckRequest, Frame};
+use crate::stream::{exchange_frames, expect_done, unexpected_frame};
+use crate::sync_pass::now;
+use crate::{BLOCK_BYTES, ReplicationSender};
 
 /// The result of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum VerifyOutcome {
     /// The batch matched, and the pass has more blocks to check.
     Unfinished,
     /// The whole copy has matched.
@@ -56,7 +56,7 @@ impl Verification {
     }
 }
 
-impl Sender {
+impl ReplicationSender {
     /// Begins or ends the proof for a move. Beginning discards the results of earlier passes.
     pub fn set_proving(&mut self, is_proof: bool) {
         let own = &mut self.verification;
@@ -87,12 +87,16 @@ impl Sender {
     }
 
     /// Has the standby check about this many bytes.
-    pub fn verify<L: Read + Write>(&mut self, link: &mut L, bytes: u64) -> io::Result<Verdict> {
+    pub fn verify<L: Read + Write>(
+        &mut self,
+        link: &mut L,
+        bytes: u64,
+    ) -> io::Result<VerifyOutcome> {
         if !self.is_extended {
-            return Ok(Verdict::Unsupported);
+            return Ok(VerifyOutcome::Unsupported);
         }
         if !self.is_confirmed {
-            return Ok(Verdict::NeedsSync);
+            return Ok(VerifyOutcome::NeedsSync);
         }
         let own = &mut self.verification;
         let began = *own.began.get_or_insert_with(|| {
@@ -104,24 +108,24 @@ impl Sender {
         own.is_clean = false;
         let runs = self.next_batch((bytes / BLOCK_BYTES).clamp(1, BATCH_BLOCKS_MAX) as usize);
         let is_last = self.verification.queue.is_empty();
-        let check = Check { runs, pass_age_ms: is_last.then(|| now().0 - began.0) };
+        let check = CheckRequest { runs, pass_age_ms: is_last.then(|| now().0 - began.0) };
         let request = Frame::Check(check);
-        let response = ask(link, &request);
+        let response = exchange_frames(link, &request);
         let Ok(Frame::Damage(damage)) = response else {
             if let Frame::Check(check) = request {
-                for Hashes { object, hashes, first } in check.runs {
+                for BlockHashes { object, hashes, first } in check.runs {
                     let range = first as usize..first as usize + hashes.len();
                     self.verification.queue.entry(object).or_default().push(range);
                 }
             }
-            return Err(response.err().unwrap_or_else(out_of_turn));
+            return Err(response.err().unwrap_or_else(unexpected_frame));
         };
         let own = &mut self.verification;
         if damage.runs.is_empty() {
             own.is_clean = is_last;
             own.has_finished_once |= is_last;
             own.began.take_if(|_| is_last && !own.is_proof);
-            return Ok(if is_last { Verdict::Verified } else { Verdict::Unfinished });
+            return Ok(if is_last { VerifyOutcome::Verified } else { VerifyOutcome::Unfinished });
         }
         self.is_confirmed = false;
         let mut by_object = BTreeMap::<u64, Vec<Range<usize>>>::new();
@@ -130,16 +134,16 @@ impl Sender {
             by_object.entry(run.object).or_default().push(first..first + run.count as usize);
         }
         for (object, ranges) in by_object {
-            let ranges = merged(ranges, usize::MAX);
+            let ranges = merge_ranges(ranges, usize::MAX);
             ranges.iter().for_each(|range| self.scanner.send_again(object, range.clone()));
             let queued = own.queue.entry(object).or_default();
-            *queued = merged([std::mem::take(queued), ranges].concat(), usize::MAX);
+            *queued = merge_ranges([std::mem::take(queued), ranges].concat(), usize::MAX);
         }
-        Ok(Verdict::Damaged(damage.runs.iter().map(|run| u64::from(run.count)).sum()))
+        Ok(VerifyOutcome::Damaged(damage.runs.iter().map(|run| u64::from(run.count)).sum()))
     }
 
     /// Takes about `left` blocks from the queue.
-    fn next_batch(&mut self, mut left: usize) -> Vec<Hashes> {
+    fn next_batch(&mut self, mut left: usize) -> Vec<BlockHashes> {
         let queue = &mut self.verification.queue;
         let mut runs = Vec::new();
         while left > 0
@@ -147,13 +151,13 @@ impl Sender {
         {
             let Some(known) = self.scanner.objects.get(&object) else { continue };
             // An empty run still has the standby check that the file exists.
-            runs.push(Hashes { object, ..Hashes::default() });
-            for range in merged(ranges, known.hashes.len()) {
+            runs.push(BlockHashes { object, ..BlockHashes::default() });
+            for range in merge_ranges(ranges, known.hashes.len()) {
                 let end = range.end.min(range.start + left);
                 if end > range.start {
                     let hashes = known.hashes[range.start..end].to_vec();
                     left = left.saturating_sub(hashes.len());
-                    runs.push(Hashes { object, hashes, first: range.start as u32 });
+                    runs.push(BlockHashes { object, hashes, first: range.start as u32 });
                 }
                 if end < range.end {
                     queue.entry(object).or_default().push(end..range.end);
@@ -166,8 +170,8 @@ impl Sender {
 
     /// Has the standby build the directory of its copy, which proves that it can be promoted. A
     /// standby that fails closes the stream.
-    pub fn ask_to_build<L: Read + Write>(&mut self, link: &mut L) -> io::Result<()> {
-        done(&ask(link, &Frame::Build(()))?)
+    pub fn request_build<L: Read + Write>(&mut self, link: &mut L) -> io::Result<()> {
+        expect_done(&exchange_frames(link, &Frame::Build(()))?)
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use docker_api::{Body, Line};
+use docker_api::{Body, HttpConnection};
 use http::Request;
 use http_body_util::BodyExt as _;
 use integration::{IMAGE, joined};
@@ -25,19 +25,19 @@ const REPLICAS: usize = 2;
 /// The total for the run without Docker, including the tasks created before.
 const TASKS: usize = 100_000;
 /// The number of services that add those tasks.
-const LARGE: usize = 8;
+const LARGE_SERVICES: usize = 8;
 const CALLERS: usize = 16;
 /// For all tasks to be created.
-const LIMIT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-struct AskedDaemon {
+struct Daemon {
     socket: PathBuf,
     pid: u32,
 }
 
 /// The cost of reading one list.
 #[derive(Clone, Copy)]
-struct Read {
+struct ListCost {
     ms: f64,
     /// Peak resident memory of the daemon meanwhile, in MiB.
     mib: f64,
@@ -49,31 +49,31 @@ struct Read {
 /// When our side cannot be measured; a peer that cannot be is left out with its reason.
 pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
-    let ours = AskedDaemon { socket: lab.host(1).socket(), pid: lab.host(1).pid()? };
+    let ours = Daemon { socket: lab.host(1).socket(), pid: lab.host(1).pid()? };
     ours.fill("small", SERVICES, REPLICAS).await?;
     let docker = peer(lab.folder()).await;
     let docker = docker.inspect_err(|reason| println!("api: no peer: {reason:#}")).ok();
-    let peer = docker.as_ref().map(|(_, asked)| asked);
+    let peer = docker.as_ref().map(|(_, requested)| requested);
     let mut figures = Vec::new();
     for (list, count) in [("services", SERVICES), ("tasks", SERVICES * REPLICAS)] {
         figures.extend(compare(&ours, peer, list, count, rounds).await?);
     }
     drop(docker);
-    ours.fill("large", LARGE, (TASKS - SERVICES * REPLICAS) / LARGE).await?;
+    ours.fill("large", LARGE_SERVICES, (TASKS - SERVICES * REPLICAS) / LARGE_SERVICES).await?;
     figures.extend(compare(&ours, None, "tasks", TASKS, rounds).await?);
     Ok(figures)
 }
 
-async fn peer(archives: &Path) -> Result<(Docker, AskedDaemon)> {
+async fn peer(archives: &Path) -> Result<(Docker, Daemon)> {
     let docker = Docker::start(archives)?;
-    let asked = AskedDaemon { socket: docker.folder().join("docker.sock"), pid: docker.pid()? };
-    asked.fill("small", SERVICES, REPLICAS).await?;
-    Ok((docker, asked))
+    let requested = Daemon { socket: docker.folder().join("docker.sock"), pid: docker.pid()? };
+    requested.fill("small", SERVICES, REPLICAS).await?;
+    Ok((docker, requested))
 }
 
 async fn compare(
-    ours: &AskedDaemon,
-    peer: Option<&AskedDaemon>,
+    ours: &Daemon,
+    peer: Option<&Daemon>,
     list: &str,
     count: usize,
     rounds: usize,
@@ -85,8 +85,8 @@ async fn compare(
             peers.push(peer.read(list).await?);
         }
     }
-    let figure = |what: &str, unit, value: fn(&Read) -> f64| {
-        let of = |reads: &[Read]| median(&reads.iter().map(value).collect::<Vec<_>>());
+    let figure = |what: &str, unit, value: fn(&ListCost) -> f64| {
+        let of = |reads: &[ListCost]| median(&reads.iter().map(value).collect::<Vec<_>>());
         let name = format!("GET /{list} with {count}{what}");
         let peer = (!peers.is_empty()).then(|| (of(&peers), "docker"));
         Figure { name, unit, ours: of(&own), peer, rounds }
@@ -95,11 +95,11 @@ async fn compare(
     Ok(vec![figure("", "ms", |read| read.ms), memory])
 }
 
-impl AskedDaemon {
-    async fn open(&self) -> Result<Line> {
+impl Daemon {
+    async fn open(&self) -> Result<HttpConnection> {
         let stream = UnixStream::connect(&self.socket).await;
         let stream = stream.with_context(|| format!("cannot ask {}", self.socket.display()))?;
-        Ok(Line::open(stream).await?)
+        Ok(HttpConnection::open(stream).await?)
     }
 
     /// Creates services whose tasks stay pending, because no node meets their constraints.
@@ -131,10 +131,10 @@ impl AskedDaemon {
             Ok::<_, anyhow::Error>(())
         };
         futures::future::try_join_all((0..CALLERS).map(create)).await?;
-        let begun = Instant::now();
+        let started = Instant::now();
         while self.tasks().await? < before + services * replicas {
-            if begun.elapsed() > LIMIT {
-                bail!("not all tasks were made within {} s", LIMIT.as_secs());
+            if started.elapsed() > TIMEOUT {
+                bail!("not all tasks were made within {} s", TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -154,16 +154,16 @@ impl AskedDaemon {
         Ok(answer.into_body())
     }
 
-    async fn read(&self, list: &str) -> Result<Read> {
+    async fn read(&self, list: &str) -> Result<ListCost> {
         // Sets the peak back to what is resident now (proc(5), clear_refs).
         fs::write(format!("/proc/{}/clear_refs", self.pid), "5")?;
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut body = self.list(list).await?;
         while let Some(frame) = body.frame().await {
             frame.map_err(Error::from_boxed)?;
         }
-        let ms = begun.elapsed().as_secs_f64() * 1e3;
-        Ok(Read { ms, mib: self.status("VmHWM:")? })
+        let ms = started.elapsed().as_secs_f64() * 1e3;
+        Ok(ListCost { ms, mib: self.status("VmHWM:")? })
     }
 
     /// In MiB.

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use buildkit::Event;
+use buildkit::ProgressEvent;
 use buildkit::proto::{Exporter, Timestamp};
 use integration::{IMAGE as WHOAMI, LONG, Lab, joined};
 
-use crate::containers::{BUSYBOX, IMAGE, make_archive};
+use crate::containers::{BUSYBOX, IMAGE, create_archive};
 use crate::figure::{Figure, median};
-use crate::run::engine::{Engine, Kind};
+use crate::run::engine::{Engine, EngineKind};
 
 /// Medians of `rounds`, a row for each peer.
 ///
@@ -23,15 +23,15 @@ use crate::run::engine::{Engine, Kind};
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0, "--rounds must be at least 1");
     let lab = Lab::new(KINDS.len())?;
-    let (archive, mut sides, mut figures) = (make_archive(lab.folder())?, Vec::new(), Vec::new());
+    let (archive, mut sides, mut figures) = (create_archive(lab.folder())?, Vec::new(), Vec::new());
     let figure =
         |name: &str, unit, ours, peer| Figure { name: name.into(), unit, ours, peer, rounds };
     for (kind, host) in KINDS.into_iter().zip(lab.hosts()) {
         let measured = Engine::start(kind, host, &archive).and_then(|engine| {
-            if kind == Kind::Shoal {
+            if kind == EngineKind::Shoal {
                 let own = medians(rounds, host.folder(), |dir| server_round(&engine, dir))?;
                 figures.extend(
-                    OF_SERVER
+                    SERVER_CASES
                         .iter()
                         .zip(own)
                         .map(|((name, unit), ours)| figure(name, *unit, ours, None)),
@@ -41,7 +41,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
         });
         match measured {
             Ok(values) => sides.push((kind.name(), values)),
-            Err(error) if kind == Kind::Shoal => return Err(error),
+            Err(error) if kind == EngineKind::Shoal => return Err(error),
             Err(reason) => println!("build: no {}: {reason:#}", kind.name()),
         }
     }
@@ -53,7 +53,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     drop(lab);
     figures.push(Figure {
         rounds: 1,
-        ..figure("300 MB on six nodes, sent by the builder", "MB", spread()?, None)
+        ..figure("300 MB on six nodes, sent by the builder", "MB", distribution_megabytes()?, None)
     });
     Ok(figures)
 }
@@ -83,8 +83,8 @@ fn medians<const N: usize>(
 
 fn round(engine: &Engine, dir: &Path) -> Result<[f64; 4]> {
     let timed = |name: &str| {
-        let begun = Instant::now();
-        engine.build(&dir.join(name)).map(|()| begun.elapsed().as_secs_f64() * 1e3)
+        let started = Instant::now();
+        engine.build(&dir.join(name)).map(|()| started.elapsed().as_secs_f64() * 1e3)
     };
     let (step, cached, first) = (timed("steps")? / STEPS as f64, timed("steps")?, timed("files")?);
     fs::write(dir.join("files/0"), "changed")?;
@@ -97,9 +97,10 @@ fn server_round(engine: &Engine, dir: &Path) -> Result<[f64; 5]> {
     let (_, cached, first) = (build("steps")?, build("steps")?, build("files")?);
     fs::write(dir.join("files/0"), "changed")?;
     let (second, transfer) = (build("files")?, "load build context");
-    let sent_kb = |events: &[Event]| {
-        let bytes =
-            |event: &Event| if let Event::Status(status) = event { status.current } else { 0 };
+    let sent_kb = |events: &[ProgressEvent]| {
+        let bytes = |event: &ProgressEvent| {
+            if let ProgressEvent::Status(status) = event { status.current } else { 0 }
+        };
         events.iter().map(bytes).max().unwrap_or(0) as f64 / 1e3
     };
     Ok([
@@ -111,12 +112,12 @@ fn server_round(engine: &Engine, dir: &Path) -> Result<[f64; 5]> {
     ])
 }
 
-async fn events(socket: &Path, dir: &Path) -> Result<Vec<Event>> {
-    let mut line = docker_api::Line::open(tokio::net::UnixStream::connect(socket).await?).await?;
-    let taken =
-        line.take_over(http::Request::post("/grpc").body(docker_api::Body::default())?).await;
+async fn events(socket: &Path, dir: &Path) -> Result<Vec<ProgressEvent>> {
+    let mut line =
+        docker_api::HttpConnection::open(tokio::net::UnixStream::connect(socket).await?).await?;
+    let taken = line.hijack(http::Request::post("/grpc").body(docker_api::Body::default())?).await;
     let (_, stream) = taken.ok().and_then(Result::ok).context("/grpc is refused")?;
-    let options = buildkit::client::Options {
+    let options = buildkit::client::BuildOptions {
         directories: ["context", "dockerfile"].map(|name| (name.to_owned(), dir.to_owned())).into(),
         exporters: vec![Exporter {
             kind: "moby".into(),
@@ -130,9 +131,11 @@ async fn events(socket: &Path, dir: &Path) -> Result<Vec<Event>> {
 }
 
 /// From the first start to the last end of the steps with `words` in their name.
-fn span_ms(events: &[Event], words: &str) -> Result<f64> {
+fn span_ms(events: &[ProgressEvent], words: &str) -> Result<f64> {
     let stamps = events.iter().flat_map(|event| match event {
-        Event::Vertex(vertex) if vertex.name.contains(words) => [vertex.started, vertex.completed],
+        ProgressEvent::Vertex(vertex) if vertex.name.contains(words) => {
+            [vertex.started, vertex.completed]
+        }
         _ => [None, None],
     });
     let stamps = stamps.flatten().map(Timestamp::ns);
@@ -141,7 +144,7 @@ fn span_ms(events: &[Event], words: &str) -> Result<f64> {
 }
 
 /// The megabytes that leave the building node until the image runs on six nodes.
-fn spread() -> Result<f64> {
+fn distribution_megabytes() -> Result<f64> {
     let lab = joined(1, 5)?;
     let (builder, dir) = (lab.host(1), lab.folder().join("context"));
     fs::create_dir(&dir)?;
@@ -159,7 +162,7 @@ fn spread() -> Result<f64> {
     Ok(links[0]["stats64"]["tx"]["bytes"].as_f64().context("no counter")? / 1e6)
 }
 
-const KINDS: [Kind; 3] = [Kind::Shoal, Kind::Docker, Kind::Buildah];
+const KINDS: [EngineKind; 3] = [EngineKind::Shoal, EngineKind::Docker, EngineKind::Buildah];
 const STEPS: usize = 20;
 const FILES: usize = 10_000;
 const CASES: [&str; 4] = [
@@ -168,7 +171,7 @@ const CASES: [&str; 4] = [
     "COPY of 10,000 files",
     "the same, one changed",
 ];
-const OF_SERVER: [(&str, &str); 5] = [
+const SERVER_CASES: [(&str, &str); 5] = [
     ("all cached, the server alone", "ms"),
     ("10,000 files, first transfer", "ms"),
     ("10,000 files, one changed", "ms"),

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use interfaces::runtime::{ContainerConfig, ContainerState, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerConfig, ContainerState};
 use runtime::ContainerRuntime;
 use types::{ContainerSpec, Healthcheck};
 
@@ -32,11 +32,11 @@ pub(crate) async fn measure(
     tokio::time::sleep(Duration::from_secs(2)).await;
     let shims = shims(runtime).await?;
     let cpu = || shims.iter().map(|pid| cpu_ms(*pid)).sum::<Result<f64>>();
-    let (before, begun) = (cpu()?, Instant::now());
+    let (before, started) = (cpu()?, Instant::now());
     tokio::time::sleep(Duration::from_secs(SECONDS)).await;
-    let checks = begun.elapsed().as_secs_f64() * CONTAINERS as f64;
+    let checks = started.elapsed().as_secs_f64() * CONTAINERS as f64;
     let ours = (cpu()? - before) / checks;
-    let memory: f64 = shims.iter().map(|pid| own_memory(*pid)).sum::<Result<f64>>()?;
+    let memory: f64 = shims.iter().map(|pid| proportional_memory(*pid)).sum::<Result<f64>>()?;
     for id in &ids {
         runtime.stop(id, base::Millis::ZERO).await?;
         runtime.remove(id).await?;
@@ -74,7 +74,7 @@ fn checked(id: &str) -> ContainerConfig {
 /// The parents of what runs.
 async fn shims(runtime: &ContainerRuntime) -> Result<Vec<u32>> {
     let all = runtime.observe().await?;
-    let pids = all.iter().filter_map(|one| match one.state {
+    let pids = all.iter().filter_map(|item| match item.state {
         ContainerState::Running { pid, .. } => Some(pid),
         _ => None,
     });
@@ -91,7 +91,7 @@ async fn shims(runtime: &ContainerRuntime) -> Result<Vec<u32>> {
 }
 
 /// In bytes, including the process's share of shared pages.
-fn own_memory(pid: u32) -> Result<f64> {
+fn proportional_memory(pid: u32) -> Result<f64> {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"));
     let kibi: f64 = line.context("no Pss")?.trim().trim_end_matches(" kB").parse()?;

@@ -9,8 +9,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
-use interfaces::runtime::{ContainerConfig, ContainerState, PullItem, Runtime};
-use runtime::{ContainerRuntime, ExecConfig, Options};
+use interfaces::runtime::{ContainerBackend, ContainerConfig, ContainerState, PullItem};
+use runtime::{ContainerRuntime, ExecConfig, RuntimeOptions};
 use serde_json::json;
 use types::ContainerSpec;
 
@@ -32,13 +32,13 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
     let (mut starts, mut execs) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
     for trial in 0..trials {
         let id = format!("c{trial}");
-        let begun = Instant::now();
+        let started = Instant::now();
         runtime.create(&config(&id)).await?;
         runtime.start(&id).await?;
-        starts.0.push(begun.elapsed().as_secs_f64() * 1e3);
-        let begun = Instant::now();
-        join(&runtime, &id).await?;
-        execs.0.push(begun.elapsed().as_secs_f64() * 1e3);
+        starts.0.push(started.elapsed().as_secs_f64() * 1e3);
+        let started = Instant::now();
+        exec(&runtime, &id).await?;
+        execs.0.push(started.elapsed().as_secs_f64() * 1e3);
         runtime.stop(&id, base::Millis::ZERO).await?;
         runtime.remove(&id).await?;
         if let Some(bundle) = &bundle {
@@ -49,7 +49,7 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
         }
     }
     let checked = checks::measure(&runtime, bundle.as_ref()).await?;
-    runtime.release_groups().await?;
+    runtime.release_cgroups().await?;
     let figure = |name: &str, (ours, peer): (Vec<f64>, Vec<f64>)| Figure {
         name: name.to_owned(),
         unit: "ms",
@@ -65,7 +65,7 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
 
 /// A runtime with an empty disk.
 pub(crate) async fn open(dir: &Path) -> Result<ContainerRuntime> {
-    let options = Options {
+    let options = RuntimeOptions {
         data_dir: dir.join("data"),
         run_dir: dir.join("run"),
         instance_id: format!("bench-{}", std::process::id()),
@@ -92,19 +92,23 @@ pub(crate) fn config(id: &str) -> ContainerConfig {
     }
 }
 
-async fn join(runtime: &ContainerRuntime, container: &str) -> Result<()> {
+async fn exec(runtime: &ContainerRuntime, container: &str) -> Result<()> {
     let args = vec![BUSYBOX.to_owned(), "true".to_owned()];
     let id = runtime.create_exec(container, ExecConfig { args, ..ExecConfig::default() })?;
-    let streams = runtime.start_exec(&id, Some(runtime::Attach::default())).await?;
+    let streams = runtime.start_exec(&id, Some(runtime::AttachOptions::default())).await?;
     let (mut reader, _writer) = streams.context("no streams")?;
-    while reader.next().await.is_some_and(|told| !matches!(told, runtime::StreamEvent::Ended(_))) {}
-    let state = runtime.exec(&id)?.state;
+    while reader
+        .next()
+        .await
+        .is_some_and(|reported| !matches!(reported, runtime::StreamEvent::Exited(_)))
+    {}
+    let state = runtime.inspect_exec(&id)?.state;
     ensure!(matches!(&state, ContainerState::Exited(exit) if exit.code == 0), "{state:?}");
     Ok(())
 }
 
 /// An image with busybox alone, as `docker save` writes one.
-pub(crate) fn make_archive(dir: &Path) -> Result<PathBuf> {
+pub(crate) fn create_archive(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("image");
     std::fs::create_dir_all(root.join("fs/bin"))?;
     std::fs::copy(BUSYBOX, root.join("fs/bin/busybox")).context("busybox-static is needed")?;
@@ -131,7 +135,7 @@ pub(crate) fn make_archive(dir: &Path) -> Result<PathBuf> {
 }
 
 async fn load(runtime: &ContainerRuntime, dir: &Path) -> Result<()> {
-    let archive = Bytes::from(std::fs::read(make_archive(dir)?)?);
+    let archive = Bytes::from(std::fs::read(create_archive(dir)?)?);
     let once = futures::stream::iter([Ok(archive)]);
     let mut items = runtime.load_image(Box::pin(once));
     while let Some(item) = items.next().await {
@@ -150,8 +154,8 @@ impl Bundle {
     fn new(dir: &Path) -> Result<Option<Self>> {
         let bundle = dir.join("bundle");
         std::fs::create_dir_all(&bundle)?;
-        let made = Command::new("runc").arg("spec").current_dir(&bundle).status();
-        if !made.is_ok_and(|status| status.success()) {
+        let created = Command::new("runc").arg("spec").current_dir(&bundle).status();
+        if !created.is_ok_and(|status| status.success()) {
             return Ok(None);
         }
         std::os::unix::fs::symlink(dir.join("image/fs"), bundle.join("rootfs"))?;
@@ -171,9 +175,9 @@ impl Bundle {
         if let Some(id) = id {
             command.arg(&self.0).arg(id);
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let status = command.status()?;
-        let taken = begun.elapsed().as_secs_f64() * 1e3;
+        let taken = started.elapsed().as_secs_f64() * 1e3;
         ensure!(status.success(), "runc {args:?} ended with {status}");
         Ok(taken)
     }

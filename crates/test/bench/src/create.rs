@@ -19,9 +19,9 @@ const SIZES: [usize; 2] = [1, 50];
 /// Containers that are started one after the other.
 const STARTS: usize = 20;
 /// Nothing that is measured may take longer.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The cost of polling counts on both sides.
-const PERIOD: Duration = Duration::from_millis(5);
+const POLL_PERIOD: Duration = Duration::from_millis(5);
 /// A daemon that has just started is still releasing memory.
 const IDLE: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ pub(crate) trait Swarm {
 /// When our side cannot be measured; a peer that cannot be is left out with its reason.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
-    let ours = Ours { host: lab.host(1) };
+    let ours = ShoalSwarm { host: lab.host(1) };
     let mut figures = idle(ours.host)?;
     let docker = Docker::start(lab.folder());
     if let Err(reason) = &docker {
@@ -66,30 +66,30 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 
 /// Milliseconds from the command to the last running replica; the service is removed afterwards.
 fn time(swarm: &impl Swarm, name: &str, replicas: usize) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     swarm.create(name, replicas)?;
-    until(&format!("{replicas} running tasks"), || Ok(swarm.running(name)? == replicas))?;
-    let took = begun.elapsed();
+    poll_until(&format!("{replicas} running tasks"), || Ok(swarm.running(name)? == replicas))?;
+    let took = started.elapsed();
     swarm.remove(name)?;
     Ok(took.as_secs_f64() * 1e3)
 }
 
-pub(crate) fn until(what: &str, mut look: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
+pub(crate) fn poll_until(what: &str, mut look: impl FnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
     while !look()? {
-        if begun.elapsed() > LIMIT {
-            bail!("{what}: not within {} s", LIMIT.as_secs());
+        if started.elapsed() > TIMEOUT {
+            bail!("{what}: not within {} s", TIMEOUT.as_secs());
         }
-        std::thread::sleep(PERIOD);
+        std::thread::sleep(POLL_PERIOD);
     }
     Ok(())
 }
 
-struct Ours<'a> {
+struct ShoalSwarm<'a> {
     host: &'a Host,
 }
 
-impl Swarm for Ours<'_> {
+impl Swarm for ShoalSwarm<'_> {
     fn create(&self, name: &str, replicas: usize) -> Result<()> {
         let count = replicas.to_string();
         let args = ["service", "create", "-d", "--name", name, "--replicas", &count, IMAGE];
@@ -104,7 +104,7 @@ impl Swarm for Ours<'_> {
 
     fn remove(&self, name: &str) -> Result<()> {
         self.host.shoal(&["service", "rm", name])?.ok()?;
-        until("the end of its containers", || {
+        poll_until("the end of its containers", || {
             let args = ["info", "--format", "{{.ContainersRunning}}"];
             Ok(self.host.shoal(&args)?.ok()?.trim() == "0")
         })
@@ -121,11 +121,11 @@ fn idle(host: &Host) -> Result<Vec<Figure>> {
 
 /// From the assignment's arrival to running, by the daemon's own log, one container at a time.
 fn starts(host: &Host) -> Result<Figure> {
-    let ours = Ours { host };
+    let ours = ShoalSwarm { host };
     ours.create("starts", 0)?;
     for count in 1..=STARTS {
         host.shoal(&["service", "scale", "-d", &format!("starts={count}")])?.ok()?;
-        until("one more running task", || Ok(ours.running("starts")? == count))?;
+        poll_until("one more running task", || Ok(ours.running("starts")? == count))?;
     }
     let ids: Vec<String> = host.tasks("starts")?.into_iter().map(|task| task.id).collect();
     let log = host.log();
@@ -154,20 +154,20 @@ pub fn seconds_of_day(line: &str) -> Result<f64> {
 }
 
 /// The memory of the processes between the daemon and one container, when fifty are running.
-fn shims(ours: &Ours<'_>, docker: Option<&Docker>) -> Result<Figure> {
+fn shims(ours: &ShoalSwarm<'_>, docker: Option<&Docker>) -> Result<Figure> {
     let count = SIZES[1];
-    let measured = |swarm: &dyn Swarm, folder: &Path, word: &str| {
+    let measured = |swarm: &dyn Swarm, dir: &Path, word: &str| {
         swarm.create("shims", count)?;
-        until("its containers", || Ok(swarm.running("shims")? == count))?;
-        let shares = shares(folder, word)?;
+        poll_until("its containers", || Ok(swarm.running("shims")? == count))?;
+        let shares = shares(dir, word)?;
         swarm.remove("shims")?;
         Ok::<_, anyhow::Error>(median(&shares))
     };
     let own = measured(ours, ours.host.folder(), "shim")?;
     let peer = match docker {
         Some(docker) => {
-            let folder = docker.folder();
-            Some((measured(docker, folder, "containerd-shim")?, "containerd-shim"))
+            let dir = docker.folder();
+            Some((measured(docker, dir, "containerd-shim")?, "containerd-shim"))
         }
         None => None,
     };
@@ -176,14 +176,15 @@ fn shims(ours: &Ours<'_>, docker: Option<&Docker>) -> Result<Figure> {
 }
 
 /// Proportional set sizes, in MiB, of the processes of `folder` that are shims.
-fn shares(folder: &Path, word: &str) -> Result<Vec<f64>> {
+fn shares(dir: &Path, word: &str) -> Result<Vec<f64>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).into_owned();
         let mut words = line.split('\0');
-        let is_shim = words.any(|one| one.rsplit('/').next().is_some_and(|n| n.starts_with(word)));
-        if !is_shim || !line.contains(&*folder.to_string_lossy()) {
+        let is_shim =
+            words.any(|item| item.rsplit('/').next().is_some_and(|n| n.starts_with(word)));
+        if !is_shim || !line.contains(&*dir.to_string_lossy()) {
             continue;
         }
         let rollup = fs::read_to_string(entry.path().join("smaps_rollup")).unwrap_or_default();
@@ -193,7 +194,7 @@ fn shares(folder: &Path, word: &str) -> Result<Vec<f64>> {
         }
     }
     if found.is_empty() {
-        bail!("no process `{word}` of {}", folder.display());
+        bail!("no process `{word}` of {}", dir.display());
     }
     Ok(found)
 }

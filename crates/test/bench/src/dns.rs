@@ -5,7 +5,7 @@
 //! is pinned to one CPU. Where it is permitted, both ends get a higher priority, so that other work
 //! doesn't affect the result.
 
-mod asker;
+mod client;
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use integration::{IMAGE, program};
-use interfaces::network::{ContainerNetwork, Network};
-use netd::{Client, Container, Forward};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
+use netd::{DnsClient, Forwarding, NetdClient};
 use types::{Attachment, EndpointMode, EndpointPart, NetworkMapUpdate, ServicePart};
 
-pub(crate) use self::asker::question;
-use self::asker::{Questions, latencies, rate};
+pub(crate) use self::client::address_query;
+use self::client::{Queries, latencies, rate};
 use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
 use crate::network::rig::{Host, Rig, address, id, network_part, open};
@@ -31,15 +31,15 @@ use crate::network::rig::{Host, Rig, address, id, network_part, open};
 /// When our side cannot be measured; a peer that cannot be is left out with its reason.
 pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let rig = Rig::new()?;
-    let ours = Ours::start(&rig).await?;
+    let ours = ShoalResolver::start(&rig).await?;
     let mut figures = ours.network_map(rounds).await?;
-    let peer = Peer::start();
+    let peer = DockerResolver::start();
     if let Err(reason) = &peer {
         println!("dns: no peer: {reason:#}");
     }
     let own =
-        Questions::of((0..NAMES).map(|n| question(&format!("service-{}", n * 97 % SERVICES))));
-    let theirs = Questions::of([question(PEER_NAME)]);
+        Queries::of((0..NAMES).map(|n| address_query(&format!("service-{}", n * 97 % SERVICES))));
+    let theirs = Queries::of([address_query(PEER_NAME)]);
     for (name, unit, measured) in MEASUREMENTS {
         let (mut values, mut peers) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
@@ -55,7 +55,7 @@ pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-type Measured = fn(&File, &Questions) -> Result<f64>;
+type Measured = fn(&File, &Queries) -> Result<f64>;
 
 const MEASUREMENTS: [(&str, &str, Measured); 3] = [
     ("dns: questions of one container, asker on the other core", "1/s", |namespace, asked| {
@@ -75,18 +75,18 @@ fn percentile(times: &[u64], percent: usize) -> f64 {
 }
 
 /// A host with one container, and the process that answers its queries.
-struct Ours {
+struct ShoalResolver {
     host: Host,
-    client: Client,
+    client: NetdClient,
     namespace: File,
     pid: u32,
     idle: f64,
 }
 
-impl Ours {
+impl ShoalResolver {
     async fn start(rig: &Rig) -> Result<Self> {
         let host = Host::open(rig, 1).await?;
-        host.path.update(host.told(&[network_part(1)])).await?;
+        host.path.update(host.initial_network_map(&[network_part(1)])).await?;
         let attachment =
             Attachment { network: id(NETWORK), v4: Some(Ipv4Addr::from_bits(OWN)), v6: None };
         let wanted = ContainerNetwork {
@@ -97,21 +97,21 @@ impl Ours {
         };
         let netns = host.path.attach(&wanted).await?.netns;
         // This very program is netd too.
-        let options = netd::Options::new(host.dir.path().to_owned(), "bench".into());
-        let client = Client::connect_or_start(options).await?;
+        let options = netd::NetdOptions::new(host.dir.path().to_owned(), "bench".into());
+        let client = NetdClient::connect_or_start(options).await?;
         let port = client
-            .serve(Container {
+            .serve(DnsClient {
                 links: Vec::new(),
                 id: CONTAINER.into(),
                 netns: netns.clone(),
                 networks: vec![id(NETWORK)],
-                forward: Forward::None,
+                forward: Forwarding::None,
                 search: Vec::new(),
             })
             .await?;
         host.path.set_resolver(CONTAINER, port).await?;
         let pid = client.status().await?.pid;
-        let (namespace, idle) = (open(&netns)?, resident(pid)?);
+        let (namespace, idle) = (open(&netns)?, resident_mib(pid)?);
         Ok(Self { host, client, namespace, pid, idle })
     }
 
@@ -120,17 +120,17 @@ impl Ours {
         let (mut loads, mut swaps) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
             let full = full();
-            let begun = Instant::now();
+            let started = Instant::now();
             self.client.update(&full).await?;
-            loads.push(begun.elapsed().as_secs_f64() * 1e3);
+            loads.push(started.elapsed().as_secs_f64() * 1e3);
         }
-        let used = resident(self.pid)?;
-        confine(self.pid, SERVER_CORE)?;
+        let used = resident_mib(self.pid)?;
+        pin_to_core(self.pid, SERVER_CORE)?;
         for number in 0..SWAPS {
             let swap = swap(number);
-            let begun = Instant::now();
+            let started = Instant::now();
             self.client.update(&swap).await?;
-            swaps.push(begun.elapsed().as_secs_f64() * 1e6);
+            swaps.push(started.elapsed().as_secs_f64() * 1e6);
         }
         let figure = |name: &str, unit, ours, rounds| Figure {
             name: format!("dns: {name}"),
@@ -208,12 +208,12 @@ fn swap(number: u32) -> NetworkMapUpdate {
 }
 
 /// A Docker container on a network that has DNS.
-struct Peer {
+struct DockerResolver {
     namespace: File,
     _docker: Docker,
 }
 
-impl Peer {
+impl DockerResolver {
     fn start() -> Result<Self> {
         let archives = tempfile::tempdir()?;
         let archive = archives.path().join("whoami.tar");
@@ -226,34 +226,34 @@ impl Peer {
         docker.docker(&["network", "create", "names"])?;
         docker.docker(&["run", "-d", "--network", "names", "--name", PEER_NAME, IMAGE])?;
         let pid = docker.docker(&["inspect", "-f", "{{.State.Pid}}", PEER_NAME])?;
-        confine(docker.pid()?, SERVER_CORE)?;
+        pin_to_core(docker.pid()?, SERVER_CORE)?;
         let namespace = open(Path::new(&format!("/proc/{}/ns/net", pid.trim())))?;
         Ok(Self { namespace, _docker: docker })
     }
 }
 
 /// Pins all threads of a process to one core, and raises their priority.
-fn confine(pid: u32, core: usize) -> Result<()> {
+fn pin_to_core(pid: u32, core: usize) -> Result<()> {
     let (text, core) = (pid.to_string(), core.to_string());
     let status = Command::new("taskset").args(["-a", "-c", "-p", &core, &text]).output()?.status;
     if !status.success() {
         bail!("process {pid} cannot be kept on core {core}: {status}");
     }
     for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
-        prefer(&thread.file_name().to_string_lossy());
+        raise_priority(&thread.file_name().to_string_lossy());
     }
     Ok(())
 }
 
 /// Does nothing if that is not permitted. It avoids real-time priority, with which a Go program can
 /// starve the threads that it is waiting for.
-fn prefer(thread: &str) {
+fn raise_priority(thread: &str) {
     // Where each session is a group of its own, the group's place is what counts among others.
     drop(fs::write(format!("/proc/{thread}/autogroup"), "-20"));
     drop(Command::new("renice").args(["-n", "-20", "-p", thread]).output());
 }
 
-fn resident(pid: u32) -> Result<f64> {
+fn resident_mib(pid: u32) -> Result<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)).context("no resident size")?;

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail};
 use integration::{Host, IMAGE, Lab};
 
-use crate::create::{Swarm, until};
+use crate::create::{Swarm, poll_until};
 
 /// One manager, with the image loaded.
 pub(crate) struct Docker {
@@ -26,16 +26,16 @@ impl Docker {
     /// `archives` is where a lab of ours has put the image.
     pub(crate) fn start(archives: &Path) -> Result<Self> {
         for program in ["dockerd", "docker"] {
-            if installed(program).is_none() {
+            if find_program(program).is_none() {
                 bail!("{program} is not installed: it is in the package docker.io");
             }
         }
         let lab = Lab::new(1)?;
-        let folder = lab.folder().join("docker");
-        fs::create_dir_all(&folder)?;
-        let daemon = spawn(lab.host(1), &folder).context("cannot start dockerd")?;
-        let mut docker = Self { daemon, folder, lab };
-        docker.found(&archives.join("whoami.tar")).map_err(|error| {
+        let dir = lab.folder().join("docker");
+        fs::create_dir_all(&dir)?;
+        let daemon = spawn(lab.host(1), &dir).context("cannot start dockerd")?;
+        let mut docker = Self { daemon, folder: dir, lab };
+        docker.init_swarm(&archives.join("whoami.tar")).map_err(|error| {
             let log = fs::read_to_string(docker.folder.join("log")).unwrap_or_default();
             let last = log.lines().last().unwrap_or_default().to_owned();
             error.context(format!("dockerd's last words: {last}"))
@@ -43,8 +43,8 @@ impl Docker {
         Ok(docker)
     }
 
-    fn found(&mut self, archive: &Path) -> Result<()> {
-        until("an answer of dockerd", || {
+    fn init_swarm(&mut self, archive: &Path) -> Result<()> {
+        poll_until("an answer of dockerd", || {
             if let Some(status) = self.daemon.try_wait()? {
                 bail!("dockerd ended with {status}");
             }
@@ -82,30 +82,30 @@ impl Docker {
     }
 }
 
-pub(crate) fn installed(program: &str) -> Option<PathBuf> {
+pub(crate) fn find_program(program: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&paths).map(|folder| folder.join(program)).find(|path| path.exists())
+    std::env::split_paths(&paths).map(|dir| dir.join(program)).find(|path| path.exists())
 }
 
-fn spawn(host: &Host, folder: &Path) -> Result<Child> {
-    let log = File::create(folder.join("log"))?;
+fn spawn(host: &Host, dir: &Path) -> Result<Child> {
+    let log = File::create(dir.join("log"))?;
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("dockerd");
-    add_private_paths(&mut command, folder)?;
+    add_private_paths(&mut command, dir)?;
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
     Ok(command.spawn()?)
 }
 
 /// Adds the options that keep a dockerd in `folder`.
-pub(crate) fn add_private_paths(command: &mut Command, folder: &Path) -> Result<()> {
-    let config = folder.join("daemon.json");
+pub(crate) fn add_private_paths(command: &mut Command, dir: &Path) -> Result<()> {
+    let config = dir.join("daemon.json");
     // The machine's own /etc/docker/daemon.json is none of ours.
     fs::write(&config, "{}")?;
     command.arg("--config-file").arg(config);
-    command.arg("--data-root").arg(folder.join("data"));
-    command.arg("--exec-root").arg(folder.join("exec"));
-    command.arg("--pidfile").arg(folder.join("pid"));
-    command.arg("--host").arg(format!("unix://{}", folder.join("docker.sock").display()));
+    command.arg("--data-root").arg(dir.join("data"));
+    command.arg("--exec-root").arg(dir.join("exec"));
+    command.arg("--pidfile").arg(dir.join("pid"));
+    command.arg("--host").arg(format!("unix://{}", dir.join("docker.sock").display()));
     command.arg("--cgroup-parent").arg(cgroup_parent());
     // No rules: the namespace is its own, and nothing is published.
     command.args(["--iptables=false", "--ip6tables=false"]);
@@ -131,7 +131,7 @@ impl Swarm for Docker {
 
     fn remove(&self, name: &str) -> Result<()> {
         self.docker(&["service", "rm", name])?;
-        until("the end of docker's containers", || Ok(self.docker(&["ps", "-q"])?.is_empty()))
+        poll_until("the end of docker's containers", || Ok(self.docker(&["ps", "-q"])?.is_empty()))
     }
 }
 
@@ -143,7 +143,7 @@ impl Drop for Docker {
         let read = File::open(self.folder.join("pid")).and_then(|mut f| f.read_to_string(&mut pid));
         if read.is_ok() {
             drop(Command::new("kill").arg(pid.trim()).status());
-            drop(until("dockerd's end", || Ok(self.daemon.try_wait()?.is_some())));
+            drop(poll_until("dockerd's end", || Ok(self.daemon.try_wait()?.is_some())));
         }
         drop(self.daemon.kill());
         drop(self.daemon.wait());

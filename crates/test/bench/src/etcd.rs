@@ -47,14 +47,14 @@ pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commi
     let cluster = start(dir)?;
     let port = leader(&cluster).await?;
     let until = Instant::now() + time;
-    let begun = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<_> =
         (0..clients).map(|client| tokio::spawn(write_until(port, client, until))).collect();
     let mut waits = Vec::new();
     for task in tasks {
         waits.extend(task.await??);
     }
-    let elapsed = begun.elapsed();
+    let elapsed = started.elapsed();
     waits.sort_unstable();
     let at = |share: f64| waits.get((waits.len() as f64 * share) as usize).copied();
     Ok(Commits {
@@ -119,9 +119,9 @@ async fn write_until(port: u16, client: usize, until: Instant) -> Result<Vec<Dur
     let body = format!("{{\"key\":\"{}\",\"value\":\"{value}\"}}", format_key(client));
     let mut waits = Vec::new();
     while Instant::now() < until {
-        let begun = Instant::now();
+        let started = Instant::now();
         connection.post("/v3/kv/put", &body).await?;
-        waits.push(begun.elapsed());
+        waits.push(started.elapsed());
     }
     Ok(waits)
 }

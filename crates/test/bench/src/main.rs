@@ -106,8 +106,8 @@ fn main() -> Result<()> {
         bail!("`{unknown}` is not a benchmark: {}", BENCHMARKS.join(", "));
     }
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
-    if let Some([image, folder]) = args.pull.as_deref() {
-        return runtime.block_on(pull::pull(image, Path::new(folder)));
+    if let Some([image, dir]) = args.pull.as_deref() {
+        return runtime.block_on(pull::pull(image, Path::new(dir)));
     }
     measure(&args, &runtime)
 }

@@ -3,7 +3,7 @@
 //! Hosts are network namespaces. Shoal takes turns with a hand-configured VXLAN bridge and a plain
 //! route, on the same link and with the same programs at both ends.
 
-mod by_hand;
+mod baseline;
 pub(crate) mod rig;
 mod traffic;
 
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use datapath::DataPath;
-use interfaces::network::{ContainerNetwork, Network};
-use netd::{Client, Container, Forward};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
+use netd::{DnsClient, Forwarding, NetdClient};
 use tokio::sync::oneshot;
 use types::{Attachment, EndpointPart, NetworkMapUpdate, ServicePart};
 
@@ -60,7 +60,7 @@ impl Row {
         Self { name, unit, ours, peer: None }
     }
 
-    fn beside(self, peer: f64, name: &'static str) -> Self {
+    fn with_peer(self, peer: f64, name: &'static str) -> Self {
         Self { peer: Some((peer, name)), ..self }
     }
 }
@@ -68,14 +68,14 @@ impl Row {
 async fn one_round() -> Result<Vec<Row>> {
     let rig = Rig::new()?;
     let host = Host::open(&rig, 1).await?;
-    let mut told = host.told(&[network_part(1)]);
+    let mut reported = host.initial_network_map(&[network_part(1)]);
     for number in 0..SERVICES {
-        told.services.push(service(number));
-        told.endpoints.extend((0..BACKENDS).map(|backend| endpoint(number, backend)));
+        reported.services.push(service(number));
+        reported.endpoints.extend((0..BACKENDS).map(|backend| endpoint(number, backend)));
     }
     let before = kernel_mebibytes()?;
     let begin = Instant::now();
-    host.path.update(told.clone()).await?;
+    host.path.update(reported.clone()).await?;
     let load = begin.elapsed().as_secs_f64() * 1e3;
     let memory = (kernel_mebibytes()? - before).max(0.0);
     let swap = swaps(&host).await?;
@@ -83,18 +83,18 @@ async fn one_round() -> Result<Vec<Row>> {
     let remote = remotes(&host).await?;
     let [apart, at_once] = containers(&host).await?;
     host.path.remove_all().await?;
-    let routes = by_hand::routes(SERVICES * BACKENDS)? / 1e3;
-    let route = by_hand::routes(REMOTES)? / f64::from(REMOTES);
+    let routes = baseline::routes(SERVICES * BACKENDS)? / 1e3;
+    let route = baseline::routes(REMOTES)? / f64::from(REMOTES);
     let container = "a container on one network connected, its names served, p50";
     Ok(vec![
         Row::new("10,000 services x 10, loaded from nothing", "ms", load)
-            .beside(routes, "ip -batch, routes alone"),
+            .with_peer(routes, "ip -batch, routes alone"),
         Row::new("memory of the kernel for them", "MiB", memory),
         Row::new("one endpoint swapped beside them, p50", "us", swap),
         Row::new("one service grown beside them, p50", "us", grow),
         Row::new("one service shrunk beside them, p50", "us", shrink),
-        Row::new("one of 1,000 remote endpoints", "us", remote).beside(route, "ip -batch"),
-        Row::new(container, "us", apart).beside(by_hand::container()?, "ip, links alone"),
+        Row::new("one of 1,000 remote endpoints", "us", remote).with_peer(route, "ip -batch"),
+        Row::new(container, "us", apart).with_peer(baseline::container()?, "ip, links alone"),
         Row::new("the same, one right after another, p50", "us", at_once),
     ])
 }
@@ -139,7 +139,7 @@ fn endpoint(service: u32, backend: u32) -> EndpointPart {
     }
 }
 
-async fn timed(host: &Host, updates: Vec<NetworkMapUpdate>) -> Result<f64> {
+async fn median_update_us(host: &Host, updates: Vec<NetworkMapUpdate>) -> Result<f64> {
     let mut times = Vec::new();
     for update in updates {
         let begin = Instant::now();
@@ -158,7 +158,7 @@ async fn swaps(host: &Host) -> Result<f64> {
         ],
         ..NetworkMapUpdate::default()
     };
-    timed(host, (0..CHANGES).map(swap).collect()).await
+    median_update_us(host, (0..CHANGES).map(swap).collect()).await
 }
 
 async fn growth(host: &Host) -> Result<(f64, f64)> {
@@ -170,8 +170,8 @@ async fn growth(host: &Host) -> Result<(f64, f64)> {
         endpoints: vec![EndpointPart { serving: false, ..endpoint(1000 + number, 4) }],
         ..NetworkMapUpdate::default()
     };
-    let grown = timed(host, (0..CHANGES).map(grow).collect()).await?;
-    Ok((grown, timed(host, (0..CHANGES).map(shrink).collect()).await?))
+    let grown = median_update_us(host, (0..CHANGES).map(grow).collect()).await?;
+    Ok((grown, median_update_us(host, (0..CHANGES).map(shrink).collect()).await?))
 }
 
 async fn remotes(host: &Host) -> Result<f64> {
@@ -180,14 +180,14 @@ async fn remotes(host: &Host) -> Result<f64> {
         endpoints: (0..REMOTES).map(part).collect(),
         ..NetworkMapUpdate::default()
     };
-    Ok(timed(host, vec![update]).await? / f64::from(REMOTES))
+    Ok(median_update_us(host, vec![update]).await? / f64::from(REMOTES))
 }
 
 /// Containers that come as a node starts them, and others one right after another.
 async fn containers(host: &Host) -> Result<[f64; 2]> {
     // This very program is netd too.
-    let options = netd::Options::new(host.dir.path().to_owned(), "bench".into());
-    let names = Client::connect_or_start(options).await?;
+    let options = netd::NetdOptions::new(host.dir.path().to_owned(), "bench".into());
+    let names = NetdClient::connect_or_start(options).await?;
     let apart = connections(host, &names, 0..CONTAINERS, PROCESS_START).await?;
     let at_once = connections(host, &names, CONTAINERS..2 * CONTAINERS, Duration::ZERO).await?;
     names.stop().await?;
@@ -197,7 +197,7 @@ async fn containers(host: &Host) -> Result<[f64; 2]> {
 /// The median time of one connection, in microseconds.
 async fn connections(
     host: &Host,
-    names: &Client,
+    names: &NetdClient,
     numbers: Range<u32>,
     pause: Duration,
 ) -> Result<f64> {
@@ -216,11 +216,11 @@ async fn connections(
             }],
             ..ContainerNetwork::default()
         };
-        let served = Container {
+        let served = DnsClient {
             id: wanted.id.clone(),
             netns: host.path.netns(&wanted.id),
             networks: vec![id(1001)],
-            forward: Forward::None,
+            forward: Forwarding::None,
             search: Vec::new(),
             links: Vec::new(),
         };
@@ -234,17 +234,17 @@ async fn connections(
 /// Links, addresses, routes, rules and the resolver, side by side as the daemon does it.
 async fn connect(
     path: DataPath,
-    names: Client,
+    names: NetdClient,
     wanted: ContainerNetwork,
-    served: Container,
+    served: DnsClient,
 ) -> Result<Duration> {
     let begin = Instant::now();
-    let (begun, laid) = oneshot::channel();
+    let (started, laid) = oneshot::channel();
     let port = async {
         laid.await?;
         anyhow::Ok(names.serve(served).await?)
     };
-    let (attached, port) = tokio::join!(path.attach_telling(&wanted, begun), port);
+    let (attached, port) = tokio::join!(path.attach_with_progress(&wanted, started), port);
     attached?;
     path.set_resolver(&wanted.id, port?).await?;
     Ok(begin.elapsed())
@@ -254,32 +254,32 @@ async fn connect(
 /// mesh that hides the client, and many services beside one.
 pub async fn packets(rounds: usize) -> Result<Vec<Figure>> {
     let rig = Rig::new()?;
-    let lines = traffic::Lines::lay(&rig).await?;
+    let lines = traffic::TrafficPaths::set_up(&rig).await?;
     let mut figures = Vec::new();
     for (name, ours, peer, peer_name) in lines.comparisons() {
         let name = format!("network: {name}, a new connection and its answer");
         let measure = traffic::microseconds_per_connection;
-        figures.push(beside(name, "us", (ours, peer), peer_name, rounds, measure)?);
+        figures.push(compare(name, "us", (ours, peer), peer_name, rounds, measure)?);
     }
     let pair = lines.overlay_and_bridge();
     let name = "network: overlay between hosts, a round trip".into();
     let measure = traffic::microseconds_per_round_trip;
-    figures.push(beside(name, "us", pair, "VXLAN bridge", rounds, measure)?);
+    figures.push(compare(name, "us", pair, "VXLAN bridge", rounds, measure)?);
     let name = "network: overlay between hosts, a gibibyte by one connection".into();
     let measure = traffic::milliseconds_per_gibibyte;
-    figures.push(beside(name, "ms", pair, "VXLAN bridge", rounds, measure)?);
+    figures.push(compare(name, "ms", pair, "VXLAN bridge", rounds, measure)?);
     figures.extend(crowded(&lines, rounds).await?);
     lines.take_up().await.context("the lines cannot be taken up")?;
     Ok(figures)
 }
 
-fn beside(
+fn compare(
     name: String,
     unit: &'static str,
-    (ours, peer): (&traffic::Line, &traffic::Line),
+    (ours, peer): (&traffic::TrafficPath, &traffic::TrafficPath),
     peer_name: &'static str,
     rounds: usize,
-    measure: impl Fn(&traffic::Line) -> Result<f64>,
+    measure: impl Fn(&traffic::TrafficPath) -> Result<f64>,
 ) -> Result<Figure> {
     let (mut own, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
@@ -291,7 +291,7 @@ fn beside(
 
 /// Compares one virtual IP among thousands with one that is alone. The others are added and removed
 /// in each round.
-async fn crowded(lines: &traffic::Lines, rounds: usize) -> Result<Vec<Figure>> {
+async fn crowded(lines: &traffic::TrafficPaths, rounds: usize) -> Result<Vec<Figure>> {
     let (host, line) = lines.client_side();
     let (mut few, mut many) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
     for _ in 0..rounds {
@@ -306,8 +306,9 @@ async fn crowded(lines: &traffic::Lines, rounds: usize) -> Result<Vec<Figure>> {
         many.0.push(traffic::microseconds_per_connection(line)?);
         many.1.push(traffic::microseconds_per_round_trip(line)?);
         let mut gone = NetworkMapUpdate::default();
-        gone.removed_services.extend(crowd.services.iter().map(|one| (one.network, one.service)));
-        gone.removed_endpoints.extend(crowd.endpoints.iter().map(|one| (one.network, one.task)));
+        gone.removed_services
+            .extend(crowd.services.iter().map(|item| (item.network, item.service)));
+        gone.removed_endpoints.extend(crowd.endpoints.iter().map(|item| (item.network, item.task)));
         host.path.update(gone).await?;
     }
     let figure = |what: &str, many: &[f64], few: &[f64]| Figure {

@@ -17,7 +17,7 @@ use integration::{Bank, Host, Loss, joined};
 use types::VolumePolicy;
 
 use crate::cpu::{children_ms, cpu_ms};
-use crate::docker::installed;
+use crate::docker::find_program;
 use crate::figure::{Figure, median};
 
 /// 1 GB.
@@ -38,27 +38,28 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let baseline = cpu_shares(lab.hosts(), BASELINE)?;
     let target = format!("shoal.backup={}/backups", lab.folder().display());
     bank.set_labels(&["shoal.copies=1", &target])?;
-    let (home, holder) = (bank.home()?, bank.holder()?);
+    let (home, holder) = (bank.primary()?, bank.standby()?);
     let seen = pauses(home).len();
     let shares = cpu_shares(lab.hosts(), WATCH * u32::try_from(rounds)?)?;
-    let mut figures = of_pauses(&pauses(home).split_off(seen))?;
+    let mut figures = pause_figures(&pauses(home).split_off(seen))?;
     let mut both = 0.0;
     for (role, host) in [("home", home), ("holder", holder)] {
-        let at = lab.hosts().iter().position(|one| one.name() == host.name()).context("no host")?;
+        let at =
+            lab.hosts().iter().position(|item| item.name() == host.name()).context("no host")?;
         let added = shares[at] - baseline[at];
         figures.push(figure(&format!("whole daemon of the {role}"), SHARE, shares[at], 1));
         figures.push(figure(&format!("copying, on the {role}"), SHARE, added, 1));
         both += added;
     }
     let data = home.data_dir().join("volumes/data/_data");
-    let peer = installed("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
+    let peer = find_program("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
     figures.push(Figure { peer, ..figure("copying, on both", SHARE, both, 1) });
     figures.push(backup(home, &data, lab.folder())?);
     let (mut moves, mut losses) = (Vec::new(), Vec::new());
     // Else the first move waits for the disk behind the gigabytes of both backups.
     nix::unistd::sync();
     for _ in 0..rounds {
-        moves.push(bank.move_to(bank.holder()?)?.as_secs_f64());
+        moves.push(bank.move_to(bank.standby()?)?.as_secs_f64());
         losses.push(bank.lose(Loss::Plug)?.as_secs_f64());
     }
     for (name, times) in [("no answer in a move", moves), ("answer after the plug", losses)] {
@@ -87,7 +88,7 @@ fn percentiles(pauses: &[f64]) -> Result<(f64, f64)> {
     Ok((median(&sorted), p99))
 }
 
-fn of_pauses(pauses: &[f64]) -> Result<Vec<Figure>> {
+fn pause_figures(pauses: &[f64]) -> Result<Vec<Figure>> {
     let (p50, p99) = percentiles(pauses)?;
     Ok(vec![
         figure("pause of a round, p50", "ms", p50, pauses.len()),
@@ -106,16 +107,16 @@ fn share(cpu_ms: f64, time: Duration) -> f64 {
 /// Watches the daemons for so long.
 fn cpu_shares(hosts: &[Host], time: Duration) -> Result<Vec<f64>> {
     let before = hosts.iter().map(daemon_ms).collect::<Result<Vec<_>>>()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     std::thread::sleep(time);
-    let one = |(host, before)| Ok(share(daemon_ms(host)? - before, begun.elapsed()));
-    hosts.iter().zip(before).map(one).collect()
+    let item = |(host, before)| Ok(share(daemon_ms(host)? - before, started.elapsed()));
+    hosts.iter().zip(before).map(item).collect()
 }
 
 /// The CPU share of both ends of an rsync that runs once per sync period and sends deltas. Unlike
 /// Shoal, it neither encrypts nor captures a single moment.
 fn rsync_share(data: &Path, scratch: &Path) -> Result<(f64, &'static str)> {
-    let period = VolumePolicy::default().round_period().as_duration();
+    let period = VolumePolicy::default().sync_period().as_duration();
     let mut rsync = Command::new("rsync");
     rsync.args(["-a", "--delete", "--inplace", "--no-whole-file"]).arg(data).arg(scratch);
     peer_ms(&mut rsync, RSYNC_VANISHED)?;
@@ -131,7 +132,7 @@ fn backup(home: &Host, data: &Path, scratch: &Path) -> Result<Figure> {
     home.shoal(&["volume", "backup", "data"])?.ok()?;
     let ours =
         figure("first backup, with its WAL", "s of CPU", (daemon_ms(home)? - before) / 1e3, 1);
-    let Some(program) = installed("restic") else { return Ok(ours) };
+    let Some(program) = find_program("restic") else { return Ok(ours) };
     let restic = || {
         let mut restic = Command::new(&program);
         restic

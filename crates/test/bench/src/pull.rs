@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::StreamExt;
-use integration::{Layer, Registry, make_layout};
-use interfaces::runtime::{PullItem, Runtime};
+use integration::{Layer, Registry, create_layout};
+use interfaces::runtime::{ContainerBackend, PullItem};
 
 use crate::containers::open;
 use crate::figure::{Figure, MEBI, median};
@@ -31,23 +31,23 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let layout = dir.path().join("layout");
     let files = choose_files()?.into_iter();
     let layers: Vec<_> = files.map(|files| Layer { below: Path::new("/"), files }).collect();
-    make_layout(&layout, &layers)?;
-    let registry = Registry::here(&dir.path().join("registry"))?;
-    registry.hold(&layout, "bench/large", "1")?;
+    create_layout(&layout, &layers)?;
+    let registry = Registry::on_this_machine(&dir.path().join("registry"))?;
+    registry.add_image(&layout, "bench/large", "1")?;
     let reference = format!("127.0.0.1:{}/bench/large:1", registry.port());
     let remote = format!("docker://{reference}");
     let (mut ours, mut peers, mut memory) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
-        let (seconds, bytes) = pull_apart(&reference, &dir.path().join("ours"))?;
+        let (seconds, bytes) = pull_in_subprocess(&reference, &dir.path().join("ours"))?;
         ours.push(seconds);
         memory.push(bytes);
         let (copy, files) = (dir.path().join("copy"), dir.path().join("files"));
-        let begun = Instant::now();
+        let started = Instant::now();
         let to = format!("oci:{}:1", copy.display());
         run("skopeo", &["copy", "--quiet", "--src-tls-verify=false", &remote, &to])?;
         let image = format!("{}:1", copy.display());
         run("umoci", &["unpack", "--image", &image, &files.display().to_string()])?;
-        peers.push(begun.elapsed().as_secs_f64());
+        peers.push(started.elapsed().as_secs_f64());
         if round + 1 < rounds {
             #[expect(clippy::disallowed_methods, reason = "the test's own files")]
             std::fs::remove_dir_all(&copy)?;
@@ -71,15 +71,15 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 
 /// Pulls in a separate process, so that its memory is that of the pull alone. Returns seconds and
 /// bytes.
-fn pull_apart(reference: &str, data: &Path) -> Result<(f64, f64)> {
+fn pull_in_subprocess(reference: &str, data: &Path) -> Result<(f64, f64)> {
     let itself = std::env::current_exe().context("cannot find this program")?;
     let output = Command::new(itself).arg("--pull").arg(reference).arg(data).output()?;
     #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(data).context("nothing was pulled")?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let told =
+    let reported =
         text.trim().split_once(' ').and_then(|(s, b)| Some((s.parse().ok()?, b.parse().ok()?)));
-    told.with_context(|| format!("{text}{}", String::from_utf8_lossy(&output.stderr)))
+    reported.with_context(|| format!("{text}{}", String::from_utf8_lossy(&output.stderr)))
 }
 
 /// Pulls an image and prints the time and the peak memory; runs in a process of its own.
@@ -88,11 +88,11 @@ fn pull_apart(reference: &str, data: &Path) -> Result<(f64, f64)> {
 /// When the image cannot be pulled.
 pub async fn pull(reference: &str, data: &Path) -> Result<()> {
     let runtime = open(data).await?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut items = runtime.pull_image(reference, None);
     while let Some(item) = items.next().await {
         if let PullItem::Done(_) = item? {
-            println!("{} {}", begun.elapsed().as_secs_f64(), peak_memory()?);
+            println!("{} {}", started.elapsed().as_secs_f64(), peak_memory()?);
             return Ok(());
         }
     }
@@ -110,15 +110,15 @@ fn peak_memory() -> Result<u64> {
 fn choose_files() -> Result<Vec<Vec<String>>> {
     let mut layers = vec![Vec::new(); LAYERS];
     let mut bytes = 0;
-    let mut folders: Vec<PathBuf> = SOURCES.map(PathBuf::from).into();
-    while let Some(folder) = folders.pop() {
-        let mut entries = std::fs::read_dir(&folder)?.collect::<Result<Vec<_>, _>>()?;
+    let mut dirs: Vec<PathBuf> = SOURCES.map(PathBuf::from).into();
+    while let Some(dir) = dirs.pop() {
+        let mut entries = std::fs::read_dir(&dir)?.collect::<Result<Vec<_>, _>>()?;
         entries.sort_by_key(std::fs::DirEntry::file_name);
         for entry in entries {
             let meta = entry.metadata()?;
             let path = entry.path();
             if meta.is_dir() {
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             let Some(name) = path.to_str().filter(|name| !name.contains(['\n', '\\'])) else {

@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use base::{Id, Millis};
 use futures::StreamExt;
-use pki::{DataKey, NodeKey, NodeTls, Role, RootCa, Subject, accept_stream, wall_now};
-use store::{ApplyHalt, Machine, Options, RaftStore, Tuning};
+use pki::{
+    CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa, accept_stream, wall_now,
+};
+use store::{ApplyHalt, Machine, RaftStore, StoreOptions, StoreTuning};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -38,16 +40,16 @@ pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commi
     let cluster = Cluster::start(dir, 3).await?;
     let leader = cluster.leader().await?;
     let until = Instant::now() + time;
-    let begun = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<JoinHandle<Result<Vec<Duration>>>> = (0..clients)
         .map(|_| {
             let store = leader.clone();
             tokio::spawn(async move {
                 let mut waits = Vec::new();
                 while Instant::now() < until {
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     store.propose(vec![b'x'; PROPOSAL_BYTES]).await?;
-                    waits.push(begun.elapsed());
+                    waits.push(started.elapsed());
                 }
                 Ok(waits)
             })
@@ -57,7 +59,7 @@ pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commi
     for task in tasks {
         waits.extend(task.await??);
     }
-    let elapsed = begun.elapsed();
+    let elapsed = started.elapsed();
     cluster.stop().await;
     waits.sort_unstable();
     let at = |share: f64| waits.get((waits.len() as f64 * share) as usize).copied();
@@ -80,7 +82,7 @@ pub async fn failover(dir: &Path, trials: usize) -> Result<Vec<Duration>> {
         let cluster = Cluster::start(&dir.join(trial.to_string()), 3).await?;
         let leader = cluster.leader().await?;
         leader.propose(vec![b'x'; PROPOSAL_BYTES]).await?;
-        let begun = Instant::now();
+        let started = Instant::now();
         leader.shutdown().await;
         loop {
             let next = cluster.leader().await?;
@@ -88,7 +90,7 @@ pub async fn failover(dir: &Path, trials: usize) -> Result<Vec<Duration>> {
                 break;
             }
         }
-        waits.push(begun.elapsed());
+        waits.push(started.elapsed());
         cluster.stop().await;
     }
     waits.sort_unstable();
@@ -152,7 +154,7 @@ impl Cluster {
         let tls = identity(root, node)?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
-        let options = Options {
+        let options = StoreOptions {
             dir: dir.join(format!("member-{number}")),
             key: DataKey::generate()?,
             raft_id: number,
@@ -161,7 +163,7 @@ impl Cluster {
             tls: Arc::clone(&tls),
             machine: Counter(0),
             on_apply: Box::new(|_| {}),
-            tuning: Tuning::default(),
+            tuning: StoreTuning::default(),
         };
         std::fs::create_dir_all(dir)?;
         let store = RaftStore::open(options).await?;
@@ -195,8 +197,8 @@ impl Cluster {
 fn identity(root: &RootCa, node: Id) -> Result<Arc<NodeTls>> {
     let key = NodeKey::generate()?;
     let cluster = Id::from_u128(1).context("one is an identity")?;
-    let subject = Subject { node, role: Role::Manager, cluster };
+    let subject = CertificateSubject { node, role: CertificateRole::Manager, cluster };
     let expiry = Millis::from_secs(24 * 3_600);
-    let issued = root.issue(&key.request()?, &subject, expiry, wall_now())?;
+    let issued = root.issue(&key.signing_request()?, &subject, expiry, wall_now())?;
     Ok(NodeTls::new(&key, &issued.chain_pem, &root.certificate_pem())?)
 }

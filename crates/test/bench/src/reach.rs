@@ -11,16 +11,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use hyper_util::rt::TokioIo;
-use integration::{Host, IMAGE, LONG, Lab, ask_tcp, in_namespace, joined, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, in_namespace, joined, wait_until, whoami_tcp};
 use tonic::transport::Endpoint;
 use wire::v1::control_client::ControlClient;
 use wire::v1::{ListTasksRequest, TaskState};
 
-use crate::dns::question;
+use crate::dns::address_query;
 use crate::figure::Figure;
 
 /// Ways to a service, in the order of the figures.
-const WAYS: [&str; 3] = ["name", "virtual address", "mesh"];
+const ACCESS_METHODS: [&str; 3] = ["name", "virtual address", "mesh"];
 
 /// `trials` services of one task, each reached from five nodes.
 ///
@@ -33,13 +33,13 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
     let probe = ["service", "create", "-d", "--name", "probe", "--mode", "global"];
     manager.shoal(&[&probe[..], &["--network", "back", IMAGE]].concat())?.ok()?;
     let probes = manager.wait_for_running("probe", lab.hosts().len(), LONG)?;
-    let asking: Vec<Asking<'_>> = lab
+    let asking: Vec<Prober<'_>> = lab
         .hosts()
         .iter()
         .map(|host| {
             let task = probes.iter().find(|task| task.node == host.name());
             let task = task.with_context(|| format!("no task on {}", host.name()))?;
-            Ok(Asking { inside: host.task_netns(&task.id), mesh: host.port_v4(0), host })
+            Ok(Prober { inside: host.task_netns(&task.id), mesh: host.port_v4(0), host })
         })
         .collect::<Result<_>>()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -50,7 +50,7 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
         }
     }
     let mut figures = Vec::new();
-    for (way, lags) in WAYS.iter().zip(&mut lags) {
+    for (way, lags) in ACCESS_METHODS.iter().zip(&mut lags) {
         lags.sort_by(f64::total_cmp);
         for (which, part) in [("p50", 0.5), ("p99", 0.99)] {
             let ours = lags[((lags.len() - 1) as f64 * part).round() as usize];
@@ -62,7 +62,7 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
 }
 
 /// The client on one host.
-struct Asking<'a> {
+struct Prober<'a> {
     host: &'a Host,
     /// Namespace of a container on the network.
     inside: PathBuf,
@@ -72,7 +72,7 @@ struct Asking<'a> {
 /// Milliseconds of each way and node.
 fn one_trial(
     lab: &Lab,
-    asking: &[Asking<'_>],
+    asking: &[Prober<'_>],
     runtime: &tokio::runtime::Runtime,
     trial: usize,
 ) -> Result<Vec<(usize, f64)>> {
@@ -85,9 +85,9 @@ fn one_trial(
     manager.shoal(&[&create[..], &["--replicas", "0", IMAGE]].concat())?.ok()?;
     let mut virtual_address = None;
     wait_until("the name on every node", LONG, || {
-        for one in asking {
-            let asked = name.clone();
-            match in_namespace(&one.inside, move || look_up(&asked))? {
+        for item in asking {
+            let requested = name.clone();
+            match in_namespace(&item.inside, move || look_up(&requested))? {
                 Some(address) => virtual_address = Some(address),
                 None => return Ok(false),
             }
@@ -96,12 +96,12 @@ fn one_trial(
     })?;
     let to = SocketAddr::new(virtual_address.context("no virtual address")?.into(), PORT);
     let mut threads = Vec::new();
-    for one in asking {
+    for item in asking {
         let tasks = format!("tasks.{name}");
-        threads.push(first(0, one.inside.clone(), move || Ok(look_up(&tasks)?.is_some())));
-        threads.push(first(1, one.inside.clone(), move || Ok(ask_tcp(to).is_ok())));
-        let mesh = SocketAddr::new(one.mesh.ip(), published);
-        threads.push(first(2, one.host.netns(), move || Ok(ask_tcp(mesh).is_ok())));
+        threads.push(first_success(0, item.inside.clone(), move || Ok(look_up(&tasks)?.is_some())));
+        threads.push(first_success(1, item.inside.clone(), move || Ok(whoami_tcp(to).is_ok())));
+        let mesh = SocketAddr::new(item.mesh.ip(), published);
+        threads.push(first_success(2, item.host.netns(), move || Ok(whoami_tcp(mesh).is_ok())));
     }
     manager.shoal(&["service", "scale", "-d", &format!("{name}=1")])?.ok()?;
     let mut seen = Vec::new();
@@ -115,17 +115,17 @@ fn one_trial(
 }
 
 /// The time at which a condition first holds, in milliseconds since 1970.
-fn first(
+fn first_success(
     way: usize,
     namespace: PathBuf,
     holds: impl Fn() -> Result<bool> + Send + 'static,
 ) -> JoinHandle<Result<(usize, f64)>> {
     thread::spawn(move || {
         in_namespace(&namespace, move || {
-            let begun = Instant::now();
+            let started = Instant::now();
             while !holds()? {
-                ensure!(begun.elapsed() < PATIENCE, "not reached by {}", WAYS[way]);
-                thread::sleep(PERIOD);
+                ensure!(started.elapsed() < TIMEOUT, "not reached by {}", ACCESS_METHODS[way]);
+                thread::sleep(POLL_PERIOD);
             }
             Ok((way, SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64() * 1e3))
         })
@@ -136,8 +136,8 @@ fn first(
 fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((RESOLVER, 53))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    socket.send(&question(name))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.send(&address_query(name))?;
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).context("no answer of the resolver")?;
     // The one answer that is looked at is the last of the message, and its address the last of it.
@@ -158,16 +158,16 @@ async fn running_since(manager: &Host, service: &str) -> Result<f64> {
     });
     let channel = Endpoint::from_static("http://shoal").connect_with_connector(connector).await?;
     let request = ListTasksRequest { services: vec![service.into()], ..Default::default() };
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut client = ControlClient::new(channel);
-    while begun.elapsed() < PATIENCE {
+    while started.elapsed() < TIMEOUT {
         let tasks = client.list_tasks(request.clone()).await?.into_inner().tasks;
         let mut states = tasks.iter().filter_map(|view| view.task.as_ref()?.status.as_ref());
         let running = i32::from(TaskState::Running);
         if let Some(status) = states.find(|status| status.state == running) {
             return Ok(status.at as f64);
         }
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(POLL_PERIOD).await;
     }
     bail!("no task of {service} runs")
 }
@@ -175,6 +175,6 @@ async fn running_since(manager: &Host, service: &str) -> Result<f64> {
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 const PORT: u16 = 80;
 const FIRST_PORT: u16 = 20_000;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The clients share the CPUs with the servers, so they must not poll too fast.
-const PERIOD: Duration = Duration::from_millis(5);
+const POLL_PERIOD: Duration = Duration::from_millis(5);

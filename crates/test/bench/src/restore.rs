@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use integration::{Host, LONG, S3_ENDPOINT, S3_KEY, joined, serve_s3, wait_until};
 
-use crate::docker::installed;
+use crate::docker::find_program;
 use crate::figure::{Figure, median};
 
 const FILES: usize = 5_000;
@@ -42,7 +42,7 @@ pub fn measure() -> Result<Vec<Figure>> {
         let name = format!("restored-{round}");
         ours.push(timed(|| shoal(&format!("volume restore data --as {name}")))?);
         compare(host, &content("data"), &content(&name))?;
-        if installed("restic").is_none() {
+        if find_program("restic").is_none() {
             continue;
         }
         let target = lab.folder().join(&name);
@@ -74,10 +74,10 @@ fn fill(directory: &Path) -> Result<()> {
 
 fn timed(work: impl FnOnce() -> Result<String>) -> Result<f64> {
     nix::unistd::sync();
-    let begun = Instant::now();
+    let started = Instant::now();
     work()?;
     nix::unistd::sync();
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(started.elapsed().as_secs_f64())
 }
 
 fn compare(host: &Host, original: &Path, restored: &Path) -> Result<()> {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use integration::Lab;
 
-use self::engine::{Engine, Kind};
-use crate::containers::make_archive;
-use crate::create::until;
+use self::engine::{Engine, EngineKind};
+use crate::containers::create_archive;
+use crate::create::poll_until;
 use crate::figure::{Figure, median};
 
 /// Milliseconds of wall time and of CPU time.
@@ -25,13 +25,13 @@ type Cost = [f64; 2];
 /// When our side cannot be measured; a peer that cannot be is left out with its reason.
 pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0 && trials > 0, "--rounds and --trials must be at least 1");
-    let lab = Lab::new(Kind::RUNNERS.len())?;
-    let archive = make_archive(lab.folder())?;
+    let lab = Lab::new(EngineKind::RUNNERS.len())?;
+    let archive = create_archive(lab.folder())?;
     let mut engines = Vec::new();
-    for (kind, host) in Kind::RUNNERS.into_iter().zip(lab.hosts()) {
+    for (kind, host) in EngineKind::RUNNERS.into_iter().zip(lab.hosts()) {
         match Engine::start(kind, host, &archive) {
             Ok(engine) => engines.push((engine, Vec::new())),
-            Err(error) if kind == Kind::Shoal => return Err(error),
+            Err(error) if kind == EngineKind::Shoal => return Err(error),
             Err(reason) => println!("run: no {}: {reason:#}", kind.name()),
         }
     }
@@ -63,7 +63,7 @@ pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
 }
 
 fn round(engine: &mut Engine, trials: usize) -> Result<[Option<Cost>; 3]> {
-    let one = cost(|| (0..trials).try_for_each(|_| engine.run_true()))?;
+    let item = cost(|| (0..trials).try_for_each(|_| engine.run_true()))?;
     let many = cost(|| engine.run_at_once(AT_ONCE))?;
     let running = engine.running()?.len();
     ensure!(running == AT_ONCE, "{running} of {AT_ONCE} containers run");
@@ -71,18 +71,18 @@ fn round(engine: &mut Engine, trials: usize) -> Result<[Option<Cost>; 3]> {
     if engine.stop_daemon()? {
         found = Some(cost(|| {
             engine.start_daemon()?;
-            until("all containers in the list", || Ok(engine.running()?.len() == AT_ONCE))
+            poll_until("all containers in the list", || Ok(engine.running()?.len() == AT_ONCE))
         })?);
     }
     engine.remove_all()?;
-    Ok([Some(one.map(|all| all / trials as f64)), Some(many), found])
+    Ok([Some(item.map(|all| all / trials as f64)), Some(many), found])
 }
 
 fn cost(work: impl FnOnce() -> Result<()>) -> Result<Cost> {
     std::thread::sleep(SETTLE * 4);
-    let (busy, begun) = (busy_ms()?, Instant::now());
+    let (busy, started) = (busy_ms()?, Instant::now());
     work()?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     std::thread::sleep(SETTLE);
     Ok([took.as_secs_f64() * 1e3, busy_ms()? - busy])
 }

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Id, IdSource, Timestamp};
-use state::{Author, Change, ChangeSet, Ctx, Restore, Snapshot, Stamp};
+use base::{Id, IdGenerator, Timestamp};
+use state::{
+    Change, ChangeAuthor, ChangeSet, DecisionContext, EntryStamp, Snapshot, SnapshotBuilder,
+};
 use types::{
-    Availability, ContainerSpec, Labels, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
-    NodeState, NodeStatus, Platform, Resources, Revision, Service, ServiceId, ServiceMode,
-    ServiceSpec, Slot, Task, TaskId, TaskResources, TaskSpec, TaskState, TaskStatus,
+    Availability, ContainerSpec, Labels, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
+    NodeState, NodeStatus, ObjectMeta, Platform, Resources, Revision, Service, ServiceId,
+    ServiceMode, ServiceSpec, Slot, Task, TaskId, TaskResources, TaskSpec, TaskState, TaskStatus,
 };
 
 /// Measurements of one run of the scheduler.
@@ -36,18 +38,18 @@ impl PlacementRun {
 /// A cluster whose tasks all wait for a node.
 #[must_use]
 pub fn pending(nodes: u64, services: u64, replicas: u32) -> Snapshot {
-    let mut restore = Restore::new(1, Timestamp(1));
+    let mut restore = SnapshotBuilder::new(1, Timestamp(1));
     for number in 0..nodes {
         restore.node(node(number));
     }
-    let mut ids = IdSource::new(7);
+    let mut ids = IdGenerator::new(7);
     for number in 0..services {
-        let id = ServiceId(ids.mint());
+        let id = ServiceId(ids.generate());
         let spec = Arc::new(spec(number, u64::from(replicas)));
         restore.revision(Revision::new(id, 1, Arc::new(spec.task.clone())));
         restore.service(Service {
             id,
-            meta: Meta::default(),
+            meta: ObjectMeta::default(),
             spec,
             previous: None,
             revision: 1,
@@ -55,10 +57,10 @@ pub fn pending(nodes: u64, services: u64, replicas: u32) -> Snapshot {
             reasons: Vec::new(),
             endpoint: None,
             run: None,
-            balance: None,
+            rebalance: None,
         });
         for slot in 1..=replicas {
-            restore.task(task(TaskId(ids.mint()), id, slot));
+            restore.task(task(TaskId(ids.generate()), id, slot));
         }
     }
     restore.finish().expect("the records fit together")
@@ -71,23 +73,27 @@ pub fn place_all(view: Snapshot, placements_per_plan: usize) -> PlacementRun {
 }
 
 fn place_into(mut view: Snapshot, placements_per_plan: usize) -> (Snapshot, PlacementRun) {
-    let mut ids = IdSource::new(1);
+    let mut ids = IdGenerator::new(1);
     let mut placed =
         PlacementRun { tasks: 0, planning: Duration::ZERO, applying: Duration::ZERO, plans: 0 };
     while view.pending_count() > 0 {
-        let begun = cpu_time();
-        let mut ctx =
-            Ctx { view: &view, now: Timestamp(2), silent: &Default::default(), ids: &mut ids };
+        let started = cpu_time();
+        let mut ctx = DecisionContext {
+            view: &view,
+            now: Timestamp(2),
+            silent: &Default::default(),
+            ids: &mut ids,
+        };
         let plan = scheduler::decide_queue(&mut ctx, placements_per_plan);
-        placed.planning += cpu_time().saturating_sub(begun);
+        placed.planning += cpu_time().saturating_sub(started);
         placed.plans += 1;
-        let begun = cpu_time();
+        let started = cpu_time();
         let before = view.pending_count();
-        for atom in &plan.atoms {
-            let stamp = Stamp { index: view.index() + 1, time: Timestamp(2) };
+        for atom in &plan.change_sets {
+            let stamp = EntryStamp { index: view.index() + 1, time: Timestamp(2) };
             view.apply(stamp, atom, &mut Vec::new()).expect("a plan applies to its snapshot");
         }
-        placed.applying += cpu_time().saturating_sub(begun);
+        placed.applying += cpu_time().saturating_sub(started);
         let done = before - view.pending_count();
         assert!(done > 0, "the scheduler does not go on");
         placed.tasks += done;
@@ -123,8 +129,8 @@ fn all_running(mut view: Snapshot) -> Snapshot {
     };
     for (number, chunk) in ids.chunks(10_000).enumerate() {
         let reports = chunk.iter().enumerate().map(|(n, id)| (*id, status(number + n))).collect();
-        let atom = ChangeSet::one(Author::Dispatch, Change::ReportTasks(reports));
-        let stamp = Stamp { index: view.index() + 1, time: Timestamp(3) };
+        let atom = ChangeSet::one(ChangeAuthor::Dispatch, Change::ReportTasks(reports));
+        let stamp = EntryStamp { index: view.index() + 1, time: Timestamp(3) };
         view.apply(stamp, &atom, &mut Vec::new()).expect("reports are never refused");
     }
     view
@@ -140,7 +146,7 @@ fn resident_bytes() -> u64 {
 fn node(number: u64) -> Node {
     Node {
         id: NodeId(Id::from_u128(u128::from(number) + 1).expect("not zero")),
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec: NodeSpec { availability: Availability::Active, ..NodeSpec::default() },
         description: NodeDescription {
             hostname: format!("node-{number}"),
@@ -187,7 +193,7 @@ fn spec(number: u64, replicas: u64) -> ServiceSpec {
 fn task(id: TaskId, service: ServiceId, slot: u32) -> Task {
     Task {
         id,
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         service,
         revision: 1,
         slot: Slot::Replica(slot),

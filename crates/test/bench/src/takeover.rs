@@ -12,10 +12,10 @@ use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
 use crate::figure::{Figure, median};
 
 /// A new leader must have taken over by then.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Between two tries of the writer.
-const PERIOD: Duration = Duration::from_millis(20);
+const RETRY_PERIOD: Duration = Duration::from_millis(20);
 
 type Loss = fn(&Host) -> Result<()>;
 
@@ -28,7 +28,7 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
     let args = ["service", "create", "-d", "--name", "written", "--replicas", "0", IMAGE];
     lab.host(1).shoal(&args)?.ok()?;
     let kinds: [(&str, Loss, Loss); 2] =
-        [("killed (kill -9)", Host::kill, Host::start), ("cut off", Host::cut, Host::mend)];
+        [("killed (kill -9)", Host::kill, Host::start), ("cut off", Host::cut, Host::reconnect)];
     let mut figures = Vec::new();
     for (what, lose, restore) in kinds {
         let mut waits = Vec::new();
@@ -48,23 +48,23 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
     let name = lab.host(1).leader()?;
     let is_leader = |host: &&Host| host.name() == name;
     let leader = lab.hosts().iter().find(is_leader).context("the leader is no host")?;
-    let asked = lab.hosts().iter().find(|host| !is_leader(host)).context("no other host")?;
-    let begun = Instant::now();
+    let requested = lab.hosts().iter().find(|host| !is_leader(host)).context("no other host")?;
+    let started = Instant::now();
     lose(leader)?;
     let label = format!("trial={trial}");
     let args = ["service", "update", "-d", "--label-add", &label, "written"];
-    while asked.shoal(&args)?.code != 0 {
-        if begun.elapsed() > LIMIT {
-            bail!("nobody took over from {name} within {} s", LIMIT.as_secs());
+    while requested.shoal(&args)?.code != 0 {
+        if started.elapsed() > TIMEOUT {
+            bail!("nobody took over from {name} within {} s", TIMEOUT.as_secs());
         }
         // A refusal comes at once, and the ones that elect need the processors too.
-        std::thread::sleep(PERIOD);
+        std::thread::sleep(RETRY_PERIOD);
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     restore(leader)?;
     wait_until("all managers to be there again", LONG, || {
         let format = "{{.Status}} {{.ManagerStatus}}";
-        let lines = asked.shoal(&["node", "ls", "--format", format])?.lines()?;
+        let lines = requested.shoal(&["node", "ls", "--format", format])?.lines()?;
         let well = |line: &&String| *line == "Ready Leader" || *line == "Ready Reachable";
         Ok(lines.iter().filter(well).count() == 3)
     })?;

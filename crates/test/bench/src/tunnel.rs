@@ -3,34 +3,34 @@
 //! The two take turns on identical links, with the same programs at both ends. Each tunnel runs in
 //! a process of its own, as it does on a node.
 
-mod lines;
+mod namespace;
 mod node;
 mod rotation;
-mod space;
 mod stream;
+mod topology;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use self::lines::{Containers, Hosts};
 pub use self::node::run as run_node;
-use self::node::{Kind, Node};
-use self::stream::{Flow, Sender};
+use self::node::{TunnelKind, TunnelNode};
+use self::stream::{Flow, StreamSender};
+use self::topology::{Containers, Hosts};
 use crate::figure::{Figure, median};
 
 /// Runs all tunnel benchmarks.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let peer = find_peer();
     let mut figures = Vec::new();
-    let mut wires = vec![Wire::Segments];
+    let mut wires = vec![Underlay::Segments];
     if in_path("ethtool").is_some() {
-        wires.push(Wire::Packets);
+        wires.push(Underlay::Packets);
     } else {
         println!("tunnel: no underlay that takes packets, since ethtool is not there");
     }
-    let senders = Sender::all();
+    let senders = StreamSender::all();
     for wire in wires {
         figures.extend(host_to_host(rounds, wire, &senders, peer.as_ref())?);
         figures.extend(containers(rounds, wire, &senders)?);
@@ -43,12 +43,12 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 
 /// Whether the underlay uses UDP segmentation offload, or really carries single packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wire {
+pub(crate) enum Underlay {
     Segments,
     Packets,
 }
 
-impl Wire {
+impl Underlay {
     fn name(self) -> &'static str {
         match self {
             Self::Segments => "underlay segments UDP",
@@ -72,24 +72,24 @@ fn find_peer() -> Option<PathBuf> {
 
 fn in_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 fn host_to_host(
     rounds: usize,
-    wire: Wire,
-    senders: &[Sender],
+    wire: Underlay,
+    senders: &[StreamSender],
     peer: Option<&PathBuf>,
 ) -> Result<Vec<Figure>> {
     let (mut ours, mut theirs): (Vec<Vec<Flow>>, Vec<Vec<Flow>>) = (Vec::new(), Vec::new());
     let (mut added, mut added_theirs) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let hosts = Hosts::lay(&Kind::Ours, wire)?;
+        let hosts = Hosts::set_up(&TunnelKind::Ours, wire)?;
         ours.push(senders.iter().map(|sender| hosts.stream(*sender)).collect::<Result<_>>()?);
         added.push(hosts.added_round_trip()?);
         drop(hosts);
         if let Some(program) = peer {
-            let hosts = Hosts::lay(&Kind::Peer(program.clone()), wire)?;
+            let hosts = Hosts::set_up(&TunnelKind::Peer(program.clone()), wire)?;
             theirs.push(senders.iter().map(|sender| hosts.stream(*sender)).collect::<Result<_>>()?);
             added_theirs.push(hosts.added_round_trip()?);
         }
@@ -101,10 +101,10 @@ fn host_to_host(
     Ok(figures)
 }
 
-fn containers(rounds: usize, wire: Wire, senders: &[Sender]) -> Result<Vec<Figure>> {
+fn containers(rounds: usize, wire: Underlay, senders: &[StreamSender]) -> Result<Vec<Figure>> {
     let mut flows = Vec::new();
     for _ in 0..rounds {
-        let line = Containers::lay(wire)?;
+        let line = Containers::set_up(wire)?;
         flows.push(senders.iter().map(|sender| line.stream(*sender)).collect::<Result<_>>()?);
     }
     let what = format!("container to container, {}", wire.name());
@@ -112,7 +112,12 @@ fn containers(rounds: usize, wire: Wire, senders: &[Sender]) -> Result<Vec<Figur
 }
 
 /// Of what each sender did in each round.
-fn rates(senders: &[Sender], ours: &[Vec<Flow>], theirs: &[Vec<Flow>], line: &str) -> Vec<Figure> {
+fn rates(
+    senders: &[StreamSender],
+    ours: &[Vec<Flow>],
+    theirs: &[Vec<Flow>],
+    line: &str,
+) -> Vec<Figure> {
     type Value = fn(&Flow) -> f64;
     let values: [(&str, &'static str, Value); 3] = [
         ("one stream", "Gb/s", |flow| flow.rate),
@@ -151,7 +156,7 @@ fn first_packet(rounds: usize) -> Result<Figure> {
 fn rotation(rounds: usize) -> Result<Figure> {
     let mut all = rotation::DatagramCounts::default();
     for _ in 0..rounds {
-        let passed = rotation::change_keys()?;
+        let passed = rotation::rotate_keys()?;
         all.sent += passed.sent;
         all.lost += passed.lost;
     }
@@ -161,8 +166,8 @@ fn rotation(rounds: usize) -> Result<Figure> {
 
 /// Measures the memory and processor time that 1,000 silent peers cost.
 fn many_peers() -> Result<Vec<Figure>> {
-    let space = space::Space::new()?;
-    let mut node = Node::start(&Kind::Ours, &space, &space, 1)?;
+    let space = namespace::Namespace::new()?;
+    let mut node = TunnelNode::start(&TunnelKind::Ours, &space, &space, 1)?;
     std::thread::sleep(SETTLE);
     let before = node.memory_kib()?;
     node.add_silent_peers(PEERS)?;
@@ -181,11 +186,11 @@ fn many_peers() -> Result<Vec<Figure>> {
     Ok(vec![row("memory", "MiB", memory), row("idle", "% of a core", busy)])
 }
 
-fn await_that(what: &str, mut so: impl FnMut() -> bool) -> Result<()> {
-    let limit = std::time::Instant::now() + PATIENCE;
+fn wait_until(what: &str, mut so: impl FnMut() -> bool) -> Result<()> {
+    let limit = std::time::Instant::now() + TIMEOUT;
     while !so() {
         if std::time::Instant::now() > limit {
-            return Err(anyhow::anyhow!("not so in {PATIENCE:?}")).context(what.to_owned());
+            return Err(anyhow::anyhow!("not so in {TIMEOUT:?}")).context(what.to_owned());
         }
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -196,5 +201,5 @@ const PEER: &str = "boringtun-cli";
 const PEERS: usize = 1000;
 const SETTLE: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_PACKETS: usize = 9;

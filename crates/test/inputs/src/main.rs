@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result};
 use inputs::{TARGETS, seeds};
 
 fn main() -> Result<()> {
-    let folder = std::env::args().nth(1).context("name the folder, such as fuzz/corpus")?;
+    let dir = std::env::args().nth(1).context("name the folder, such as fuzz/corpus")?;
     for target in TARGETS {
-        let folder = Path::new(&folder).join(target.name);
-        std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+        let dir = Path::new(&dir).join(target.name);
+        std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         for (number, seed) in seeds(target.name).iter().enumerate() {
-            std::fs::write(folder.join(format!("seed-{number}")), seed)?;
+            std::fs::write(dir.join(format!("seed-{number}")), seed)?;
         }
     }
     Ok(())

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use base::{Id, Millis, Timestamp};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use shim::proto::{FailureKind, Report, Request};
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use shim::proto::{FailureKind, ShimReport, ShimRequest};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tar::{Builder, EntryType, Header};
 use testkit::fixture;
 use tunnel::OffloadHeader;
 use types::{
-    EncryptionBackend, EndpointMode, EndpointPart, Meta, Network, NetworkCheck, NetworkDriver,
-    NetworkId, NetworkMapUpdate, NetworkPart, NetworkSpec, NodeId, PathCheck, PortPart,
+    EncryptionBackend, EndpointMode, EndpointPart, Network, NetworkCheck, NetworkDriver, NetworkId,
+    NetworkMapUpdate, NetworkPart, NetworkSpec, NodeId, ObjectMeta, PathCheck, PortPart,
     PortProtocol, PublishMode, ServiceId, ServicePart, TaskId, TunnelCheck,
 };
 
@@ -62,8 +62,8 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "api_query" => texts(&API_QUERIES),
         "api_frames" => vec![
             [
-                docker_api::frame(docker_api::Stream::Stdout, &[b"a\n"]),
-                docker_api::frame(docker_api::Stream::Stderr, &[b""]),
+                docker_api::frame(docker_api::StdStream::Stdout, &[b"a\n"]),
+                docker_api::frame(docker_api::StdStream::Stderr, &[b""]),
             ]
             .concat(),
         ],
@@ -75,8 +75,8 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "copy_frame" => vec![copy_frame()],
         "backup_documents" => texts(&BACKUP_DOCUMENTS),
         "netd_frames" | "netd_journal" => netd::fuzzing::seeds(&network_map()),
-        "netd_question" => QUESTIONS.iter().map(|(name, kind)| question(name, *kind)).collect(),
-        "netd_server_answer" => vec![server_answer()],
+        "netd_question" => DNS_QUERIES.iter().map(|(name, kind)| dns_query(name, *kind)).collect(),
+        "netd_server_answer" => vec![dns_response()],
         "layer" => {
             let plain = layer();
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -182,7 +182,7 @@ fn proposal() -> Vec<u8> {
     let view = fixture(CLUSTER).view;
     let nodes = view.nodes().map(|node| Change::CreateNode(Box::new(node.as_ref().clone())));
     let changes = nodes.collect();
-    let atoms = vec![ChangeSet { author: Author::Api, changes }];
+    let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
     wire::encode_proposal(&Proposal::new(Timestamp(7), atoms))
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn checked_network() -> (Snapshot, Network) {
     let id = NetworkId(Id::from_u128(1).expect("a small number"));
     let network = Network {
         id,
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec: Arc::new(spec),
         vni: 4_096,
         mtu: 1_370,
@@ -223,15 +223,15 @@ fn network_check() -> Vec<u8> {
         sent_bytes: 1 << 40,
         received_bytes: 7,
         drops: [("wrong-key".into(), 3), ("forged".into(), 1)].into(),
-        trouble: "no handshake with it".into(),
+        problem: "no handshake with it".into(),
     };
     let path = |node: NodeId| PathCheck {
         node,
         sent: 50,
         answered: 49,
         round_trip_us: 812,
-        wanted: 1_370,
-        passes: 1_300,
+        wanted_mtu: 1_370,
+        measured_mtu: 1_300,
         tunnel: Some(tunnel.clone()),
     };
     let nodes = view.nodes().map(|node| node.id).chain([NodeId::MAX]);
@@ -239,7 +239,7 @@ fn network_check() -> Vec<u8> {
         network: network.id,
         problems: vec!["the device is missing".into()],
         paths: nodes.map(path).collect(),
-        strangers: vec![[192, 0, 2, 7].into()],
+        unknown_senders: vec![[192, 0, 2, 7].into()],
     })
 }
 
@@ -262,27 +262,28 @@ fn cluster_file() -> Option<Vec<u8>> {
 }
 
 fn copy_frame() -> Vec<u8> {
-    let dir = |parent| replication::Entry {
+    let dir = |parent| replication::TreeEntry {
         parent,
         name: ".a".into(),
         mode: 0o40_755,
         ..Default::default()
     };
-    let (tree, mut bytes) = (replication::Tree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
-    replication::frame::Frame::End(replication::frame::State { tree, ..Default::default() })
+    let (tree, mut bytes) =
+        (replication::FileTree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
+    replication::frame::Frame::End(replication::frame::CopyState { tree, ..Default::default() })
         .encode(&mut bytes);
     bytes
 }
 
 fn shim_frames() -> Vec<u8> {
-    let failed = Report::Failed { kind: FailureKind::User, code: 126, message: "no".into() };
+    let failed = ShimReport::Failed { kind: FailureKind::User, code: 126, message: "no".into() };
     [
-        Request::Signal(15).encode(),
-        Request::KillAll.encode(),
-        Report::Hello { shim_pid: 7, features: 1 }.encode(),
-        Report::Started { pid: 7, start_ticks: 8, at_ms: 9 }.encode(),
+        ShimRequest::Signal(15).encode(),
+        ShimRequest::KillAll.encode(),
+        ShimReport::Hello { shim_pid: 7, features: 1 }.encode(),
+        ShimReport::Started { pid: 7, start_ticks: 8, at_ms: 9 }.encode(),
         failed.encode(),
-        Report::Exited { code: 1, oom: true, at_ms: 2 }.encode(),
+        ShimReport::Exited { code: 1, oom: true, at_ms: 2 }.encode(),
     ]
     .concat()
 }
@@ -344,7 +345,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
 }
 
 /// Names, and types of records: A, PTR, AAAA, SRV, and any.
-const QUESTIONS: [(&str, u16); 7] = [
+const DNS_QUERIES: [(&str, u16); 7] = [
     ("web", 1),
     ("tasks.db.front", 28),
     ("DB", 255),
@@ -355,7 +356,7 @@ const QUESTIONS: [(&str, u16); 7] = [
 ];
 
 /// A query as a C library sends it, including the response size that it accepts.
-pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
+pub(crate) fn dns_query(name: &str, kind: u16) -> Vec<u8> {
     let mut bytes = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
     for label in name.split('.') {
         bytes.push(label.len() as u8);
@@ -370,8 +371,8 @@ pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
 }
 
 /// Two addresses with different TTLs.
-fn server_answer() -> Vec<u8> {
-    let mut bytes = question("www.example", 1);
+fn dns_response() -> Vec<u8> {
+    let mut bytes = dns_query("www.example", 1);
     let opt = bytes.split_off(bytes.len() - 11);
     bytes[2..8].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2]);
     for (ttl, last) in [(60, 1), (300, 2)] {

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use base::{Id, Timestamp};
 use docker_api::object::create::CreateRequest;
-use docker_api::object::{Init, NetworkRequest};
-use docker_api::{Frames, Query};
+use docker_api::object::{InitRequest, NetworkRequest};
+use docker_api::{Query, StreamDemuxer};
 use pki::JoinToken;
-use shim::proto::Decoder;
+use shim::proto::FrameDecoder;
 use tunnel::{Coalescer, Offload, OffloadHeader};
 use types::{ClusterSpec, Constraint, ImageName, Labels, Schedule, ServiceSpec, limits};
 
-use crate::seeds::{checked_network, network_map, question};
+use crate::seeds::{checked_network, dns_query, network_map};
 
 /// One decoder or parser.
 #[derive(Debug, Clone, Copy)]
@@ -69,16 +69,20 @@ pub fn target(name: &str) -> Target {
 
 /// Anything that parses must serialize to something that parses to the same value.
 fn api_body(bytes: &[u8]) {
-    if let Ok(spec) = docker_api::read::<ServiceSpec>(bytes) {
-        drop(spec.check_volumes(types::limits::FORMAT_LEVEL));
+    if let Ok(spec) = docker_api::decode_json::<ServiceSpec>(bytes) {
+        drop(spec.validate_volumes(types::limits::FORMAT_LEVEL));
         let written = serde_json::to_vec(&spec).expect("a spec is written");
-        let read: ServiceSpec = docker_api::read(&written).expect("what was written is read");
+        let read: ServiceSpec =
+            docker_api::decode_json(&written).expect("what was written is read");
         assert_eq!(serde_json::to_vec(&read).expect("and again"), written);
     }
-    if let Ok(request) = docker_api::read::<NetworkRequest>(bytes) {
+    if let Ok(request) = docker_api::decode_json::<NetworkRequest>(bytes) {
         drop(request.spec());
     }
-    drop(docker_api::read::<Init>(bytes).map(|init| init.spec.over(&ClusterSpec::default())));
+    drop(
+        docker_api::decode_json::<InitRequest>(bytes)
+            .map(|init| init.spec.to_spec(&ClusterSpec::default())),
+    );
 }
 
 /// The bytes before a NUL are `.env`, and those after it every other file.
@@ -86,34 +90,37 @@ fn compose_file(bytes: &[u8]) {
     let mut parts = bytes.rsplit(|byte| *byte == 0);
     let (file, variables) = (parts.next(), parts.next());
     let read = |path: &str| Ok(if path == "/p/.env" { variables } else { file }.map(Vec::from));
-    let options = compose::Options { files: vec!["/p/c.yml".into()], ..Default::default() };
+    let options = compose::LoadOptions { files: vec!["/p/c.yml".into()], ..Default::default() };
     let Ok(project) = compose::load(&options, &read) else { return };
     drop(project.to_yaml());
     for (name, service) in project.services() {
-        let replica = compose::container::Replica {
+        let replica = compose::container::ServiceContainer {
             service: name,
             name,
             number: None,
             image_id: "",
             links: &[],
         };
-        drop(compose::container::request(&project, service, replica, &read));
-        drop(compose::stack::service(&project, name, &read));
+        drop(compose::container::create_request(&project, service, replica, &read));
+        drop(compose::stack::service_request(&project, name, &read));
     }
 }
 
 /// The same bytes as a Dockerfile and as its ignore file. Inputs stand before their steps.
 fn dockerfile(bytes: &[u8]) {
-    use dockerfile::{Decision, Dockerfile, Facts, Options, Patterns, decide, parse_ignore_file};
-    let (options, mut checks) = (Options::default(), dockerfile::Checks::default());
-    let ignored = Patterns::new(&parse_ignore_file(bytes)).unwrap_or_default();
+    use dockerfile::{
+        Dockerfile, IgnorePatterns, PlanInputs, PlanOutcome, PlannerOptions, parse_ignore_file,
+        plan_build,
+    };
+    let (options, mut checks) = (PlannerOptions::default(), dockerfile::Linter::default());
+    let ignored = IgnorePatterns::new(&parse_ignore_file(bytes)).unwrap_or_default();
     let Ok(file) = Dockerfile::parse(&String::from_utf8_lossy(bytes), &options.args, &mut checks)
     else {
         return;
     };
-    let facts = Facts { ignored, ..Facts::default() };
-    if let Ok(Decision::Plan(plan)) =
-        decide(&file, &options, &facts, &mut checks, &dockerfile::Budget::default())
+    let facts = PlanInputs { ignored, ..PlanInputs::default() };
+    if let Ok(PlanOutcome::Plan(plan)) =
+        plan_build(&file, &options, &facts, &mut checks, &dockerfile::PlanningBudget::default())
     {
         for (at, step) in plan.steps.iter().enumerate() {
             assert!(step.work.inputs().iter().all(|input| *input < at));
@@ -123,11 +130,13 @@ fn dockerfile(bytes: &[u8]) {
 
 /// An accepted request is stored as JSON, and must come back the same.
 fn container_request(bytes: &[u8]) {
-    let Ok(mut request) = docker_api::read(bytes).and_then(CreateRequest::parse) else { return };
+    let Ok(mut request) = docker_api::decode_json(bytes).and_then(CreateRequest::parse) else {
+        return;
+    };
     let features = runtime::HostFeatures { cpus: "0-3".into(), ..Default::default() };
     if standalone::request::check(&mut request, &features).is_ok() {
         let CreateRequest { config, host, .. } = request;
-        let settings = standalone::Settings { config, host, ..Default::default() };
+        let settings = standalone::ContainerSettings { config, host, ..Default::default() };
         let written = serde_json::to_vec(&settings).expect("settings are written");
         assert_eq!(serde_json::from_slice(&written).ok(), Some(settings));
     }
@@ -136,20 +145,20 @@ fn container_request(bytes: &[u8]) {
 fn api_query(bytes: &[u8]) {
     let query = Query::parse(&String::from_utf8_lossy(bytes));
     drop(query.filters(&["name", "label", "until"]).map(|filters| {
-        drop(docker_api::until(&filters, Timestamp(0)));
+        drop(docker_api::until_filter(&filters, Timestamp(0)));
         filters.labels("label", &Labels::new())
     }));
-    drop(docker_api::moment(&query, "since", Timestamp(0)));
+    drop(docker_api::time_param(&query, "since", Timestamp(0)));
 }
 
 fn api_frames(bytes: &[u8]) {
-    let mut frames = Frames::default();
+    let mut frames = StreamDemuxer::default();
     for piece in bytes.chunks(7) {
-        frames.add(piece);
-        while let Ok(Some((stream, line))) = frames.take() {
-            let mut again = Frames::default();
-            again.add(&docker_api::frame(stream, &[&line]));
-            assert_eq!(again.take(), Ok(Some((stream, line))));
+        frames.push(piece);
+        while let Ok(Some((stream, line))) = frames.next_frame() {
+            let mut again = StreamDemuxer::default();
+            again.push(&docker_api::frame(stream, &[&line]));
+            assert_eq!(again.next_frame(), Ok(Some((stream, line))));
         }
     }
 }
@@ -161,8 +170,8 @@ fn proposal(bytes: &[u8]) {
     assert_eq!(wire::encode_proposal(&read), again);
     // Any proposal may be applied to any state: it is refused, or the state is sound.
     let mut view = state::Snapshot::default();
-    for atom in &proposal.atoms {
-        let stamp = state::Stamp { index: view.index() + 1, time: proposal.time };
+    for atom in &proposal.change_sets {
+        let stamp = state::EntryStamp { index: view.index() + 1, time: proposal.time };
         drop(view.apply(stamp, atom, &mut Vec::new()));
     }
 }
@@ -182,20 +191,20 @@ fn snapshot(mut bytes: &[u8]) {
 fn network_check(bytes: &[u8]) {
     let Some(check) = wire::fuzzing::network_check(bytes) else { return };
     assert!(check.paths.len() <= limits::CHECK_PATHS_MAX);
-    assert!(check.problems.len().max(check.strangers.len()) <= limits::CHECK_TEXTS_MAX);
+    assert!(check.problems.len().max(check.unknown_senders.len()) <= limits::CHECK_TEXTS_MAX);
     let tunnels = check.paths.iter().filter_map(|path| path.tunnel.as_ref());
     for tunnel in tunnels.clone() {
         assert!(tunnel.drops.len() <= limits::TUNNEL_DROPS_MAX);
         assert!(tunnel.drops.keys().all(|cause| cause.len() <= limits::TUNNEL_DROP_BYTES_MAX));
     }
-    let texts = check.problems.iter().chain(tunnels.map(|tunnel| &tunnel.trouble));
+    let texts = check.problems.iter().chain(tunnels.map(|tunnel| &tunnel.problem));
     for text in texts {
         assert!(text.len() <= limits::STATUS_TEXT_BYTES_MAX && !text.contains(char::is_control));
     }
     let (view, network) = checked_network();
     let nodes: Vec<_> = dispatch::members(&view, &network).into_iter().collect();
     let answers = nodes.iter().map(|node| (*node, Ok(check.clone()))).collect();
-    let verdicts = dispatch::judge_paths(&view, &network, &answers);
+    let verdicts = dispatch::diagnose_paths(&view, &network, &answers);
     let most = nodes.len() * (limits::CHECK_TEXTS_MAX + limits::CHECK_TEXTS_MAX + nodes.len());
     assert!(verdicts.len() <= most);
 }
@@ -206,7 +215,7 @@ fn cluster_file(bytes: &[u8]) {
 
 fn copy_frame(bytes: &[u8]) {
     if let Ok(replication::frame::Frame::End(state)) = replication::frame::Frame::parse(bytes)
-        && state.tree.check().is_ok()
+        && state.tree.validate().is_ok()
     {
         for path in (0..state.tree.entries.len()).map(|at| state.tree.path(at)) {
             assert!(path.components().all(|part| matches!(part, std::path::Component::Normal(_))));
@@ -215,19 +224,19 @@ fn copy_frame(bytes: &[u8]) {
 }
 
 fn backup_documents(bytes: &[u8]) {
-    let _ = backup::check_directory(bytes);
-    let _ = backup::BucketAccess::parse(&String::from_utf8_lossy(bytes));
+    let _ = backup::validate_directory(bytes);
+    let _ = backup::S3Credentials::parse(&String::from_utf8_lossy(bytes));
 }
 
 fn shim_frames(bytes: &[u8]) {
     // In two pieces: a frame may be cut anywhere.
     let (first, second) = bytes.split_at(bytes.len() / 2);
-    let (mut requests, mut reports) = (Decoder::default(), Decoder::default());
+    let (mut requests, mut reports) = (FrameDecoder::default(), FrameDecoder::default());
     for piece in [first, second] {
         requests.push(piece);
         reports.push(piece);
         while let Ok(Some(request)) = requests.next_request() {
-            let mut decoder = Decoder::default();
+            let mut decoder = FrameDecoder::default();
             decoder.push(&request.encode());
             assert_eq!(decoder.next_request(), Ok(Some(request)));
         }
@@ -246,13 +255,13 @@ fn netd_question(bytes: &[u8]) {
 
 /// To the question that the seed answers.
 fn netd_server_answer(bytes: &[u8]) {
-    netd::fuzzing::server_answer(bytes, &question("www.example", 1));
+    netd::fuzzing::upstream_response(bytes, &dns_query("www.example", 1));
 }
 
 fn layer(bytes: &[u8]) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let part = |name: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::create_dir(&path).expect("a new folder");
         path
     };
@@ -263,39 +272,39 @@ fn layer(bytes: &[u8]) {
     // On top of itself, as its own names are what it can say something about.
     images::fuzzing::layer(bytes, &second, std::slice::from_ref(&first));
     assert_eq!(count(&first), before, "a layer changed the one below");
-    assert_eq!((count(folder.path()), count(&beside)), (3, 0), "a layer left its folder");
+    assert_eq!((count(dir.path()), count(&beside)), (3, 0), "a layer left its folder");
 }
 
 /// Extracts an archive into a container whose file system has a symlink that leads outside.
 fn copied_in(bytes: &[u8]) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (inside, outside) = (folder.path().join("inside"), folder.path().join("outside"));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (inside, outside) = (dir.path().join("inside"), dir.path().join("outside"));
     for path in [&inside, &outside] {
         std::fs::create_dir(path).expect("a new folder");
     }
     std::os::unix::fs::symlink(&outside, inside.join("a")).expect("a new link");
-    images::fuzzing::copied_in(bytes, &inside);
+    images::fuzzing::extract_archive(bytes, &inside);
     let count = |path: &Path| std::fs::read_dir(path).expect("it is there").count();
-    assert_eq!((count(folder.path()), count(&outside)), (2, 0), "an archive left the container");
+    assert_eq!((count(dir.path()), count(&outside)), (2, 0), "an archive left the container");
 }
 
 /// A text without an action must stay as it is. Any other is expanded or rejected.
 fn template(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    let filled = template::Scope::sample().expand(text);
+    let filled = template::TemplateContext::sample().expand(text);
     if !text.contains("{{") {
         assert_eq!(filled.as_deref(), Ok(text));
     }
 }
 
 fn image_archive(bytes: &[u8]) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    images::fuzzing::image_archive(bytes, folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    images::fuzzing::image_archive(bytes, dir.path());
 }
 
 fn image_name(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    images::fuzzing::image_wanted(text);
+    images::fuzzing::image_reference(text);
     let Ok(name) = ImageName::parse(text) else { return };
     let again = ImageName::parse(&name.to_string());
     assert_eq!(again.ok().as_ref(), Some(&name), "{text}");

@@ -8,11 +8,11 @@ use std::path::Path;
 use inputs::{TARGETS, Target, seeds};
 
 /// The number of mutations of each seed. Targets that touch the disk are slow, and get fewer.
-const BENT: usize = 2_000;
-const BENT_SLOW: usize = 300;
+const MUTATIONS: usize = 2_000;
+const MUTATIONS_SLOW: usize = 300;
 
 #[test]
-fn every_target_bears_its_seeds_and_bent_ones() {
+fn every_target_survives_its_seeds_and_their_mutations() {
     for target in TARGETS {
         let seeds = seeds(target.name);
         assert!(!seeds.is_empty(), "{} has no seed", target.name);
@@ -20,8 +20,8 @@ fn every_target_bears_its_seeds_and_bent_ones() {
         let mut state = 0x9e37_79b9_7f4a_7c15;
         for seed in &seeds {
             (target.run)(seed);
-            for _ in 0..if slow { BENT_SLOW } else { BENT } {
-                (target.run)(&bent(seed, &mut state));
+            for _ in 0..if slow { MUTATIONS_SLOW } else { MUTATIONS } {
+                (target.run)(&mutate(seed, &mut state));
             }
         }
     }
@@ -29,7 +29,7 @@ fn every_target_bears_its_seeds_and_bent_ones() {
 
 /// One file for each input that once made a target fail, in a folder named as the target.
 #[test]
-fn what_a_fuzzer_found_stays_mended() {
+fn crashes_found_by_a_fuzzer_stay_fixed() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for Target { name, run } in TARGETS {
         for entry in std::fs::read_dir(corpus.join(name)).into_iter().flatten() {
@@ -39,7 +39,7 @@ fn what_a_fuzzer_found_stays_mended() {
 }
 
 /// Changes, removes or duplicates some bytes, and often truncates the result.
-fn bent(seed: &[u8], state: &mut u64) -> Vec<u8> {
+fn mutate(seed: &[u8], state: &mut u64) -> Vec<u8> {
     let mut bytes = seed.to_vec();
     for _ in 0..1 + below(state, 4) {
         if bytes.is_empty() {

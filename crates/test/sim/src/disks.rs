@@ -12,15 +12,15 @@ mod sync;
 
 use std::collections::BTreeMap;
 
-use agent::VolumeEnds;
+use agent::VolumeChannels;
 use base::{Millis, Timestamp};
-use interfaces::volumes::{Directory, Word};
+use interfaces::volumes::{LeasePromise, VolumeDirState};
 use testkit::fake::SimClock;
 use types::last_copy::{self, Deletion};
 use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
 
 use self::data::{Data, History};
-pub(crate) use self::sync::Message;
+pub(crate) use self::sync::SyncMessage;
 
 const SECOND: u64 = 1_000;
 /// A standby finds damage to its copy within this time.
@@ -30,7 +30,7 @@ const LAST_SYNC_LIMIT: u64 = 3 * SECOND;
 
 #[derive(Default)]
 pub(crate) struct Disks {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, SimNode>,
     history: History,
     /// Each volume's backups, oldest first, and whether they are marked as of an empty start.
     backups: BTreeMap<VolumeId, Vec<(Data, bool)>>,
@@ -40,13 +40,13 @@ pub(crate) struct Disks {
     pub openings: (u64, u64),
 }
 
-struct Node {
-    ends: VolumeEnds,
+struct SimNode {
+    ends: VolumeChannels,
     clock: SimClock,
-    parts: BTreeMap<VolumeId, Part>,
+    parts: BTreeMap<VolumeId, VolumePart>,
     reported: Millis,
     /// What is at the path of every volume, and until when.
-    fault: Option<(Directory, Millis)>,
+    fault: Option<(VolumeDirState, Millis)>,
     /// Until then no copy can be promoted here.
     cannot_open_until: Millis,
     /// Like an earlier release, it neither pauses tasks, scrubs, nor syncs volumes together.
@@ -56,16 +56,16 @@ struct Node {
 }
 
 #[derive(Default)]
-struct Part {
+struct VolumePart {
     name: String,
     directory: Option<Data>,
-    copy: Option<Copy>,
+    copy: Option<StandbyCopy>,
     retained: Vec<Data>,
-    memory: Memory,
+    memory: DaemonMemory,
 }
 
 #[derive(Clone, Copy)]
-struct Copy {
+struct StandbyCopy {
     data: Data,
     /// The moment of its sync, by this node's clock and by the true one.
     frozen: Millis,
@@ -75,8 +75,8 @@ struct Copy {
 }
 
 #[derive(Default)]
-struct Memory {
-    word: Option<(u64, Word)>,
+struct DaemonMemory {
+    promise: Option<(u64, LeasePromise)>,
     heard: Option<Millis>,
     asked: Millis,
     sent: Millis,
@@ -90,9 +90,9 @@ struct Memory {
 }
 
 impl Disks {
-    pub(crate) fn start_daemon(&mut self, id: NodeId, ends: VolumeEnds, clock: SimClock) {
+    pub(crate) fn start_daemon(&mut self, id: NodeId, ends: VolumeChannels, clock: SimClock) {
         let old = self.nodes.remove(&id);
-        let mut node = Node {
+        let mut node = SimNode {
             ends,
             clock,
             parts: BTreeMap::new(),
@@ -102,14 +102,14 @@ impl Disks {
             is_outdated: false,
             stopping_since: None,
         };
-        if let Some(Node { parts, fault, cannot_open_until, is_outdated, .. }) = old {
-            node = Node { parts, fault, cannot_open_until, is_outdated, ..node };
+        if let Some(SimNode { parts, fault, cannot_open_until, is_outdated, .. }) = old {
+            node = SimNode { parts, fault, cannot_open_until, is_outdated, ..node };
         }
-        node.parts.values_mut().for_each(|part| part.memory = Memory::default());
+        node.parts.values_mut().for_each(|part| part.memory = DaemonMemory::default());
         self.nodes.insert(id, node);
     }
 
-    fn node(&mut self, id: NodeId) -> &mut Node {
+    fn node(&mut self, id: NodeId) -> &mut SimNode {
         self.nodes.get_mut(&id).expect("every host has started a daemon")
     }
 
@@ -118,12 +118,12 @@ impl Disks {
     }
 
     /// Takes the disk from a node that knows itself as the primary of protected volumes.
-    pub(crate) fn break_disk(&mut self, id: NodeId, fault: Directory, until: Millis) {
+    pub(crate) fn break_disk(&mut self, id: NodeId, fault: VolumeDirState, until: Millis) {
         let node = self.node(id);
-        let is_fit = |one: &Volume| {
-            one.home == Some(id)
-                && one.expects_data()
-                && !matches!(one.phase, VolumePhase::Opening | VolumePhase::Replacing)
+        let is_fit = |item: &Volume| {
+            item.primary == Some(id)
+                && item.expects_data()
+                && !matches!(item.phase, VolumePhase::Opening | VolumePhase::Replacing)
         };
         let records = node.records();
         if node.fault.is_none() && !records.is_empty() && records.iter().all(is_fit) {
@@ -153,7 +153,7 @@ impl Disks {
     pub(crate) fn may_stop(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         let Some(since) = node.stopping_since else { return false };
-        let is_synced = |part: &Part| part.memory.synced.is_some_and(|(_, at)| at > since);
+        let is_synced = |part: &VolumePart| part.memory.synced.is_some_and(|(_, at)| at > since);
         node.own_time().0 >= since.0 + LAST_SYNC_LIMIT
             || node.parts.values().all(|part| part.directory.is_none() || is_synced(part))
     }
@@ -182,7 +182,7 @@ impl Disks {
             || !node.is_outdated && pause_at.is_some_and(|at| at <= node.own_time());
         let directory = node.parts.get_mut(&volume).and_then(|part| part.directory.as_mut());
         match (node.fault, directory) {
-            (Some((Directory::Failing, _)), _) => Ok(()),
+            (Some((VolumeDirState::Failing, _)), _) => Ok(()),
             (Some(_), _) | (_, None) => Err(format!("a task runs on {id} without its volume")),
             (None, Some(_)) if is_paused => Ok(()),
             (None, Some(data)) => {
@@ -194,7 +194,7 @@ impl Disks {
     }
 
     /// Lets a node follow its orders, and returns its requests to standbys.
-    pub(crate) fn step(&mut self, id: NodeId, now: Millis) -> Result<Vec<Message>, String> {
+    pub(crate) fn step(&mut self, id: NodeId, now: Millis) -> Result<Vec<SyncMessage>, String> {
         let node = self.node(id);
         node.fault.take_if(|(_, until)| *until <= now);
         let mut sent = Vec::new();
@@ -203,7 +203,7 @@ impl Disks {
                 self.follow(id, &volume, now)?;
                 self.run_job(id, &volume)?;
             }
-            sent = self.node(id).ask(id, now);
+            sent = self.node(id).due_requests(id, now);
         }
         self.node(id).report(id);
         self.check_destroyed()?;
@@ -226,7 +226,7 @@ impl Disks {
     }
 }
 
-impl Node {
+impl SimNode {
     fn own_time(&self) -> Millis {
         interfaces::Clock::monotonic(&self.clock)
     }
@@ -236,9 +236,9 @@ impl Node {
     }
 }
 
-impl Part {
-    fn word(&mut self, generation: u64, own: Millis) -> &mut Word {
-        self.memory.word.take_if(|(of, _)| *of != generation);
-        &mut self.memory.word.get_or_insert((generation, Word::new(own))).1
+impl VolumePart {
+    fn promise(&mut self, generation: u64, own: Millis) -> &mut LeasePromise {
+        self.memory.promise.take_if(|(of, _)| *of != generation);
+        &mut self.memory.promise.get_or_insert((generation, LeasePromise::new(own))).1
     }
 }

@@ -6,9 +6,9 @@
 //! replayed exactly.
 
 mod disks;
-mod group;
 mod invariants;
 mod link;
+mod raft_group;
 mod world;
 
-pub use world::{Kind, Outcome, Plan, run, scenes};
+pub use world::{Scenario, SimOutcome, SimPlan, run, scenes};

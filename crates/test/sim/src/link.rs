@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use agent::LogUplink;
-use base::IdSource;
-use interfaces::{Link, LinkError, SessionDialer};
+use base::IdGenerator;
+use interfaces::{DialError, SessionDialer, SessionLink};
 use manager::DispatcherHandle;
-use testkit::fake::Gate;
+use testkit::fake::SuspendGate;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Duration, sleep};
@@ -29,18 +29,18 @@ struct Inner {
     open: Vec<(usize, usize, AbortHandle)>,
     /// The managers that each host has dialled.
     dialled: BTreeMap<usize, Vec<usize>>,
-    random: IdSource,
+    random: IdGenerator,
     /// Of each host; those of the managers come first.
-    gates: Vec<Gate>,
+    gates: Vec<SuspendGate>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Net {
+pub(crate) struct SimNetwork {
     inner: Arc<Mutex<Inner>>,
 }
 
-impl Net {
-    pub(crate) fn new(random: IdSource, gates: Vec<Gate>) -> Self {
+impl SimNetwork {
+    pub(crate) fn new(random: IdGenerator, gates: Vec<SuspendGate>) -> Self {
         let (cut, managers, open) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         let inner = Inner { cut, managers, open, dialled: BTreeMap::new(), random, gates };
         Self { inner: Arc::new(Mutex::new(inner)) }
@@ -88,16 +88,16 @@ impl Net {
         stopped || inner.cut.contains(&(host, manager))
     }
 
-    fn gate(&self, host: usize) -> Gate {
+    fn gate(&self, host: usize) -> SuspendGate {
         self.lock().gates[host].clone()
     }
 
     fn delay(&self) -> Duration {
         let mut inner = self.lock();
         // Mostly quick, now and then slow.
-        let wait = match inner.random.below(50) {
-            0 => inner.random.below(1_500),
-            _ => 1 + inner.random.below(15),
+        let wait = match inner.random.random_below(50) {
+            0 => inner.random.random_below(1_500),
+            _ => 1 + inner.random.random_below(15),
         };
         Duration::from_millis(wait)
     }
@@ -146,29 +146,32 @@ impl Inner {
 /// One host's way to the managers.
 #[derive(Clone)]
 pub(crate) struct Dialer {
-    pub net: Net,
+    pub net: SimNetwork,
     pub host: usize,
     pub node: NodeId,
 }
 
 impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
-    async fn dial(&self, address: &str) -> Result<Link<NodeMessage, ManagerMessage>, LinkError> {
+    async fn dial(
+        &self,
+        address: &str,
+    ) -> Result<SessionLink<NodeMessage, ManagerMessage>, DialError> {
         sleep(self.net.delay()).await;
-        self.net.gate(self.host).pass().await;
+        self.net.gate(self.host).wait_until_resumed().await;
         let unreachable =
-            || LinkError::Unreachable { address: address.to_owned(), problem: "no answer".into() };
+            || DialError::Unreachable { address: address.to_owned(), problem: "no answer".into() };
         let number = address.trim_start_matches("manager-").trim_end_matches(":2377");
         let manager: usize = number.parse().map_err(|_| unreachable())?;
         self.net.lock().dialled.entry(self.host).or_default().push(manager);
         // The kernel takes the connection, but nobody answers on it.
-        self.net.gate(manager).pass().await;
+        self.net.gate(manager).wait_until_resumed().await;
         let handle = {
             let inner = self.net.lock();
             let cut = inner.cut.contains(&(self.host, manager));
             inner.managers.get(&manager).filter(|_| !cut).cloned().ok_or_else(unreachable)?
         };
-        let (node_end, node_far) = Link::pair(64);
-        let (manager_end, manager_far) = Link::pair(64);
+        let (node_end, node_far) = SessionLink::pair(64);
+        let (manager_end, manager_far) = SessionLink::pair(64);
         let ends = (self.host, manager);
         let up = tokio::spawn(self.net.clone().carry(ends, node_far.rx, manager_far.tx));
         let down = tokio::spawn(self.net.clone().carry(ends, manager_far.rx, node_far.tx));

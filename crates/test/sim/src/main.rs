@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::Millis;
 use clap::Parser;
-use sim::{Plan, run};
+use sim::{SimPlan, run};
 use tokio::time::Instant;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -34,9 +34,9 @@ struct Args {
 }
 
 /// The time of the simulated world, as its first node has it.
-struct Virtual;
+struct VirtualTime;
 
-impl FormatTime for Virtual {
+impl FormatTime for VirtualTime {
     fn format_time(&self, to: &mut Writer<'_>) -> std::fmt::Result {
         static BEGAN: OnceLock<Instant> = OnceLock::new();
         let now = Instant::now();
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(log) = &args.log {
         let filter = tracing_subscriber::EnvFilter::new(log);
-        tracing_subscriber::fmt().with_env_filter(filter).with_timer(Virtual).init();
+        tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).init();
     }
     let (next, failed) = (AtomicU64::new(args.seed), AtomicU64::new(0));
     let end = args.seed.saturating_add(args.count);
@@ -61,9 +61,10 @@ fn main() -> ExitCode {
                 while let seed = next.fetch_add(1, Ordering::Relaxed)
                     && seed < end
                 {
-                    let plan = Plan { chaos: Millis::from_secs(args.chaos), ..Plan::new(seed) };
-                    let plan = if args.volumes { Plan::of_volumes(seed) } else { plan };
-                    failed.fetch_add(u64::from(!play(plan)), Ordering::Relaxed);
+                    let plan =
+                        SimPlan { chaos: Millis::from_secs(args.chaos), ..SimPlan::new(seed) };
+                    let plan = if args.volumes { SimPlan::for_volumes(seed) } else { plan };
+                    failed.fetch_add(u64::from(!run_seed(plan)), Ordering::Relaxed);
                 }
             });
         }
@@ -74,7 +75,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs one seed and prints the result. Returns `false` if an invariant was violated.
-fn play(plan: Plan) -> bool {
+fn run_seed(plan: SimPlan) -> bool {
     let outcome = run(plan);
     let verdict = outcome.violation.as_deref().unwrap_or("ok");
     // A reader that has gone away does not end the run.

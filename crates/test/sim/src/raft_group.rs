@@ -6,25 +6,25 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::{IdSource, Millis};
-use interfaces::store::{Applied, Leadership, ProposeError, Store};
-use interfaces::{ChangeLog, Cursor, Latencies};
-use state::{Member, Proposal, Snapshot};
-use testkit::fake::Gate;
+use base::{IdGenerator, Millis};
+use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
+use interfaces::{ChangeCursor, ChangeLog, Latencies};
+use state::{Proposal, RaftMember, Snapshot};
+use testkit::fake::SuspendGate;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 
 /// How long a group is without a leader after one was lost.
 const ELECTION: Millis = Millis(700);
 /// How long a manager that has resumed may believe that nothing has changed.
-const DEAF_MAX: Millis = Millis(300);
+const STALE_BELIEF_MAX: Millis = Millis(300);
 /// How often followers apply entries and leadership is checked.
 const TICK: Duration = Duration::from_millis(10);
 
 /// One manager of the group.
-struct Seat {
+struct Member {
     alive: bool,
-    gate: Gate,
+    gate: SuspendGate,
     /// Has stood still, or did a moment ago: it has not heard who leads since then.
     deaf_for: Millis,
     applied: usize,
@@ -34,7 +34,7 @@ struct Seat {
 }
 
 struct Inner {
-    seats: Vec<Seat>,
+    seats: Vec<Member>,
     /// Encoded proposals, as the real log holds them.
     log: Vec<Vec<u8>>,
     leader: Option<usize>,
@@ -42,27 +42,27 @@ struct Inner {
     lost_for: Millis,
     /// Pairs of managers that do not hear each other.
     cut: BTreeSet<(usize, usize)>,
-    random: IdSource,
+    random: IdGenerator,
     /// Running digest of everything that was applied.
     digest: u64,
 }
 
 #[derive(Clone)]
-pub(crate) struct Group {
+pub(crate) struct RaftGroup {
     inner: Arc<Mutex<Inner>>,
 }
 
 /// One manager's store.
 #[derive(Clone)]
 pub(crate) struct SimStore {
-    group: Group,
+    group: RaftGroup,
     seat: usize,
     latencies: Arc<Latencies>,
 }
 
-impl Group {
-    pub(crate) fn new(gates: &[Gate], random: IdSource) -> Self {
-        let seat = |gate: &Gate| Seat {
+impl RaftGroup {
+    pub(crate) fn new(gates: &[SuspendGate], random: IdGenerator) -> Self {
+        let seat = |gate: &SuspendGate| Member {
             alive: true,
             gate: gate.clone(),
             deaf_for: Millis::ZERO,
@@ -117,9 +117,9 @@ impl Group {
             // A restarted daemon reads its log anew; watchers of the old one are gone.
             inner.seats[seat].changes = ChangeLog::default();
             inner.seats[seat].deaf_for = Millis::ZERO;
-            inner.tell();
+            inner.publish_leadership();
         }
-        inner.lead();
+        inner.depose_leader();
     }
 
     pub(crate) fn set_cut(&self, a: usize, b: usize, cut: bool) {
@@ -130,7 +130,7 @@ impl Group {
         } else {
             inner.cut.remove(&pair);
         }
-        inner.lead();
+        inner.depose_leader();
     }
 
     /// Suspends or resumes a manager's daemon. After resuming, it keeps its old view of the
@@ -140,9 +140,9 @@ impl Group {
         inner.seats[seat].gate.set_stopped(stopped);
         inner.seats[seat].deaf_for = match stopped {
             true => Millis::MAX,
-            false => Millis(inner.random.below(DEAF_MAX.0)),
+            false => Millis(inner.random.random_below(STALE_BELIEF_MAX.0)),
         };
-        inner.lead();
+        inner.depose_leader();
     }
 
     /// Deposes and re-elects the leader faster than any loop can notice. Its loops learn of it
@@ -152,19 +152,19 @@ impl Group {
         inner.term += 2;
         let leader = inner.leader.expect("a leader");
         inner.seats[leader].deaf_for = delay;
-        inner.tell();
+        inner.publish_leadership();
     }
 
     async fn tick(self) {
         loop {
             sleep(TICK).await;
             let mut inner = self.lock();
-            inner.listen();
-            inner.lead();
+            inner.update_resumed();
+            inner.depose_leader();
             inner.elect();
             if let Some(leader) = inner.leader {
                 for seat in 0..inner.seats.len() {
-                    if inner.is_up(seat) && inner.hears(leader, seat) {
+                    if inner.is_up(seat) && inner.can_reach(leader, seat) {
                         inner.catch_up(seat);
                     }
                 }
@@ -174,7 +174,7 @@ impl Group {
 }
 
 impl Inner {
-    fn hears(&self, a: usize, b: usize) -> bool {
+    fn can_reach(&self, a: usize, b: usize) -> bool {
         a == b || !self.cut.contains(&(a.min(b), a.max(b)))
     }
 
@@ -183,14 +183,14 @@ impl Inner {
     }
 
     fn has_majority(&self, seat: usize) -> bool {
-        let heard = (0..self.seats.len())
-            .filter(|other| self.is_up(*other) && self.hears(seat, *other))
+        let received = (0..self.seats.len())
+            .filter(|other| self.is_up(*other) && self.can_reach(seat, *other))
             .count();
-        self.is_up(seat) && heard > self.seats.len() / 2
+        self.is_up(seat) && received > self.seats.len() / 2
     }
 
     /// Managers that have resumed learn about the others again after a moment.
-    fn listen(&mut self) {
+    fn update_resumed(&mut self) {
         let mut news = false;
         for seat in &mut self.seats {
             let deaf = seat.deaf_for > Millis::ZERO;
@@ -200,16 +200,16 @@ impl Inner {
             }
         }
         if news {
-            self.tell();
+            self.publish_leadership();
         }
     }
 
     /// Deposes a leader that has died or lost its majority.
-    fn lead(&mut self) {
+    fn depose_leader(&mut self) {
         if self.leader.is_some_and(|leader| !self.has_majority(leader)) {
             self.leader = None;
             self.lost_for = Millis::ZERO;
-            self.tell();
+            self.publish_leadership();
         }
     }
 
@@ -225,17 +225,17 @@ impl Inner {
         if able.is_empty() {
             return;
         }
-        let chosen = able[self.random.below(able.len() as u64) as usize];
+        let chosen = able[self.random.random_below(able.len() as u64) as usize];
         self.catch_up(chosen);
         self.leader = Some(chosen);
         self.term += 1;
-        self.tell();
+        self.publish_leadership();
     }
 
-    fn tell(&self) {
-        let hearing = |(_, seat): &(usize, &Seat)| seat.deaf_for == Millis::ZERO;
+    fn publish_leadership(&self) {
+        let hearing = |(_, seat): &(usize, &Member)| seat.deaf_for == Millis::ZERO;
         for (number, seat) in self.seats.iter().enumerate().filter(hearing) {
-            let known = self.leader.filter(|leader| seat.alive && self.hears(*leader, number));
+            let known = self.leader.filter(|leader| seat.alive && self.can_reach(*leader, number));
             seat.leadership.send_replace(Leadership {
                 term: self.term,
                 is_leader: known == Some(number),
@@ -250,7 +250,7 @@ impl Inner {
         }
     }
 
-    fn apply_next(&mut self, number: usize) -> Applied {
+    fn apply_next(&mut self, number: usize) -> AppliedProposal {
         let seat = &mut self.seats[number];
         let bytes = &self.log[seat.applied];
         seat.applied += 1;
@@ -259,7 +259,7 @@ impl Inner {
         let mut events = Vec::new();
         let results = seat.view.apply_proposal(index, &proposal, &mut events);
         seat.changes.publish(&proposal.caller, &events);
-        Applied { index, results }
+        AppliedProposal { index, results }
     }
 
     /// Appends when a majority can hear the leader.
@@ -268,7 +268,7 @@ impl Inner {
         seat: usize,
         term: Option<u64>,
         proposal: &Proposal,
-    ) -> Result<Applied, ProposeError> {
+    ) -> Result<AppliedProposal, ProposeError> {
         if self.leader != Some(seat) || term.is_some_and(|term| term != self.term) {
             let leader = self.leader.map(address);
             return Err(ProposeError::NotLeader { leader });
@@ -296,7 +296,7 @@ impl Store for SimStore {
         self.group.lock().seats[self.seat].view.clone()
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         true
     }
 
@@ -304,20 +304,20 @@ impl Store for SimStore {
         Arc::clone(&self.latencies)
     }
 
-    async fn propose_in(
+    async fn propose_in_term(
         &self,
         term: Option<u64>,
         proposal: Proposal,
-    ) -> Result<Applied, ProposeError> {
+    ) -> Result<AppliedProposal, ProposeError> {
         let (wait, unlucky, gate) = {
             let mut inner = self.group.lock();
             let gate = inner.seats[self.seat].gate.clone();
-            (2 + inner.random.below(8), inner.random.below(200) == 0, gate)
+            (2 + inner.random.random_below(8), inner.random.random_below(200) == 0, gate)
         };
         sleep(Duration::from_millis(wait)).await;
         let applied = self.group.lock().append(self.seat, term, &proposal);
         // Whoever stood still when the answer came hears it late.
-        gate.pass().await;
+        gate.wait_until_resumed().await;
         // Now and then the answer is lost: the entry is in the log all the same.
         if unlucky && applied.is_ok() { Err(ProposeError::TimedOut) } else { applied }
     }
@@ -334,7 +334,7 @@ impl Store for SimStore {
         self.group.lock().seats[self.seat].leadership.subscribe()
     }
 
-    fn watch(&self) -> Cursor {
+    fn watch(&self) -> ChangeCursor {
         self.group.lock().seats[self.seat].changes.watch()
     }
 
@@ -342,13 +342,13 @@ impl Store for SimStore {
         self.seat as u64 + 1
     }
 
-    fn members(&self) -> Vec<Member> {
+    fn members(&self) -> Vec<RaftMember> {
         let inner = self.group.lock();
-        let member = |seat: usize| Member {
+        let member = |seat: usize| RaftMember {
             raft_id: seat as u64 + 1,
             voter: true,
             caught_up: true,
-            reachable: inner.hears(self.seat, seat),
+            reachable: inner.can_reach(self.seat, seat),
         };
         (0..inner.seats.len()).map(member).collect()
     }

@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use agent::{Agent, Options, TaskDb};
-use base::{Id, IdSource, Millis};
+use agent::{Agent, AgentOptions, TaskDb};
+use base::{Id, IdGenerator, Millis};
 use interfaces::Clock;
 use interfaces::store::Store;
-use manager::{Dispatcher, Timing};
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
-use testkit::fake::{Gate, Host, SimClock};
+use manager::{Dispatcher, ManagerTiming};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
+use testkit::fake::{FakeHost, SimClock, SuspendGate};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, sleep};
@@ -28,22 +28,22 @@ use types::{
     NodeRole, NodeSpec, NodeStatus, Platform, Resources, ServiceId,
 };
 
-use crate::group::{Group, SimStore, address};
 use crate::invariants::{
-    Backwards, Floors, Twice, check_converged, check_jobs, check_running, check_services,
-    check_slots, check_updates,
+    AtMostOnceCheck, AvailabilityCheck, MonotonicCheck, check_converged, check_jobs, check_running,
+    check_services, check_slots, check_updates,
 };
-use crate::link::{Dialer, Net};
+use crate::link::{Dialer, SimNetwork};
+use crate::raft_group::{RaftGroup, SimStore, address};
 use records::{cluster, describe, description, node};
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct SimPlan {
     pub seed: u64,
     pub managers: usize,
     /// Hosts in all; the first ones are the managers.
     pub hosts: usize,
-    pub kind: Kind,
+    pub kind: Scenario,
     /// Simulated time with faults.
     pub chaos: Millis,
     /// Of maintenance: the entry of the log after which the leader is lost, once.
@@ -51,7 +51,7 @@ pub struct Plan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum Scenario {
     /// Everything fails now and then.
     Faults,
     /// Nothing does but the leader, while all is changed.
@@ -60,23 +60,23 @@ pub enum Kind {
     Volumes,
 }
 
-impl Plan {
+impl SimPlan {
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let kind = if seed.is_multiple_of(4) { Kind::Maintenance } else { Kind::Faults };
+        let kind = if seed.is_multiple_of(4) { Scenario::Maintenance } else { Scenario::Faults };
         let chaos = Millis::from_secs(60);
         Self { seed, managers: 3, hosts: 5, kind, chaos, leader_lost_at: None }
     }
 
     #[must_use]
-    pub fn of_volumes(seed: u64) -> Self {
-        Self { kind: Kind::Volumes, chaos: Millis::from_secs(240), ..Self::new(seed) }
+    pub fn for_volumes(seed: u64) -> Self {
+        Self { kind: Scenario::Volumes, chaos: Millis::from_secs(240), ..Self::new(seed) }
     }
 }
 
 /// Result of a simulation run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SimOutcome {
     /// Digest of everything that was stored, in order: equal runs have equal digests.
     pub digest: u64,
     /// Entries of the log.
@@ -91,24 +91,24 @@ pub struct Outcome {
 }
 
 /// Simulated time in which the cluster must converge once faults stop.
-const CALM_MAX: Millis = Millis::from_secs(900);
+const CONVERGENCE_TIMEOUT: Millis = Millis::from_secs(900);
 /// Hosts fail now and then, so it seldom takes more than two.
-const MENDED_MAX: usize = 10;
+const REPAIR_ATTEMPTS_MAX: usize = 10;
 /// How far a node's wall clock is off at most.
 const SKEW_MAX: Millis = Millis::from_secs(20);
 const CHECK_PERIOD: Millis = Millis(500);
 
 /// Runs one seed to its end, in virtual time.
 #[must_use]
-pub fn run(plan: Plan) -> Outcome {
+pub fn run(plan: SimPlan) -> SimOutcome {
     in_virtual_time(async move {
         let mut world = World::new(plan).await;
         let violation = match plan.kind {
-            Kind::Faults => world.play().await.err(),
-            Kind::Maintenance => world.maintain().await.err(),
-            Kind::Volumes => world.play_volumes().await.err(),
+            Scenario::Faults => world.play().await.err(),
+            Scenario::Maintenance => world.maintain().await.err(),
+            Scenario::Volumes => world.play_volumes().await.err(),
         };
-        Outcome {
+        SimOutcome {
             digest: world.group.digest(),
             entries: world.group.committed().index(),
             faults: world.faults,
@@ -134,11 +134,11 @@ fn in_virtual_time<T>(play: impl Future<Output = T>) -> T {
 }
 
 struct HostState {
-    host: Host,
+    host: FakeHost,
     db: Arc<TaskDb>,
     node: NodeId,
     clock: SimClock,
-    gate: Gate,
+    gate: SuspendGate,
     agent: Option<(JoinHandle<()>, watch::Sender<bool>)>,
     cut_until: Option<Millis>,
     down_until: Option<Millis>,
@@ -146,18 +146,18 @@ struct HostState {
 }
 
 struct World {
-    plan: Plan,
+    plan: SimPlan,
     clock: SimClock,
-    random: IdSource,
-    group: Group,
-    net: Net,
+    random: IdGenerator,
+    group: RaftGroup,
+    net: SimNetwork,
     hosts: Vec<HostState>,
     managers: Vec<Vec<JoinHandle<()>>>,
     /// Acknowledged services.
     known: BTreeSet<ServiceId>,
-    backwards: Backwards,
-    floors: Floors,
-    twice: Twice,
+    backwards: MonotonicCheck,
+    floors: AvailabilityCheck,
+    twice: AtMostOnceCheck,
     disks: crate::disks::Disks,
     names: u64,
     faults: u64,
@@ -167,23 +167,23 @@ struct World {
 }
 
 impl World {
-    async fn new(plan: Plan) -> Self {
-        let mut random = IdSource::new(u128::from(plan.seed) << 1 | 1);
-        let mut split = || IdSource::new(random.mint().as_u128());
-        let gates: Vec<Gate> = (0..plan.hosts).map(|_| Gate::default()).collect();
-        let group = Group::new(&gates[..plan.managers], split());
-        let net = Net::new(split(), gates.clone());
+    async fn new(plan: SimPlan) -> Self {
+        let mut random = IdGenerator::new(u128::from(plan.seed) << 1 | 1);
+        let mut split = || IdGenerator::new(random.generate().as_u128());
+        let gates: Vec<SuspendGate> = (0..plan.hosts).map(|_| SuspendGate::default()).collect();
+        let group = RaftGroup::new(&gates[..plan.managers], split());
+        let net = SimNetwork::new(split(), gates.clone());
         let clock = SimClock::default();
         let rate = |host: usize| match plan.kind {
-            Kind::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
-            Kind::Faults | Kind::Maintenance => 1_000,
+            Scenario::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
+            Scenario::Faults | Scenario::Maintenance => 1_000,
         };
         let hosts = gates.iter().enumerate().map(|(number, gate)| HostState {
             host: match plan.kind {
-                Kind::Faults | Kind::Volumes => {
-                    Host::troubled(split(), gate.clone()).with_rate(rate(number))
+                Scenario::Faults | Scenario::Volumes => {
+                    FakeHost::flaky(split(), gate.clone()).with_rate(rate(number))
                 }
-                Kind::Maintenance => Host::steady(split()),
+                Scenario::Maintenance => FakeHost::reliable(split()),
             },
             db: Arc::new(TaskDb::in_memory().expect("memory does not fail")),
             node: NodeId(Id::from_u128(number as u128 + 1).expect("not zero")),
@@ -205,9 +205,9 @@ impl World {
             hosts,
             managers: (0..plan.managers).map(|_| Vec::new()).collect(),
             known: BTreeSet::new(),
-            backwards: Backwards::default(),
-            floors: Floors::default(),
-            twice: Twice::default(),
+            backwards: MonotonicCheck::default(),
+            floors: AvailabilityCheck::default(),
+            twice: AtMostOnceCheck::default(),
             disks: crate::disks::Disks::default(),
             names: 0,
             faults: 0,
@@ -216,18 +216,18 @@ impl World {
         };
         (0..plan.hosts).for_each(|host| world.set_clock(host));
         (0..plan.managers).for_each(|seat| world.start_manager(seat));
-        world.found().await;
+        world.init_cluster().await;
         (0..plan.hosts).for_each(|host| world.start_agent(host));
         world
     }
 
-    fn split(&mut self) -> IdSource {
-        IdSource::new(self.random.mint().as_u128())
+    fn split(&mut self) -> IdGenerator {
+        IdGenerator::new(self.random.generate().as_u128())
     }
 
     fn start_manager(&mut self, seat: usize) {
         self.group.set_alive(seat, true);
-        let (store, timing) = (self.group.store(seat), Timing::default());
+        let (store, timing) = (self.group.store(seat), ManagerTiming::default());
         let clock = self.hosts[seat].clock.clone();
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock.clone(), timing);
         let reconcile =
@@ -243,7 +243,7 @@ impl World {
         let dialer = Dialer { net: self.net.clone(), host: number, node: state.node };
         let (_, description) = watch::channel(description(number));
         let (_, conditions) = watch::channel(Vec::new());
-        let (agent, handle) = Agent::new(Options {
+        let (agent, handle) = Agent::new(AgentOptions {
             node: state.node,
             hostname: format!("host-{number}"),
             runtime: state.host.clone(),
@@ -275,7 +275,7 @@ impl World {
 
     /// Sets a node's wall clock, possibly to a wrong time.
     fn set_clock(&mut self, number: usize) {
-        let skew = self.random.below(2 * SKEW_MAX.0 + 1) as i64 - SKEW_MAX.0 as i64;
+        let skew = self.random.random_below(2 * SKEW_MAX.0 + 1) as i64 - SKEW_MAX.0 as i64;
         self.hosts[number].clock.set_skew(skew);
     }
 
@@ -327,16 +327,16 @@ impl World {
     /// Proposes as a user; `true` when it was acknowledged.
     async fn write(&self, change: Change) -> bool {
         let store = self.leader().await;
-        let atoms = vec![ChangeSet::one(Author::Api, change)];
+        let atoms = vec![ChangeSet::one(ChangeAuthor::Api, change)];
         let proposal = Proposal::new(self.clock.now(), atoms);
         let Ok(applied) = store.propose(proposal).await else { return false };
-        let refusal = applied.results.iter().find_map(|result| result.as_ref().err());
-        let is_invalid = matches!(refusal, Some(state::Refusal::Invalid(_)));
-        assert!(!is_invalid, "the users of this world know what they may write: {refusal:?}");
-        refusal.is_none()
+        let rejection = applied.results.iter().find_map(|result| result.as_ref().err());
+        let is_invalid = matches!(rejection, Some(state::ApplyError::Invalid(_)));
+        assert!(!is_invalid, "the users of this world know what they may write: {rejection:?}");
+        rejection.is_none()
     }
 
-    async fn found(&mut self) {
+    async fn init_cluster(&mut self) {
         let created = Change::CreateCluster(Box::new(cluster()));
         while !self.write(created.clone()).await && self.group.committed().cluster().is_none() {}
         for number in 0..self.plan.hosts {
@@ -360,7 +360,7 @@ impl World {
     async fn play(&mut self) -> Result<(), String> {
         let end = Millis(self.clock.monotonic().0 + self.plan.chaos.0);
         while self.clock.monotonic() < end {
-            let wait = 50 + self.random.below(900);
+            let wait = 50 + self.random.random_below(900);
             sleep(Duration::from_millis(wait)).await;
             self.act().await;
             self.heal_due(self.clock.monotonic());
@@ -374,9 +374,9 @@ impl World {
     /// convergence.
     async fn settle(&mut self) -> Result<(), String> {
         // What they mend may fail once more, and be rolled back to what was wrong.
-        for _ in 0..MENDED_MAX {
+        for _ in 0..REPAIR_ATTEMPTS_MAX {
             self.wait_for(|world, _| check_updates(&world.group.committed())).await?;
-            if !self.mend().await {
+            if !self.repair().await {
                 break;
             }
         }
@@ -391,7 +391,7 @@ impl World {
         &mut self,
         is_met: impl Fn(&Self, &(Vec<(usize, String)>, Vec<String>)) -> Result<(), String>,
     ) -> Result<(), String> {
-        let end = Millis(self.clock.monotonic().0 + CALM_MAX.0);
+        let end = Millis(self.clock.monotonic().0 + CONVERGENCE_TIMEOUT.0);
         let mut last = Ok(());
         while self.clock.monotonic() < end {
             sleep(CHECK_PERIOD.as_duration()).await;
@@ -405,11 +405,11 @@ impl World {
     }
 
     fn seen(&self) -> (Vec<(usize, String)>, Vec<String>) {
-        let one = |(number, state): (usize, &HostState)| {
+        let item = |(number, state): (usize, &HostState)| {
             state.host.running().into_iter().map(move |id| (number, id))
         };
-        let running = self.hosts.iter().enumerate().flat_map(one).collect();
-        let left = self.hosts.iter().flat_map(|state| state.host.left()).collect();
+        let running = self.hosts.iter().enumerate().flat_map(item).collect();
+        let left = self.hosts.iter().flat_map(|state| state.host.leftovers()).collect();
         (running, left)
     }
 
@@ -435,14 +435,14 @@ impl World {
     /// Makes one random change to a service, or injects one fault.
     async fn act(&mut self) {
         let (host, span) = (
-            self.random.below(self.plan.hosts as u64) as usize,
-            Millis(1_000 + self.random.below(25_000)),
+            self.random.random_below(self.plan.hosts as u64) as usize,
+            Millis(1_000 + self.random.random_below(25_000)),
         );
         let until = Some(Millis(self.clock.monotonic().0 + span.0));
         self.faults += 1;
-        match self.random.below(20) {
+        match self.random.random_below(20) {
             0..=7 => self.act_as_user().await,
-            8..=10 => self.hosts[host].host.end_one(span.0, (span.0 % 3) as i32),
+            8..=10 => self.hosts[host].host.exit_nth(span.0, (span.0 % 3) as i32),
             11..=12 if self.hosts[host].down_until.is_none() => {
                 self.kill_daemon(host);
                 self.hosts[host].down_until = until;
@@ -456,7 +456,7 @@ impl World {
                 self.cut(host, true);
                 self.hosts[host].cut_until = until;
             }
-            16 => self.all_killed(),
+            16 => self.restart_all_daemons(),
             17 => self.stop(host, until),
             18 => self.stop(self.group.leader().unwrap_or(host), until),
             19 => self.set_clock(host),
@@ -473,7 +473,7 @@ impl World {
     }
 
     /// Every daemon dies and comes back at once.
-    fn all_killed(&mut self) {
+    fn restart_all_daemons(&mut self) {
         for number in 0..self.plan.hosts {
             if self.hosts[number].down_until.is_none() {
                 self.kill_daemon(number);

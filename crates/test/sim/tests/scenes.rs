@@ -3,8 +3,8 @@
 use sim::scenes;
 
 #[test]
-fn a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while() {
-    scenes::a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while();
+fn a_suspended_leader_is_replaced_and_notices_late() {
+    scenes::a_suspended_leader_is_replaced_and_notices_late();
 }
 
 #[test]
@@ -13,8 +13,8 @@ fn a_leader_that_is_elected_again_at_once_loses_no_report() {
 }
 
 #[test]
-fn a_port_more_is_told_at_once_though_no_task_changes() {
-    scenes::a_port_more_is_told_at_once_though_no_task_changes();
+fn a_new_published_port_reaches_the_nodes_without_a_task_change() {
+    scenes::a_new_published_port_reaches_the_nodes_without_a_task_change();
 }
 
 #[test]

@@ -2,12 +2,12 @@
 //!
 //! A failing seed becomes a named test below, with what it showed.
 
-use sim::{Kind, Plan, run};
+use sim::{Scenario, SimPlan, run};
 
 /// Each half in a test of its own, so that both cores work.
-fn play(seeds: std::ops::Range<u64>) {
+fn run_seed(seeds: std::ops::Range<u64>) {
     for seed in seeds {
-        let outcome = run(Plan::new(seed));
+        let outcome = run(SimPlan::new(seed));
         let command = format!("cargo run --bin sim -- --seed {seed}");
         assert_eq!(outcome.violation, None, "{command}\n{}", outcome.state);
         assert!(outcome.entries >= 6, "seed {seed} did not even found its cluster");
@@ -16,30 +16,30 @@ fn play(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn seeds_1_to_150() {
-    play(1..151);
+    run_seed(1..151);
 }
 
 #[test]
 fn seeds_151_to_300() {
-    play(151..301);
+    run_seed(151..301);
 }
 
 #[test]
 fn a_seed_is_replayed_bit_for_bit() {
-    let first = run(Plan::new(7));
-    assert_eq!(first, run(Plan::new(7)));
-    assert_ne!(first.digest, run(Plan::new(8)).digest);
+    let first = run(SimPlan::new(7));
+    assert_eq!(first, run(SimPlan::new(7)));
+    assert_ne!(first.digest, run(SimPlan::new(8)).digest);
 }
 
 /// Updates, rollbacks and drains go on where the old leader stopped, wherever that was.
 #[test]
 fn maintenance_survives_the_loss_of_its_leader_after_each_entry() {
     for seed in [4, 12] {
-        let plan = Plan { kind: Kind::Maintenance, ..Plan::new(seed) };
-        let entries = run(Plan { leader_lost_at: Some(u64::MAX), ..plan }).entries;
+        let plan = SimPlan { kind: Scenario::Maintenance, ..SimPlan::new(seed) };
+        let entries = run(SimPlan { leader_lost_at: Some(u64::MAX), ..plan }).entries;
         assert!(entries > 50, "nothing happened");
         for entry in 7..entries {
-            let outcome = run(Plan { leader_lost_at: Some(entry), ..plan });
+            let outcome = run(SimPlan { leader_lost_at: Some(entry), ..plan });
             assert_eq!(outcome.violation, None, "seed {seed}, entry {entry}\n{}", outcome.state);
         }
     }
@@ -49,7 +49,7 @@ fn maintenance_survives_the_loss_of_its_leader_after_each_entry() {
 fn volumes_never_have_two_writers() {
     let (mut failovers, mut moves) = (0, 0);
     for seed in 1..=24 {
-        let outcome = run(Plan::of_volumes(seed));
+        let outcome = run(SimPlan::for_volumes(seed));
         assert_eq!(outcome.violation, None, "sim --volumes --seed {seed}\n{}", outcome.state);
         (failovers, moves) = (failovers + outcome.openings.0, moves + outcome.openings.1);
     }
@@ -60,5 +60,5 @@ fn volumes_never_have_two_writers() {
 /// The leader is stopped, and is elected again before its loops hear that another one has led.
 #[test]
 fn a_leader_that_was_held_up_does_not_fail_over_on_old_silences() {
-    assert_eq!(run(Plan::of_volumes(69)).violation, None);
+    assert_eq!(run(SimPlan::for_volumes(69)).violation, None);
 }

@@ -22,14 +22,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Id, Millis, Timestamp};
-use state::{Author, Change, ChangeSet, Restore, Snapshot, Stamp};
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, SnapshotBuilder};
 use types::{
-    Availability, Balance, Cluster, ClusterId, ClusterSpec, ContainerSpec, DeviceRequest,
-    FailureAction, JobRun, Labels, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
-    NodeState, NodeStatus, Placement, Platform, PortSpec, PublishMode, Reason, ReplicatedJob,
-    Resources, RestartCondition, Revision, Service, ServiceId, ServiceMode, ServiceSpec, Slot,
-    SlotKey, Tally, Task, TaskId, TaskSpec, TaskState, TaskStatus, UpdateConfig, UpdateOrder,
-    UpdateState, UpdateStatus,
+    Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, DeviceRequest, FailureAction,
+    JobRun, Labels, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, NodeStatus,
+    ObjectMeta, Placement, Platform, PortSpec, PublishMode, Rebalance, ReplicatedJob, Resources,
+    RestartCondition, RestartHistory, Revision, Service, ServiceId, ServiceMode, ServiceReason,
+    ServiceSpec, Slot, SlotKey, Task, TaskId, TaskSpec, TaskState, TaskStatus, UpdateConfig,
+    UpdateOrder, UpdateState, UpdateStatus,
 };
 
 /// A snapshot, the time of the decision, and names for what is in it.
@@ -39,8 +39,8 @@ pub struct Fixture {
 }
 
 /// Applies a further change at the snapshot's time. Panics if the change is rejected.
-pub fn apply(view: &mut Snapshot, author: Author, change: Change) {
-    let stamp = Stamp { index: view.index() + 1, time: view.time() };
+pub fn apply(view: &mut Snapshot, author: ChangeAuthor, change: Change) {
+    let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
     view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new())
         .expect("a change that is taken");
 }
@@ -93,7 +93,7 @@ struct Builder {
     services: BTreeMap<ServiceId, Service>,
     revisions: Vec<Revision>,
     tasks: Vec<Task>,
-    tallies: Vec<(ServiceId, SlotKey, Tally)>,
+    tallies: Vec<(ServiceId, SlotKey, RestartHistory)>,
     gone: Vec<ServiceId>,
     index: u64,
 }
@@ -120,7 +120,7 @@ impl Builder {
                     reasons: Vec::new(),
                     endpoint: None,
                     run: None,
-                    balance: None,
+                    rebalance: None,
                 };
                 self.services.insert(id, service);
             }
@@ -132,7 +132,7 @@ impl Builder {
             "tally" => {
                 let (service, slot) = slot_name(words.first()?)?;
                 let pairs = pairs(&words[1..]);
-                let tally = Tally {
+                let tally = RestartHistory {
                     revision: self.services.get(&service)?.revision,
                     attempts: pairs.get("attempts").map_or(Some(0), |v| v.parse().ok())?,
                     times: pairs.get("times").map_or(Some(Vec::new()), |count| {
@@ -150,17 +150,17 @@ impl Builder {
         Some(())
     }
 
-    fn meta(&self) -> Meta {
-        Meta { version: self.index, spec_version: self.index, ..Meta::default() }
+    fn meta(&self) -> ObjectMeta {
+        ObjectMeta { version: self.index, spec_version: self.index, ..ObjectMeta::default() }
     }
 
     fn add_revision(&mut self, service: ServiceId, spec: &ServiceSpec) {
-        self.revisions.push(Revision::of(service, self.index, spec));
+        self.revisions.push(Revision::from_service_spec(service, self.index, spec));
     }
 
     fn reason(&mut self, words: &[&str]) -> Option<()> {
         let [service, decider, code, since, count, message @ ..] = words else { return None };
-        let reason = Reason {
+        let reason = ServiceReason {
             decider: (*decider).to_owned(),
             code: (*code).to_owned(),
             message: message.join(" "),
@@ -189,7 +189,7 @@ impl Builder {
             }
             _ => {
                 let moves = pairs.get("moves")?.parse().ok()?;
-                service.balance = Some(Balance { moves, since });
+                service.rebalance = Some(Rebalance { moves, since });
             }
         }
         Some(())
@@ -229,7 +229,7 @@ impl Builder {
         };
         Some(Task {
             id: TaskId(Id::from_u128(3 << 120 | u128::from(self.index))?),
-            meta: Meta {
+            meta: ObjectMeta {
                 created: self.now - age,
                 updated: self.now - age,
                 version: self.index,
@@ -257,7 +257,7 @@ impl Builder {
     }
 
     fn finish(self) -> Fixture {
-        let mut restore = Restore::new(self.index, self.now);
+        let mut restore = SnapshotBuilder::new(self.index, self.now);
         let spec = ClusterSpec {
             task_history_limit: self.history.unwrap_or(types::limits::TASK_HISTORY_DEFAULT),
             ..ClusterSpec::default()
@@ -269,7 +269,7 @@ impl Builder {
         }
         self.revisions.into_iter().for_each(|r| restore.revision(r));
         self.tasks.into_iter().for_each(|t| restore.task(t));
-        self.tallies.into_iter().for_each(|(s, k, t)| restore.tally(s, k, t));
+        self.tallies.into_iter().for_each(|(s, k, t)| restore.restart_history(s, k, t));
         let view = restore.finish().expect("a fixture's references fit together");
         Fixture { view, now: self.now }
     }
@@ -278,7 +278,7 @@ impl Builder {
 fn cluster(spec: ClusterSpec) -> Cluster {
     Cluster {
         id: ClusterId::MIN,
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec,
         ca_certificate: String::new(),
         ca_key: String::new(),
@@ -286,9 +286,9 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         manager_token: String::new(),
         unlock_key: String::new(),
         trust: String::new(),
-        succession: None,
+        ca_rotation: None,
         restored: None,
-        backup_key: types::Secret::default(),
+        backup_key: types::RedactedString::default(),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,
@@ -340,7 +340,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
     let architecture = (*pairs.get("arch").unwrap_or(&"x86_64")).to_owned();
     Some(Node {
         id: node_id(name),
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec: NodeSpec { labels: labels("label."), role, availability, ..NodeSpec::default() },
         description: NodeDescription {
             format_level: types::limits::FORMAT_LEVEL,
@@ -407,7 +407,7 @@ fn set(spec: &mut ServiceSpec, word: &str) -> Option<()> {
         }
         "replicas" => spec.mode = ServiceMode::Replicated(value.parse().ok()?),
         "isolation-stop" => {
-            let label = types::wishes::ISOLATION_STOP.to_owned();
+            let label = types::labels::ISOLATION_STOP.to_owned();
             spec.task.container.labels.insert(label, value.to_owned());
         }
         "port" => {

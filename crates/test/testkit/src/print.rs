@@ -10,7 +10,7 @@ use types::{NodeId, ServiceId, Slot, SlotKey, TaskId};
 #[must_use]
 pub fn print_plan(view: &Snapshot, plan: &Plan) -> String {
     let mut out = String::new();
-    for change in plan.atoms.iter().flat_map(|atom| &atom.changes) {
+    for change in plan.change_sets.iter().flat_map(|atom| &atom.changes) {
         print_change(&mut out, view, change);
     }
     if let Some(at) = plan.wake_at {
@@ -46,20 +46,20 @@ fn print_change(out: &mut String, view: &Snapshot, change: &Change) {
         }
         Change::AdmitTasks(ids) => format!("admit {}", tasks(view, ids)),
         Change::AssignTasks(list) => {
-            let one = |(task, node): &(TaskId, NodeId)| {
+            let item = |(task, node): &(TaskId, NodeId)| {
                 format!("{}@{}", task_name(view, *task), node_name(view, *node))
             };
-            format!("assign {}", list.iter().map(one).collect::<Vec<_>>().join(" "))
+            format!("assign {}", list.iter().map(item).collect::<Vec<_>>().join(" "))
         }
-        Change::DesireTasks { desired, tasks: ids } => {
+        Change::SetDesiredState { desired, tasks: ids } => {
             format!("{} {}", desired.name(), tasks(view, ids))
         }
         Change::RemoveTasks(ids) => format!("delete {}", tasks(view, ids)),
         Change::ReportTasks(list) => {
-            let one = |(task, status): &(TaskId, types::TaskStatus)| {
+            let item = |(task, status): &(TaskId, types::TaskStatus)| {
                 format!("{}={}", task_name(view, *task), status.state.name())
             };
-            format!("report {}", list.iter().map(one).collect::<Vec<_>>().join(" "))
+            format!("report {}", list.iter().map(item).collect::<Vec<_>>().join(" "))
         }
         Change::SetNodeNumber { id, number } => format!("number {} {number}", node_name(view, *id)),
         Change::SetNodeStatus { id, status } => {
@@ -68,16 +68,16 @@ fn print_change(out: &mut String, view: &Snapshot, change: &Change) {
         Change::SetNodeRole { id, role } => {
             format!("role {} {}", node_name(view, *id), role.name())
         }
-        other => print_of_service(view, other),
+        other => print_service_change(view, other),
     };
     out.push_str(line.trim_end());
     out.push('\n');
 }
 
 /// Changes that remember something of a service.
-fn print_of_service(view: &Snapshot, change: &Change) -> String {
+fn print_service_change(view: &Snapshot, change: &Change) -> String {
     match change {
-        Change::SetTally { service, slot, tally } => {
+        Change::SetRestartHistory { service, slot, tally } => {
             let slot = match slot {
                 SlotKey::Replica(number) => number.to_string(),
                 SlotKey::Node(node) => node_name(view, *node),
@@ -112,7 +112,7 @@ fn print_of_service(view: &Snapshot, change: &Change) -> String {
                 clock(run.ended)
             )
         }
-        Change::SetBalance { id, balance } => {
+        Change::SetRebalance { id, balance } => {
             format!("balance {} {}", service_name(view, *id), balance.map_or(0, |b| b.moves))
         }
         Change::SetReason { service, reason, .. } => match reason {

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
-use super::{Finding, folder_of, relative};
+use super::{Finding, package_dir, relative};
 
 pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
     let path = root.join("ARCHITECTURE.md");
@@ -32,7 +32,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
                 to: places.get(&dependency.name).map(String::as_str),
                 is_dev: dependency.kind == DependencyKind::Development,
             };
-            findings.extend(rules.breach(&edge).map(|text| Finding::whole(manifest, text)));
+            findings.extend(rules.violation(&edge).map(|text| Finding::whole(manifest, text)));
         }
     }
     Ok(findings)
@@ -40,8 +40,8 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
 
 /// The path that names a crate in the document: `core/state`, `bin/shoal`, `xtask`.
 fn place_of(root: &Path, package: &Package) -> String {
-    let folder = folder_of(package);
-    let place = relative(root, &folder);
+    let dir = package_dir(package);
+    let place = relative(root, &dir);
     let place = place.strip_prefix("crates").unwrap_or(place);
     place.to_string_lossy().into_owned()
 }
@@ -111,14 +111,14 @@ impl Rules {
             .collect()
     }
 
-    fn breach(&self, edge: &Edge<'_>) -> Option<String> {
+    fn violation(&self, edge: &Edge<'_>) -> Option<String> {
         match edge.to {
-            Some(to) => self.breach_of_direction(edge, to),
-            None => self.breach_of_third_party(edge),
+            Some(to) => self.direction_violation(edge, to),
+            None => self.third_party_violation(edge),
         }
     }
 
-    fn breach_of_direction(&self, edge: &Edge<'_>, to: &str) -> Option<String> {
+    fn direction_violation(&self, edge: &Edge<'_>, to: &str) -> Option<String> {
         let everybody =
             to == "core/base" || (!edge.from.starts_with("core/") && to == "core/types");
         let for_tests = edge.is_dev && to == "test/testkit";
@@ -127,14 +127,15 @@ impl Rules {
             .iter()
             .filter(|(from, _)| matches(from, edge.from))
             .any(|(_, tos)| tos.iter().any(|entry| is_listed(entry, edge, to)));
-        let to_tests = to.starts_with("test/") && !PROVERS.iter().any(|p| edge.from.starts_with(p));
+        let to_tests =
+            to.starts_with("test/") && !TEST_USERS.iter().any(|p| edge.from.starts_with(p));
         if for_tests || ((everybody || listed) && !to_tests) {
             return None;
         }
         Some(format!("{} may not depend on {to} (ARCHITECTURE.md, directions)", edge.from))
     }
 
-    fn breach_of_third_party(&self, edge: &Edge<'_>) -> Option<String> {
+    fn third_party_violation(&self, edge: &Edge<'_>) -> Option<String> {
         let name = edge.name;
         if edge.from.starts_with("core/") {
             let allowed =
@@ -184,7 +185,7 @@ fn items(cell: &str) -> Vec<String> {
 }
 
 /// Path prefixes of the crates that may use those of `test/`.
-const PROVERS: &[&str] = &["test/", "tests/", "xtask", "fuzz"];
+const TEST_USERS: &[&str] = &["test/", "tests/", "xtask", "fuzz"];
 
 #[cfg(test)]
 mod tests {
@@ -213,7 +214,7 @@ mod tests {
 ";
 
     fn breach(from: &str, name: &str, to: Option<&str>, is_dev: bool) -> Option<String> {
-        Rules::parse(DOCUMENT).unwrap().breach(&Edge { from, name, to, is_dev })
+        Rules::parse(DOCUMENT).unwrap().violation(&Edge { from, name, to, is_dev })
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
         let file = relative(root, path);
         used.extend(sections(&table).flat_map(|(_, table)| table.keys().cloned()));
         let stand_in = path.starts_with(root.join("crates/patches"));
-        let found = breaches(&table).into_iter();
+        let found = violations(&table).into_iter();
         // What stands in for a crate has that crate's version.
         let found = found.filter(|text| !(stand_in && text.starts_with("`version.workspace ")));
         findings.extend(found.map(|text| Finding::whole(file, text)));
@@ -49,7 +49,7 @@ fn unused(workspace: &Table, used: &BTreeSet<String>) -> Vec<String> {
     idle.map(|name| format!("`{name}`: no crate depends on it")).collect()
 }
 
-fn breaches(manifest: &Table) -> Vec<String> {
+fn violations(manifest: &Table) -> Vec<String> {
     let mut found = Vec::new();
     let package = manifest.get("package").and_then(Value::as_table);
     for key in ["version", "edition", "rust-version", "license", "publish"] {
@@ -98,8 +98,8 @@ mod tests {
             ("x = \"1\"", vec!["dependencies: `x.workspace = true` is the only form"]),
         ] {
             let table = format!("{good}{line}").parse().unwrap();
-            assert_eq!(breaches(&table), expected, "{line}");
+            assert_eq!(violations(&table), expected, "{line}");
         }
-        assert_eq!(breaches(&Table::new()).len(), 6);
+        assert_eq!(violations(&Table::new()).len(), 6);
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the repository's rules that clippy cannot. Each rule has its own module. All findings are
 //! printed, and any finding fails the run.
 
-mod edges;
+mod dependencies;
 mod lexer;
 mod lints;
 mod manifest;
@@ -40,13 +40,13 @@ impl Display for Finding {
 
 pub(crate) fn run(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
-    let mut findings = edges::check(root, &metadata)?;
+    let mut findings = dependencies::check(root, &metadata)?;
     findings.extend(manifest::check(root, &metadata)?);
     findings.extend(lints::check(root)?);
     let mut files = 0;
     for package in metadata.workspace_packages() {
-        let folder = folder_of(package);
-        let sources = modules::sources(&folder)?;
+        let dir = package_dir(package);
+        let sources = modules::sources(&dir)?;
         files += sources.len();
         findings.extend(modules::check(root, package, &sources)?);
         for path in &sources {
@@ -76,7 +76,7 @@ fn members(metadata: &Metadata) -> usize {
     metadata.workspace_members.len()
 }
 
-fn folder_of(package: &cargo_metadata::Package) -> PathBuf {
+fn package_dir(package: &cargo_metadata::Package) -> PathBuf {
     let manifest = package.manifest_path.as_std_path();
     manifest.parent().unwrap_or(manifest).to_path_buf()
 }

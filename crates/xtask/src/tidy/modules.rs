@@ -12,19 +12,19 @@ use super::lexer::blank;
 use super::relative;
 
 /// All `.rs` files below `folder`, without build results and packages inside it.
-pub(crate) fn sources(folder: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn sources(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    collect(folder, &mut found, 0)?;
+    collect(dir, &mut found, 0)?;
     found.sort();
     Ok(found)
 }
 
-fn collect(folder: &Path, found: &mut Vec<PathBuf>, depth: usize) -> Result<()> {
+fn collect(dir: &Path, found: &mut Vec<PathBuf>, depth: usize) -> Result<()> {
     if depth > DEPTH_MAX {
         return Ok(());
     }
     let entries =
-        std::fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+        std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.is_dir() {
@@ -68,15 +68,15 @@ fn follow(path: &Path, is_root: bool, reached: &mut BTreeSet<PathBuf>) -> Result
 /// Files that the module in `path` may name, existing or not.
 fn children(path: &Path, text: &str, is_root: bool) -> Vec<PathBuf> {
     let code = blank(text);
-    let folder = path.parent().unwrap_or(Path::new("")).to_path_buf();
+    let dir = path.parent().unwrap_or(Path::new("")).to_path_buf();
     let stem = path.file_stem().unwrap_or_default();
-    let own = if is_root || stem == "mod" { folder.clone() } else { folder.join(stem) };
+    let own = if is_root || stem == "mod" { dir.clone() } else { dir.join(stem) };
     let mut found = Vec::new();
     let mut named: Option<PathBuf> = None;
     for (code, original) in code.lines().zip(text.lines()) {
         let line = code.trim();
         if line.starts_with("#[path") {
-            named = quoted(original).map(|name| folder.join(name));
+            named = quoted(original).map(|name| dir.join(name));
         } else if let Some(name) = declared(line) {
             match named.take() {
                 Some(path) => found.push(path),
@@ -86,7 +86,7 @@ fn children(path: &Path, text: &str, is_root: bool) -> Vec<PathBuf> {
                 }
             }
         } else if line.contains("include!(") {
-            found.extend(quoted(original).map(|name| folder.join(name)));
+            found.extend(quoted(original).map(|name| dir.join(name)));
         }
     }
     found

@@ -10,7 +10,7 @@ use super::lexer::blank;
 
 /// Everything that breaks a rule in the file `path` with the content `text`.
 pub(crate) fn check(path: &Path, text: &str) -> Vec<Finding> {
-    if crate::codegen::TARGETS.iter().any(|(_, folder)| path.starts_with(folder)) {
+    if crate::codegen::TARGETS.iter().any(|(_, dir)| path.starts_with(dir)) {
         return Vec::new();
     }
     let source = Source::new(path, text);
@@ -139,7 +139,7 @@ impl<'a> Source<'a> {
     }
 
     fn unsafe_allowances(&self, findings: &mut Vec<Finding>) {
-        if UNSAFE_ALLOWED.iter().any(|folder| self.path.starts_with(folder)) {
+        if UNSAFE_ALLOWED.iter().any(|dir| self.path.starts_with(dir)) {
             return;
         }
         for (at, _) in self.code.match_indices("unsafe_code") {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_finds_its_breach() {
+    fn each_rule_finds_its_violation() {
         let long_function = format!("//! D.\nfn f() {{\n{}}}\n", "x();\n".repeat(70));
         let long_file = format!("//! D.\n{}", "// line\n".repeat(600));
         let wide = format!("//! D.\n// {}\n", "x".repeat(98));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use docker_api::{Body, Line, escaped};
+use docker_api::{Body, HttpConnection, percent_encode};
 use http::{Request, StatusCode};
 use integration::{Host, IMAGE, joined};
 use serde_json::{Value, json};
@@ -17,9 +17,9 @@ const CALLERS: usize = 1_000;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// A random sequence that is the same in every run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, most: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -52,7 +52,7 @@ impl Dice {
     }
 
     /// Replaces or removes one value in the document.
-    fn bend(&mut self, document: &mut Value) {
+    fn mutate(&mut self, document: &mut Value) {
         let goes_on = self.below(4) > 0;
         match document {
             Value::Object(fields) if goes_on && !fields.is_empty() => {
@@ -64,12 +64,12 @@ impl Dice {
                         let value = fields.remove(&key).unwrap();
                         fields.insert(key.to_uppercase(), value);
                     }
-                    _ => self.bend(&mut fields[&key]),
+                    _ => self.mutate(&mut fields[&key]),
                 }
             }
             Value::Array(items) if goes_on && !items.is_empty() => {
                 let at = self.below(items.len());
-                self.bend(&mut items[at]);
+                self.mutate(&mut items[at]);
             }
             place => *place = self.value(),
         }
@@ -138,21 +138,22 @@ const LISTS: [&str; 8] = [
     "/shoal/logs?stdout=1&target=web",
 ];
 
-async fn open(host: &Host) -> Line {
-    Line::open(UnixStream::connect(host.socket()).await.unwrap()).await.unwrap()
+async fn open(host: &Host) -> HttpConnection {
+    HttpConnection::open(UnixStream::connect(host.socket()).await.unwrap()).await.unwrap()
 }
 
-fn request(dice: &mut Dice) -> (String, Request<Body>) {
+fn request(dice: &mut Rng) -> (String, Request<Body>) {
     if dice.below(3) == 0 {
         let mut filters = json!({ "name": ["web"], "label": { "a=b": true }, "id": ["x"] });
-        dice.bend(&mut filters);
-        let path = format!("{}&filters={}", dice.pick(&LISTS), escaped(&filters.to_string()));
+        dice.mutate(&mut filters);
+        let path =
+            format!("{}&filters={}", dice.pick(&LISTS), percent_encode(&filters.to_string()));
         let request = Request::get(&path).body(Body::default()).unwrap();
         return (format!("GET {path}"), request);
     }
     let bodies = bodies();
     let (path, mut body) = dice.pick(&bodies).clone();
-    (0..=dice.below(3)).for_each(|_| dice.bend(&mut body));
+    (0..=dice.below(3)).for_each(|_| dice.mutate(&mut body));
     let text = body.to_string();
     let sent = docker_api::text(text.clone()).into_body();
     let request = Request::post(path).header("content-type", "application/json").body(sent);
@@ -160,24 +161,24 @@ fn request(dice: &mut Dice) -> (String, Request<Body>) {
 }
 
 /// `true` if docker's daemon answers with such a status, too.
-fn is_dockers(status: StatusCode, message: &str) -> bool {
+fn docker_does_the_same(status: StatusCode, message: &str) -> bool {
     matches!(status.as_u16(), 501 | 503) || message.contains("update out of sequence")
 }
 
 #[test]
-fn whatever_is_asked_gets_an_answer_that_says_why() {
+fn every_request_gets_a_response_with_a_reason() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
     host.shoal(&["service", "create", "--name", "web", "-q", IMAGE]).unwrap().ok().unwrap();
     Runtime::new().unwrap().block_on(async {
-        let (mut dice, mut line) = (Dice(0x5eed), open(host).await);
+        let (mut dice, mut line) = (Rng(0x5eed), open(host).await);
         for _ in 0..REQUESTS {
             let (shown, request) = request(&mut dice);
             if !line.ready().await {
                 line = open(host).await;
             }
-            let answered = timeout(ANSWER_MAX, line.send(request)).await;
-            let answer = answered.unwrap_or_else(|_| panic!("no answer: {shown}")).unwrap();
+            let responded = timeout(ANSWER_MAX, line.send(request)).await;
+            let answer = responded.unwrap_or_else(|_| panic!("no answer: {shown}")).unwrap();
             let status = answer.status();
             if status.is_success() {
                 // Some lists go on until their reader leaves.
@@ -187,16 +188,16 @@ fn whatever_is_asked_gets_an_answer_that_says_why() {
             let body = http_body_util::BodyExt::collect(answer.into_body()).await.unwrap();
             let body: Value = serde_json::from_slice(&body.to_bytes()).unwrap();
             let message = body["message"].as_str().unwrap_or_default();
-            let is_right = status.is_client_error() || is_dockers(status, message);
+            let is_right = status.is_client_error() || docker_does_the_same(status, message);
             assert!(is_right && !message.is_empty(), "{status} {body}: {shown}");
         }
     });
-    assert_eq!(host.ended().unwrap(), None);
+    assert_eq!(host.exit_status().unwrap(), None);
     assert!(!host.log().contains("panicked"), "{}", host.log_tail(20));
 }
 
 #[test]
-fn a_thousand_callers_at_a_time_are_answered_and_half_a_request_holds_no_place() {
+fn a_thousand_clients_are_served_and_partial_requests_block_nobody() {
     // As many descriptors as this process may have.
     let limit = nix::sys::resource::Resource::RLIMIT_NOFILE;
     let (_, most) = nix::sys::resource::getrlimit(limit).unwrap();
@@ -208,12 +209,12 @@ fn a_thousand_callers_at_a_time_are_answered_and_half_a_request_holds_no_place()
         for _ in 0..CALLERS {
             lines.push(open(host).await);
         }
-        let asked = lines.iter_mut().map(|line| async {
+        let requested = lines.iter_mut().map(|line| async {
             let request = Request::get("/v1.50/services?status=true").body(Body::default());
             timeout(ANSWER_MAX, line.send(request.unwrap())).await.unwrap().unwrap().status()
         });
-        let answered = futures::future::join_all(asked).await;
-        assert!(answered.iter().all(|status| *status == StatusCode::OK));
+        let responded = futures::future::join_all(requested).await;
+        assert!(responded.iter().all(|status| *status == StatusCode::OK));
 
         let mut half = UnixStream::connect(host.socket()).await.unwrap();
         half.write_all(b"GET /_ping HTTP/1.1\r\nhost: x\r\n").await.unwrap();

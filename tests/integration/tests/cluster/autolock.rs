@@ -1,9 +1,9 @@
 //! Tests autolock, which encrypts the managers' keys on disk.
 
-use integration::{Answer, Host, IMAGE, LONG, containers, joined, program, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, containers, joined, program, wait_until};
 
 /// As a script would give it.
-fn unlock(host: &Host, key: &str) -> Answer {
+fn unlock(host: &Host, key: &str) -> CommandOutput {
     let program = program("shoal", "SHOAL_BIN", false).unwrap();
     let (program, socket) = (program.display(), host.socket().display().to_string());
     let line = format!("echo {key} | {program} -H unix://{socket} swarm unlock");
@@ -11,10 +11,10 @@ fn unlock(host: &Host, key: &str) -> Answer {
 }
 
 fn wait_for_keys(host: &Host, are_locked: bool) {
-    let folder = host.data_dir().join("swarm/certificates");
+    let dir = host.data_dir().join("swarm/certificates");
     wait_until("the keys on the disk", LONG, || {
         for name in ["node.key", "data.key"] {
-            let text = std::fs::read_to_string(folder.join(name))?;
+            let text = std::fs::read_to_string(dir.join(name))?;
             if text.starts_with("shoal-locked 1\n") != are_locked {
                 return Ok(false);
             }
@@ -25,15 +25,15 @@ fn wait_for_keys(host: &Host, are_locked: bool) {
 }
 
 #[test]
-fn a_locked_manager_waits_for_its_key_while_containers_go_on() {
+fn a_locked_manager_waits_for_its_key_while_containers_keep_running() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
     let shoal = |args: &[&str]| host.shoal(args).unwrap().ok().unwrap();
     shoal(&["service", "create", "-d", "--name", "web", IMAGE]);
     let before = host.wait_for_running("web", 1, LONG).unwrap();
-    let told = shoal(&["swarm", "update", "--autolock"]);
+    let reported = shoal(&["swarm", "update", "--autolock"]);
     let first = shoal(&["swarm", "unlock-key", "-q"]).trim().to_owned();
-    assert!(first.starts_with("SWMKEY-1-") && told.contains(&first), "{told}");
+    assert!(first.starts_with("SWMKEY-1-") && reported.contains(&first), "{reported}");
     wait_for_keys(host, true);
 
     let restart = || {
@@ -43,13 +43,13 @@ fn a_locked_manager_waits_for_its_key_while_containers_go_on() {
     restart();
     let state = ["info", "--format", "{{.Swarm.LocalNodeState}}"];
     assert_eq!(shoal(&state), "locked\n");
-    let refused = host.shoal(&["node", "ls"]).unwrap();
-    assert!(refused.err.contains("needs to be unlocked"), "{refused:?}");
+    let rejected = host.shoal(&["node", "ls"]).unwrap();
+    assert!(rejected.err.contains("needs to be unlocked"), "{rejected:?}");
     assert_eq!(containers(host).unwrap().len(), 1);
     let wrong = first.replace("SWMKEY-1-", "SWMKEY-1-A");
     for key in ["nonsense", &wrong[..first.len()]] {
-        let refused = unlock(host, key);
-        assert!(refused.err.contains("invalid key provided"), "{refused:?}");
+        let rejected = unlock(host, key);
+        assert!(rejected.err.contains("invalid key provided"), "{rejected:?}");
     }
     unlock(host, &first).ok().unwrap();
     wait_until("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0)).unwrap();

@@ -3,7 +3,7 @@
 use integration::{IMAGE, LONG, SHORT, booted, joined, wait_for, wait_until};
 
 #[test]
-fn what_is_wrong_is_named() {
+fn errors_name_the_invalid_field() {
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
     for (args, names) in [
@@ -71,7 +71,7 @@ fn an_image_that_nobody_has_is_rejected_with_its_name() {
 }
 
 #[test]
-fn tokens_that_are_wrong_or_of_another_cluster_let_nobody_in() {
+fn invalid_and_foreign_tokens_are_rejected() {
     let lab = booted(3).unwrap();
     let (first, other, joiner) = (lab.host(1), lab.host(2), lab.host(3));
     for host in [first, other] {
@@ -102,7 +102,7 @@ fn tokens_that_are_wrong_or_of_another_cluster_let_nobody_in() {
 }
 
 #[test]
-fn without_a_quorum_writes_are_refused_and_reads_go_on() {
+fn without_a_quorum_writes_fail_and_reads_work() {
     let lab = joined(3, 0).unwrap();
     let first = lab.host(1);
     lab.host(2).kill().unwrap();

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use integration::{Answer, LONG, Registry, booted, wait_until};
+use integration::{CommandOutput, LONG, Registry, booted, wait_until};
 
-use crate::compose::{Site, Tool};
+use crate::compose::{Project, Tool};
 
 const DOCKERFILE: &str = "\
 FROM box:1 AS make
@@ -21,7 +21,7 @@ CMD [\"sleep\", \"1d\"]
 ";
 
 /// Runs a line of the shell, in which `shoal` asks the site's node.
-fn script(site: &Site<'_>, line: &str) -> Answer {
+fn script(site: &Project<'_>, line: &str) -> CommandOutput {
     let (program, args) = site.command(Tool::Shoal, "\"$@\"");
     let line = format!("shoal() {{ '{}' {}; }}; {line}", program.display(), args.join(" "));
     site.host.docker_of(Path::new("/bin/sh"), &site.dir, &["-c", &line]).unwrap()
@@ -30,14 +30,14 @@ fn script(site: &Site<'_>, line: &str) -> Answer {
 #[test]
 fn options_of_a_build_reach_its_steps_and_its_results() {
     let lab = booted(1).unwrap();
-    let (site, _registry) = (Site::new(&lab), Registry::serve(&lab, None).unwrap());
+    let (site, _registry) = (Project::new(&lab), Registry::serve(&lab, None).unwrap());
     let read = |file: &str| fs::read_to_string(site.dir.join(file)).unwrap();
     site.write("Dockerfile", DOCKERFILE);
     site.write("src/page", "page");
     let build = "build . --build-arg WORD=a --build-context more=src --secret id=key,src=.env \
                  --ulimit nofile=99";
     let progress = |more: &str| {
-        let answer = site.ask(Tool::Shoal, &format!("{build} {more}"));
+        let answer = site.run(Tool::Shoal, &format!("{build} {more}"));
         assert_eq!(answer.code, 0, "{answer:?}");
         answer.err
     };
@@ -79,7 +79,7 @@ fn options_of_a_build_reach_its_steps_and_its_results() {
 #[test]
 fn a_build_that_fails_names_the_line_or_the_option() {
     let lab = booted(1).unwrap();
-    let site = Site::new(&lab);
+    let site = Project::new(&lab);
     site.write("Dockerfile", "FROM box:1 as one\nRUN echo $((6 * 7))th; exit 3\n");
     for (options, words) in [
         ("-q .", "42th"),
@@ -96,7 +96,7 @@ fn a_build_that_fails_names_the_line_or_the_option() {
         ("--sbom true .", "--sbom"),
         ("--push .", "--tag"),
     ] {
-        let answer = site.ask(Tool::Shoal, &format!("build {options}"));
+        let answer = site.run(Tool::Shoal, &format!("build {options}"));
         let is_named = answer.err.contains(words) || answer.out.contains(words);
         assert!(answer.code != 0 && is_named, "{answer:?}");
     }
@@ -106,7 +106,7 @@ fn a_build_that_fails_names_the_line_or_the_option() {
         ("additional_contexts: {a: 'service:b'}", "b is no service"),
     ] {
         site.write("bad.yml", &format!("services:\n  a: {{build: {{{field}}}}}"));
-        let error = site.ask(Tool::Shoal, "compose -f bad.yml build").failure().unwrap();
+        let error = site.run(Tool::Shoal, "compose -f bad.yml build").failure().unwrap();
         assert!(error.contains("bad.yml:2") && error.contains(words), "{error}");
     }
 }
@@ -132,12 +132,12 @@ secrets: {token: {environment: TOKEN}}
 #[test]
 fn compose_builds_what_is_missing_or_asked_for() {
     let lab = booted(1).unwrap();
-    let (site, _registry) = (Site::new(&lab), Registry::serve(&lab, None).unwrap());
+    let (site, _registry) = (Project::new(&lab), Registry::serve(&lab, None).unwrap());
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     site.write("compose.yml", PROJECT);
     site.write("Dockerfile", DOCKERFILE);
-    let result = || site.ask(Tool::Shoal, "exec shop-web-1 cat /result").out;
-    assert_eq!(site.ask(Tool::Shoal, "compose up -d --no-build").code, 1);
+    let result = || site.run(Tool::Shoal, "exec shop-web-1 cat /result").out;
+    assert_eq!(site.run(Tool::Shoal, "compose up -d --no-build").code, 1);
     for (page, line, expected) in [("1", "up -d", 1), ("2", "up -d", 1), ("3", "up -d --build", 3)]
     {
         site.write("src/page", page);
@@ -165,7 +165,7 @@ fn compose_builds_what_is_missing_or_asked_for() {
             site.write("src/page", "5");
         }
         round += 1;
-        let files = site.ask(Tool::Shoal, "exec shop-web-1 ls /src").out;
+        let files = site.run(Tool::Shoal, "exec shop-web-1 ls /src").out;
         Ok(result() == "a 5one 99\n" && files == "page\n")
     });
     watch.kill().and(watch.wait()).unwrap();

@@ -87,7 +87,7 @@ fn the_cache_outlives_a_crash_and_keeps_its_limit() {
     host.stop().unwrap();
     let (config, layers) = (host.folder().join("small.toml"), count("layers"));
     std::fs::write(&config, "build_cache_size = \"4MB\"").unwrap();
-    host.start_with(&["--config", &config.to_string_lossy()]);
+    host.set_daemon_options(&["--config", &config.to_string_lossy()]);
     host.start().unwrap();
     wait_until("the upper layer to go", SHORT, || Ok(count("layers") == layers - 1)).unwrap();
     assert_ne!(build(host, NOISE).unwrap(), first);

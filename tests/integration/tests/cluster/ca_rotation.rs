@@ -7,7 +7,7 @@ fn token(host: &Host) -> String {
     shown.trim().to_owned()
 }
 
-fn join(host: &Host, manager: &Host, token: &str) -> integration::Answer {
+fn join(host: &Host, manager: &Host, token: &str) -> integration::CommandOutput {
     let remote = format!("{}:2377", manager.address());
     let own = ["--advertise-addr", host.address()];
     host.shoal(&[&["swarm", "join", "--token", token], &own[..], &[&remote]].concat()).unwrap()
@@ -24,7 +24,7 @@ fn wait_for_ready(manager: &Host, count: usize) {
 }
 
 #[test]
-fn every_node_follows_another_authority_and_old_tokens_admit_nobody() {
+fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     let lab = booted(4).unwrap();
     let (first, away, late) = (lab.host(1), lab.host(3), lab.host(4));
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();
@@ -56,8 +56,8 @@ fn every_node_follows_another_authority_and_old_tokens_admit_nobody() {
     wait_for_ready(first, 4);
 
     late.shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
-    let refused = join(late, first, &old).failure().unwrap();
-    assert!(refused.contains("remote CA does not match fingerprint"), "{refused}");
+    let rejected = join(late, first, &old).failure().unwrap();
+    assert!(rejected.contains("remote CA does not match fingerprint"), "{rejected}");
     join(late, first, &token(first)).ok().unwrap();
     shoal(&["node", "rm", "--force", &departed(first)]);
 
@@ -73,8 +73,8 @@ fn every_node_follows_another_authority_and_old_tokens_admit_nobody() {
     assert!(tasks.iter().all(|task| kept.iter().any(|now| now.id == task.id)), "{kept:?}");
 
     // Docker's own command waits until it is done, and shows the next one.
-    let (between, folder) = (shoal(&["swarm", "ca"]), lab.folder());
-    let shown = first.docker(folder, &["swarm", "ca", "--rotate"]).unwrap().ok().unwrap();
+    let (between, dir) = (shoal(&["swarm", "ca"]), lab.folder());
+    let shown = first.docker(dir, &["swarm", "ca", "--rotate"]).unwrap().ok().unwrap();
     let now = shoal(&["swarm", "ca"]);
     assert!(now != between && shown.trim_end().ends_with(now.trim_end()), "{shown}");
     assert_eq!(shoal(&["swarm", "ca", "--rotate", "--quiet"]), "");

@@ -12,7 +12,7 @@ fn init(lab: &integration::Lab) {
 }
 
 #[test]
-fn a_certificate_is_renewed_before_it_ends() {
+fn a_certificate_is_renewed_before_it_expires() {
     let lab = booted(2).unwrap();
     init(&lab);
     let expires = || {
@@ -22,7 +22,7 @@ fn a_certificate_is_renewed_before_it_ends() {
     let before = expires().unwrap();
     for host in lab.hosts() {
         host.stop().unwrap();
-        host.start_off_by("+50m");
+        host.set_clock_offset("+50m");
     }
     for host in lab.hosts() {
         host.start().unwrap();
@@ -37,7 +37,7 @@ fn an_expired_certificate_is_refused_with_the_reason() {
     init(&lab);
     let worker = lab.host(2);
     worker.stop().unwrap();
-    worker.start_off_by("+3h");
+    worker.set_clock_offset("+3h");
     worker.start().unwrap();
     wait_until("the reason on the worker", LONG, || {
         let info = worker.shoal(&["info", "--format", "{{.Swarm.Error}}"])?.ok()?;
@@ -96,7 +96,7 @@ fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
 }
 
 #[test]
-fn managers_that_were_all_off_for_too_long_go_on_by_themselves() {
+fn managers_recover_after_all_their_certificates_expired() {
     let lab = booted(3).unwrap();
     let first = lab.host(1);
     let args = ["swarm", "init", "--advertise-addr", first.address(), "--cert-expiry", "1h"];
@@ -106,7 +106,7 @@ fn managers_that_were_all_off_for_too_long_go_on_by_themselves() {
     }
     for host in lab.hosts() {
         host.stop().unwrap();
-        host.start_off_by("+3h");
+        host.set_clock_offset("+3h");
         host.spawn().unwrap();
     }
     wait_until("the managers to lead again", LONG, || {
@@ -119,9 +119,9 @@ fn managers_that_were_all_off_for_too_long_go_on_by_themselves() {
 }
 
 fn restart_at(host: &Host, offset: &str) {
-    if host.ended().unwrap().is_none() {
+    if host.exit_status().unwrap().is_none() {
         host.stop().unwrap();
     }
-    host.start_off_by(offset);
+    host.set_clock_offset(offset);
     host.start().unwrap();
 }

@@ -34,26 +34,26 @@ fn exit_codes_tell_a_wrong_command_line_from_a_failure() {
         (&["completion", "cobol"], 125, "cobol"),
     ] {
         let output = shoal(args);
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {said}");
-        assert!(said.contains(says), "{args:?}: {said}");
+        let message = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {message}");
+        assert!(message.contains(says), "{args:?}: {message}");
     }
 }
 
 #[test]
 fn a_shell_completes_with_its_script() {
     let script = text(&shoal(&["completion", "bash"]).stdout);
-    let folder = program("shoal", "SHOAL_BIN", false).unwrap();
-    let folder = folder.parent().unwrap().display();
-    let asked = format!(
-        "{script}\nPATH={folder}:$PATH; complete=$(complete -p shoal); \
+    let dir = program("shoal", "SHOAL_BIN", false).unwrap();
+    let dir = dir.parent().unwrap().display();
+    let requested = format!(
+        "{script}\nPATH={dir}:$PATH; complete=$(complete -p shoal); \
          set -- ${{complete#*-F }}; \
          COMP_WORDS=(shoal serv) COMP_CWORD=1; $1 shoal serv shoal; \
          echo \"${{COMPREPLY[@]}}\"; \
          COMP_WORDS=(shoal service create --constr) COMP_CWORD=3; \
          $1 shoal --constr create; echo \"${{COMPREPLY[@]}}\""
     );
-    let output = Command::new("bash").args(["-c", &asked]).output().unwrap();
+    let output = Command::new("bash").args(["-c", &requested]).output().unwrap();
     assert_eq!(text(&output.stdout), "service\n--constraint\n", "{}", text(&output.stderr));
     for shell in ["zsh", "fish", "elvish", "powershell"] {
         let output = shoal(&["completion", shell]);
@@ -65,7 +65,7 @@ fn a_shell_completes_with_its_script() {
 }
 
 #[test]
-fn colours_are_for_terminals_whose_user_wants_them() {
+fn colours_are_used_only_on_terminals_that_allow_them() {
     let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
     let line = format!("{} --help", shoal.display());
     // script(1) gives it a terminal.
@@ -83,7 +83,7 @@ fn colours_are_for_terminals_whose_user_wants_them() {
 
 /// As docker's, but for the case that nobody can be asked.
 #[test]
-fn the_ingress_network_is_removed_on_a_yes_only() {
+fn removing_the_ingress_network_needs_confirmation() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
     let url = format!("unix://{}", host.socket().display());
@@ -94,20 +94,23 @@ fn the_ingress_network_is_removed_on_a_yes_only() {
         let mut child = command.spawn().unwrap();
         child.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
-        let said = text(&output.stderr);
-        assert!(said.starts_with("WARNING! Before removing the routing-mesh network"), "{said}");
-        (output.status.code(), text(&output.stdout), said)
+        let message = text(&output.stderr);
+        assert!(
+            message.starts_with("WARNING! Before removing the routing-mesh network"),
+            "{message}"
+        );
+        (output.status.code(), text(&output.stdout), message)
     };
     let is_there = || {
         let names = host.shoal(&["network", "ls", "--format", "{{.Name}}"]).unwrap();
         names.lines().unwrap().contains(&"ingress".to_owned())
     };
-    let (code, _, said) = remove("");
-    assert!(code == Some(1) && said.contains("nobody answered"), "{said}");
+    let (code, _, message) = remove("");
+    assert!(code == Some(1) && message.contains("nobody answered"), "{message}");
     let (code, out, _) = remove("n\n");
     assert_eq!((code, out.as_str(), is_there()), (Some(0), "", true));
-    let (code, out, said) = remove("y\n");
-    assert_eq!((code, out.as_str(), is_there()), (Some(0), "ingress\n", false), "{said}");
+    let (code, out, message) = remove("y\n");
+    assert_eq!((code, out.as_str(), is_there()), (Some(0), "ingress\n", false), "{message}");
     let again = ["network", "create", "-d", "overlay", "--ingress", "mesh"];
     host.shoal(&again).unwrap().ok().unwrap();
 }

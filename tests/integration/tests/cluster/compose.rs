@@ -7,11 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use integration::{Answer, Host, LONG, Lab, SHORT, booted, joined, program, wait_until};
+use integration::{CommandOutput, Host, LONG, Lab, SHORT, booted, joined, program, wait_until};
 use serde_json::{Value, json};
 
 /// A project's directory, and the node that runs it.
-pub(crate) struct Site<'a> {
+pub(crate) struct Project<'a> {
     pub(crate) host: &'a Host,
     pub(crate) dir: PathBuf,
 }
@@ -34,7 +34,7 @@ fn other_tool() -> Tool {
     Tool::Shoal
 }
 
-impl<'a> Site<'a> {
+impl<'a> Project<'a> {
     /// Gives every host the image `box:1`, which is busybox.
     pub(crate) fn new(lab: &'a Lab) -> Self {
         let site = Self { host: lab.host(1), dir: lab.folder().join("shop") };
@@ -73,18 +73,18 @@ impl<'a> Site<'a> {
         (program, line.split(' ').map(str::to_owned).collect())
     }
 
-    pub(crate) fn ask(&self, tool: Tool, line: &str) -> Answer {
+    pub(crate) fn run(&self, tool: Tool, line: &str) -> CommandOutput {
         let (program, args) = self.command(tool, line);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         self.host.docker_of(&program, &self.dir, &args).unwrap()
     }
 
     pub(crate) fn shoal(&self, line: &str) -> String {
-        self.ask(Tool::Shoal, line).ok().expect(line).trim().to_owned()
+        self.run(Tool::Shoal, line).ok().expect(line).trim().to_owned()
     }
 
     fn compose(&self, tool: Tool, line: &str) -> String {
-        let answer = self.ask(tool, &format!("compose {line}")).ok();
+        let answer = self.run(tool, &format!("compose {line}")).ok();
         answer.unwrap_or_else(|error| panic!("{tool:?} {line}: {error}")).trim().to_owned()
     }
 
@@ -100,7 +100,7 @@ impl<'a> Site<'a> {
         command.env("DOCKER_HOST", format!("unix://{}", self.host.socket().display()));
         command.env("XDG_RUNTIME_DIR", &self.dir).current_dir(&self.dir).args(args);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let inside = || self.ask(Tool::Shoal, "exec shop-web-1 ls /src").out;
+        let inside = || self.run(Tool::Shoal, "exec shop-web-1 ls /src").out;
         self.write("src/skipped.tmp", "");
         // Written again and again: nothing says when the command has begun to look.
         let copied = wait_until("the file to come", SHORT, || {
@@ -117,7 +117,7 @@ impl<'a> Site<'a> {
 #[test]
 fn both_tools_manage_one_project() {
     let lab = booted(1).unwrap();
-    let (site, other) = (Site::new(&lab), other_tool());
+    let (site, other) = (Project::new(&lab), other_tool());
     let ids = |services: &str| site.shoal(&format!("compose ps -aq {services}"));
     site.shoal("compose up --wait");
     let (db, mut web) = (ids("db migrate"), ids("web side"));
@@ -153,7 +153,7 @@ fn both_tools_manage_one_project() {
 #[test]
 fn each_command_has_the_same_effect_with_both_tools() {
     let lab = booted(1).unwrap();
-    let site = Site::new(&lab);
+    let site = Project::new(&lab);
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     for tool in [Tool::Shoal, other_tool()] {
         let after = |line: &str| {
@@ -163,7 +163,7 @@ fn each_command_has_the_same_effect_with_both_tools() {
         assert_eq!(after("create"), "created created");
         assert_eq!(after("start web"), "running running");
         assert_eq!(site.compose(tool, "run --rm -T --no-deps migrate"), "rows");
-        assert_eq!(site.ask(tool, "compose run --rm --no-deps web ls /none").code, 1);
+        assert_eq!(site.run(tool, "compose run --rm --no-deps web ls /none").code, 1);
         assert!(site.compose(tool, "top db").contains("httpd -f"));
         site.compose(tool, "cp .env web:/copy");
         assert_eq!(site.shoal("exec shop-web-1 cat /copy"), "TOKEN=one");
@@ -172,7 +172,7 @@ fn each_command_has_the_same_effect_with_both_tools() {
         assert_eq!(after("unpause web"), "running running");
         assert_eq!(after("stop web"), "running exited");
         assert_eq!(after("restart web"), "running running");
-        let events = site.ask(tool, "compose events --json --since 1h --until 0s web").out;
+        let events = site.run(tool, "compose events --json --since 1h --until 0s web").out;
         assert!(events.contains(r#""action":"restart""#), "{tool:?}: {events}");
         assert_eq!(after("kill web"), "running exited");
         assert_eq!(after("rm -f web"), "running");
@@ -180,7 +180,7 @@ fn each_command_has_the_same_effect_with_both_tools() {
         assert_eq!(after("down -v"), "");
         let job = "services: {job: {image: 'box:1', command: sh -c 'echo hi; exit 3'}}";
         site.write("job.yml", job);
-        let ended = site.ask(tool, "compose -f job.yml up --exit-code-from job");
+        let ended = site.run(tool, "compose -f job.yml up --exit-code-from job");
         assert!(ended.code == 3 && ended.out.contains("job-1  | hi"), "{tool:?}: {ended:?}");
         site.compose(tool, "down --remove-orphans");
         assert_eq!(site.shoal("ps -aq") + &site.shoal("network ls -q --filter name=shop"), "");
@@ -190,9 +190,12 @@ fn each_command_has_the_same_effect_with_both_tools() {
 #[test]
 fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
     let lab = joined(1, 1).unwrap();
-    let site = Site::new(&lab);
-    let refusal = site.ask(Tool::Shoal, "stack deploy").failure().unwrap();
-    assert!(refusal.contains("compose.override.yml:10:5: services.side.volumes_from"), "{refusal}");
+    let site = Project::new(&lab);
+    let rejection = site.run(Tool::Shoal, "stack deploy").failure().unwrap();
+    assert!(
+        rejection.contains("compose.override.yml:10:5: services.side.volumes_from"),
+        "{rejection}"
+    );
     assert_eq!(site.shoal("network ls -q --filter name=shop"), "");
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     // The job fails unless it waits for the database.
@@ -205,7 +208,7 @@ fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
     assert_eq!(site.shoal("stack diff --exit-code"), "No changes.");
     site.shoal("stack deploy");
     site.write(".env", "TOKEN=two\nVERSION=2");
-    let diff = site.ask(Tool::Shoal, "stack diff --exit-code");
+    let diff = site.run(Tool::Shoal, "stack diff --exit-code");
     let change = "~ service shop_web\n    Env: - \"VERSION=1\"\n    Env: + \"VERSION=2\"\n";
     assert!(diff.out.starts_with("~ secret shop_token") && diff.out.ends_with(change), "{diff:?}");
     assert_eq!((diff.code, state()), (2, before));
@@ -222,7 +225,7 @@ fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
 #[test]
 fn prune_keeps_the_services_of_inactive_profiles() {
     let lab = joined(1, 0).unwrap();
-    let site = Site::new(&lab);
+    let site = Project::new(&lab);
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     let file = "x-idle: &idle {image: box:1, deploy: {replicas: 0}}\n\
                 services:\n  web: *idle\n  debug: {<<: *idle, profiles: [tools]}\n";
@@ -255,17 +258,17 @@ fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
 
 #[test]
 fn public_examples_come_up_with_all_three_commands() {
-    let Some(folder) = std::env::var_os("COMPOSE_FILES") else {
+    let Some(dir) = std::env::var_os("COMPOSE_FILES") else {
         return testkit::skip("COMPOSE_FILES is not set");
     };
     let lab = joined(1, 2).unwrap();
-    let (site, mut count) = (Site::new(&lab), 0);
+    let (site, mut count) = (Project::new(&lab), 0);
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
-    let examples = fs::read_dir(Path::new(&folder).join("awesome-compose")).unwrap();
+    let examples = fs::read_dir(Path::new(&dir).join("awesome-compose")).unwrap();
     for example in examples.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
         let config =
             format!("compose --project-directory {} config --format json", example.display());
-        let model = site.ask(Tool::Shoal, &config).json().unwrap();
+        let model = site.run(Tool::Shoal, &config).json().unwrap();
         let Some(mut model) = with_stand_ins(model, &site.dir) else { continue };
         let services = model["services"].as_object().unwrap().len();
         eprintln!("{}: {services} services", model["name"]);

@@ -4,9 +4,9 @@ use integration::{Host, LONG, Lab, booted, wait_for, wait_until};
 use serde_json::Value;
 
 /// The conditions of the node named `name`, as `asked` knows them.
-fn conditions(asked: &Host, name: &str) -> anyhow::Result<String> {
+fn conditions(requested: &Host, name: &str) -> anyhow::Result<String> {
     let args = ["node", "ls", "--format", "{{.Hostname}}|{{.Conditions}}"];
-    let lines = asked.shoal(&args)?.lines()?;
+    let lines = requested.shoal(&args)?.lines()?;
     let found =
         lines.iter().filter_map(|line| line.split_once('|')).find(|(host, _)| *host == name);
     Ok(found.map(|(_, conditions)| conditions.to_owned()).unwrap_or_default())
@@ -21,9 +21,9 @@ fn init(lab: &Lab) {
     first.wait_for_nodes(lab.hosts().len(), LONG).unwrap();
 }
 
-fn wait_for_condition(asked: &Host, name: &str, text: &str) {
+fn wait_for_condition(requested: &Host, name: &str, text: &str) {
     wait_until(&format!("`{text}` on {name}"), LONG, || {
-        let found = conditions(asked, name)?;
+        let found = conditions(requested, name)?;
         anyhow::ensure!(found.contains(text), "found `{found}`");
         Ok(true)
     })
@@ -33,26 +33,26 @@ fn wait_for_condition(asked: &Host, name: &str, text: &str) {
 #[test]
 fn a_leader_whose_clock_is_ahead_is_marked_and_another_leads() {
     let lab = Lab::new(3).unwrap();
-    lab.host(1).start_off_by("+60s");
+    lab.host(1).set_clock_offset("+60s");
     for host in lab.hosts() {
         host.start().unwrap();
     }
     init(&lab);
-    let asked = lab.host(2);
+    let requested = lab.host(2);
     // The clocks are compared over a network, on a machine that may be busy.
     let texts: Vec<String> = (58..=62).map(|secs| format!("clock {secs} s ahead")).collect();
     wait_until("h1 to be marked", LONG, || {
-        let found = conditions(asked, "h1")?;
+        let found = conditions(requested, "h1")?;
         anyhow::ensure!(texts.contains(&found), "found `{found}`");
         Ok(true)
     })
     .unwrap();
     let second = wait_for("another leader", LONG, || {
-        let leader = asked.leader()?;
+        let leader = requested.leader()?;
         Ok((leader != "h1").then_some(leader))
     })
     .unwrap();
-    let status = asked.shoal(&["node", "inspect", "h1"]).unwrap().json().unwrap();
+    let status = requested.shoal(&["node", "inspect", "h1"]).unwrap().json().unwrap();
     let shown = status[0]["Conditions"][0].as_str().unwrap();
     assert!(texts.iter().any(|text| text == shown), "{shown}");
 
@@ -67,7 +67,7 @@ fn a_leader_whose_clock_is_ahead_is_marked_and_another_leads() {
 
     // A clock that is right again is marked no more.
     lab.host(1).stop().unwrap();
-    lab.host(1).start_under(&[]);
+    lab.host(1).set_wrapper_command(&[]);
     lab.host(1).start().unwrap();
     wait_until("h1 to be in order", LONG, || {
         let found = conditions(third, "h1")?;
@@ -94,8 +94,8 @@ fn a_full_disk_is_named_on_the_managers_node() {
     drop(std::fs::write(&filler, vec![1; 512 << 20]));
     let text = format!("disk full below {}", full.data_dir().display());
     // The full one leads no more, and says itself what the others say of it.
-    for asked in lab.hosts().iter().rev() {
-        wait_for_condition(asked, "h1", &text);
+    for requested in lab.hosts().iter().rev() {
+        wait_for_condition(requested, "h1", &text);
     }
     wait_until("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
     let rows: Vec<Value> = ["h2", "h3"]

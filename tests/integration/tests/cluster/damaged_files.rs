@@ -34,9 +34,9 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     let settings = data.join("swarm/node.json");
     fs::write(&settings, "{").unwrap();
     host.start().unwrap();
-    let refused = |words: &[&str]| host.shoal(words).unwrap().failure().unwrap();
-    assert!(refused(&["node", "ls"]).contains("node.json is damaged"));
-    assert!(refused(&["swarm", "leave"]).contains("--force"));
+    let rejected = |words: &[&str]| host.shoal(words).unwrap().failure().unwrap();
+    assert!(rejected(&["node", "ls"]).contains("node.json is damaged"));
+    assert!(rejected(&["swarm", "leave"]).contains("--force"));
 
     host.stop().unwrap();
     fs::remove_file(&settings).unwrap();

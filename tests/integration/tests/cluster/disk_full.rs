@@ -25,7 +25,7 @@ impl<'a> SmallDisk<'a> {
         drop(fs::write(path, vec![1; 512 << 20]));
     }
 
-    fn make_room(&self) {
+    fn free_space(&self) {
         fs::remove_file(self.0.data_dir().join("filler")).unwrap();
     }
 }
@@ -36,7 +36,7 @@ fn mount(options: &[&str], path: &Path) {
 }
 
 #[test]
-fn a_single_manager_on_a_full_disk_refuses_writes_and_goes_on_reading() {
+fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let disk = SmallDisk::below(host, 256);
@@ -58,7 +58,7 @@ fn a_single_manager_on_a_full_disk_refuses_writes_and_goes_on_reading() {
     .unwrap();
     let listed = host.shoal(&["service", "ls", "-q"]).unwrap().lines().unwrap();
     assert!(!listed.is_empty());
-    disk.make_room();
+    disk.free_space();
     wait_until("writes to go on", LONG, || create("after")?.ok().map(|_| true)).unwrap();
 }
 
@@ -82,9 +82,9 @@ fn one_of_three_managers_on_a_full_disk_does_not_stop_the_cluster() {
         wait_until("the cluster to take writes", LONG, || first.shoal(&args)?.ok().map(|_| true))
             .unwrap();
     }
-    disk.make_room();
+    disk.free_space();
     wait_until("the full one to catch up", LONG, || {
-        if full.ended()?.is_some() {
+        if full.exit_status()?.is_some() {
             drop(full.stop());
             full.spawn()?;
         }

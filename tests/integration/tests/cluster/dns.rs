@@ -13,8 +13,8 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, ask_tcp, in_namespace, joined, load_image, wait_for,
-    wait_until,
+    Host, IMAGE, LONG, Lab, SHORT, Task, in_namespace, joined, load_image, wait_for, wait_until,
+    whoami_tcp,
 };
 
 fn done(host: &Host, args: &[&str]) -> String {
@@ -26,9 +26,9 @@ fn create(host: &Host, words: &[&str]) {
 }
 
 /// How long a C library waits for the first response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-fn question(name: &str, kind: RecordType) -> Vec<u8> {
+fn encode_query(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::new(4_711, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = true;
     let mut name = Name::from_ascii(name).unwrap();
@@ -38,11 +38,11 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 }
 
 /// Asks the resolver of the container whose network namespace is at `netns`.
-fn ask(netns: &Path, name: &str, kind: RecordType) -> Result<Message> {
-    let question = question(name, kind);
+fn send_query(netns: &Path, name: &str, kind: RecordType) -> Result<Message> {
+    let question = encode_query(name, kind);
     in_namespace(netns, move || {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.connect("127.0.0.11:53")?;
         socket.send(&question)?;
         let mut buffer = [0; 4_096];
@@ -51,11 +51,11 @@ fn ask(netns: &Path, name: &str, kind: RecordType) -> Result<Message> {
     })
 }
 
-fn ask_by_tcp(netns: &Path, name: &str, kind: RecordType) -> Result<Message> {
-    let question = question(name, kind);
+fn query_over_tcp(netns: &Path, name: &str, kind: RecordType) -> Result<Message> {
+    let question = encode_query(name, kind);
     in_namespace(netns, move || {
         let mut stream = TcpStream::connect("127.0.0.11:53")?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&(question.len() as u16).to_be_bytes())?;
         stream.write_all(&question)?;
         Ok(Message::from_vec(&read_framed(&mut stream)?)?)
@@ -81,7 +81,7 @@ fn addresses(message: &Message) -> BTreeSet<IpAddr> {
 
 /// Of a name that must be there, with the seconds for which they may be kept.
 fn found(netns: &Path, name: &str, kind: RecordType) -> Result<(BTreeSet<IpAddr>, u32)> {
-    let answer = ask(netns, name, kind)?;
+    let answer = send_query(netns, name, kind)?;
     let code = answer.metadata.response_code;
     ensure!(code == ResponseCode::NoError, "{name} {kind}: {code}");
     let ttl = answer.answers.first().with_context(|| format!("no {kind} of {name}"))?.ttl;
@@ -89,18 +89,18 @@ fn found(netns: &Path, name: &str, kind: RecordType) -> Result<(BTreeSet<IpAddr>
 }
 
 fn code(netns: &Path, name: &str, kind: RecordType) -> ResponseCode {
-    ask(netns, name, kind).unwrap().metadata.response_code
+    send_query(netns, name, kind).unwrap().metadata.response_code
 }
 
 /// An upstream DNS server in a host's namespace, which resolves every name to 192.0.2.7.
-struct Server {
+struct UpstreamServer {
     asked: Arc<AtomicUsize>,
 }
 
-impl Server {
+impl UpstreamServer {
     fn start(host: &Host, address: IpAddr) -> Self {
-        let asked = Arc::<AtomicUsize>::default();
-        let (by_datagram, by_stream) = (Arc::clone(&asked), Arc::clone(&asked));
+        let requested = Arc::<AtomicUsize>::default();
+        let (by_datagram, by_stream) = (Arc::clone(&requested), Arc::clone(&requested));
         let sockets = in_namespace(&host.netns(), move || {
             Ok((UdpSocket::bind((address, 53))?, TcpListener::bind((address, 53))?))
         });
@@ -123,7 +123,7 @@ impl Server {
                 let _ = stream.write_all(&answer);
             }
         });
-        Self { asked }
+        Self { asked: requested }
     }
 
     fn answer(question: &[u8]) -> Vec<u8> {
@@ -143,14 +143,14 @@ impl Server {
 }
 
 fn others() -> BTreeSet<IpAddr> {
-    [IpAddr::V4(Server::ADDRESS)].into()
+    [IpAddr::V4(UpstreamServer::ADDRESS)].into()
 }
 
 /// The file of this name that a task's container has.
 fn file_of(host: &Host, task: &Task, name: &str) -> String {
-    let mut folders = vec![host.data_dir(), host.run_dir()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    let mut dirs = vec![host.data_dir(), host.run_dir()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
             let is_its = path.parent().is_some_and(|parent| parent.ends_with(&task.id));
             if is_its && path.ends_with(name) {
@@ -158,7 +158,7 @@ fn file_of(host: &Host, task: &Task, name: &str) -> String {
             }
             // Not what the container itself sees.
             if entry.file_type().unwrap().is_dir() && !path.ends_with("rootfs") {
-                folders.push(path);
+                dirs.push(path);
             }
         }
     }
@@ -201,9 +201,9 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
         Ok(TcpStream::connect((own, 53))?)
     })
     .unwrap();
-    udp.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut said = [0; 64];
-    assert_eq!(udp.recv(&mut said).unwrap(), b"to the application".len());
+    udp.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut output = [0; 64];
+    assert_eq!(udp.recv(&mut output).unwrap(), b"to the application".len());
     tcp.accept().unwrap();
 
     // Cut off, a node says what it last knew.
@@ -222,7 +222,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
         let name = format!("{}.{}", task.name, task.id);
         assert_eq!(found(&netns, &name, RecordType::A).unwrap().0.len(), 1, "{name}");
     }
-    third.mend().unwrap();
+    third.reconnect().unwrap();
 }
 
 /// Everything that is known of the service db, from one container.
@@ -244,12 +244,12 @@ fn answers_of(netns: &Path, tasks: &[Task], of_its_own: bool) {
     let (each, ttl) = whole("tasks.db", RecordType::A);
     assert!(each.is_disjoint(&vip) && ttl == 1, "{each:?} for {ttl} s");
     assert_eq!(whole("tasks.store.back", RecordType::A), (each.clone(), 1));
-    assert_eq!(addresses(&ask_by_tcp(netns, "tasks.db", RecordType::A).unwrap()), each);
+    assert_eq!(addresses(&query_over_tcp(netns, "tasks.db", RecordType::A).unwrap()), each);
     assert!(whole("tasks.db", RecordType::AAAA).0.iter().all(IpAddr::is_ipv6));
     let (turns, ttl) = found(netns, "turns", RecordType::A).unwrap();
     assert!(turns.len() == 2 && ttl == 1, "{turns:?} for {ttl} s");
     // The name is there, the type is not.
-    let none = ask(netns, "db", RecordType::MX).unwrap();
+    let none = send_query(netns, "db", RecordType::MX).unwrap();
     assert_eq!((none.metadata.response_code, none.answers.len()), (ResponseCode::NoError, 0));
 
     for task in tasks {
@@ -262,26 +262,26 @@ fn answers_of(netns: &Path, tasks: &[Task], of_its_own: bool) {
     }
     assert_eq!(name_of(netns, *vip.first().unwrap()), "db.back.");
     assert_eq!(name_of(netns, *vip6.first().unwrap()), "db.back.");
-    let located = ask(netns, "_http._tcp.db", RecordType::SRV).unwrap();
+    let located = send_query(netns, "_http._tcp.db", RecordType::SRV).unwrap();
     let RData::SRV(port) = &located.answers[0].data else { panic!("{located:?}") };
     assert_eq!((port.port, port.target.to_ascii().as_str()), (80, "db."));
     assert_eq!(code(netns, "_nosuch._tcp.db", RecordType::SRV), ResponseCode::NXDomain);
-    let located = ask(netns, "_http._tcp.tasks.db", RecordType::SRV).unwrap();
+    let located = send_query(netns, "_http._tcp.tasks.db", RecordType::SRV).unwrap();
     assert_eq!(located.answers.len(), tasks.len());
 }
 
 fn name_of(netns: &Path, address: IpAddr) -> String {
-    let answer = ask(netns, &Name::from(address).to_ascii(), RecordType::PTR).unwrap();
+    let answer = send_query(netns, &Name::from(address).to_ascii(), RecordType::PTR).unwrap();
     let RData::PTR(name) = &answer.answers[0].data else { panic!("{answer:?}") };
     name.0.to_ascii()
 }
 
 #[test]
-fn other_names_are_asked_for_as_the_service_says_and_never_from_internal_networks() {
+fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     let mut lab = joined(1, 1).unwrap();
     lab.add_client().unwrap();
     let (manager, client) = (lab.host(1), lab.client());
-    let server = Server::start(client, client.address().parse().unwrap());
+    let server = UpstreamServer::start(client, client.address().parse().unwrap());
     done(manager, &["network", "create", "-d", "overlay", "back"]);
     done(manager, &["network", "create", "-d", "overlay", "--internal", "inner"]);
     let dns =
@@ -303,7 +303,7 @@ fn other_names_are_asked_for_as_the_service_says_and_never_from_internal_network
 
     assert_eq!(found(&netns, "www.example.org", RecordType::A).unwrap().0, others());
     assert_eq!(server.count(), 1);
-    let by_tcp = ask_by_tcp(&netns, "tcp.example.org", RecordType::A).unwrap();
+    let by_tcp = query_over_tcp(&netns, "tcp.example.org", RecordType::A).unwrap();
     assert_eq!((addresses(&by_tcp), server.count()), (others(), 2));
     // What the server said is remembered.
     let (again, ttl) = found(&netns, "WWW.example.org", RecordType::A).unwrap();
@@ -325,14 +325,14 @@ fn other_names_are_asked_for_as_the_service_says_and_never_from_internal_network
     done(host, &["network", "create", "--internal", "--subnet", "10.77.0.0/24", "lan"]);
     done(host, &["network", "connect", "lan", &closed.id]);
     assert_eq!(code(&inside, "n2.example.org", RecordType::A), ResponseCode::NXDomain);
-    host.mend().unwrap();
+    host.reconnect().unwrap();
     manager.wait_for_nodes(2, LONG).unwrap();
     assert_eq!(code(&inside, "n3.example.org", RecordType::A), ResponseCode::NXDomain);
 
     // Another server for the same service: its containers are new, and ask that one.
     let change = ["--dns-rm", client.address(), "--dns-add", manager.address()];
     let change = [&["service", "update", "--wait-timeout", "1m"], &change[..], &["web"]].concat();
-    let second = Server::start(manager, manager.address().parse().unwrap());
+    let second = UpstreamServer::start(manager, manager.address().parse().unwrap());
     done(manager, &change);
     let web = manager.wait_for_running("web", 1, LONG).unwrap().remove(0);
     let netns = lab.host_of(&web).task_netns(&web.id);
@@ -349,15 +349,15 @@ fn process_of(task: &Task) -> Option<PathBuf> {
 }
 
 #[test]
-fn a_resolver_on_the_hosts_loopback_is_asked_from_the_host() {
+fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
-    let server = Server::start(host, "127.0.0.53".parse().unwrap());
+    let server = UpstreamServer::start(host, "127.0.0.53".parse().unwrap());
     let own = lab.folder().join("resolv.conf");
     std::fs::write(&own, "nameserver 127.0.0.53\nsearch lab.example\n").unwrap();
     // The host's own file, seen by its daemon alone.
     let mount = format!("mount --bind {} /etc/resolv.conf && exec \"$@\"", own.display());
-    host.start_under(&["unshare", "-m", "sh", "-c", &mount, "sh"]);
+    host.set_wrapper_command(&["unshare", "-m", "sh", "-c", &mount, "sh"]);
     host.start().unwrap();
     done(host, &["swarm", "init", "--advertise-addr", host.address()]);
     load_image(&lab).unwrap();
@@ -383,7 +383,7 @@ impl Follower {
         let stop = Arc::<AtomicBool>::default();
         let ended = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let (mut answered, mut failed) = (0, Vec::new());
+            let (mut responded, mut failed) = (0, Vec::new());
             while !ended.load(Relaxed) && failed.len() < 10 {
                 let (all, _) = match found(&netns, "tasks.db", RecordType::A) {
                     Ok(found) => found,
@@ -394,13 +394,13 @@ impl Follower {
                 };
                 for address in all {
                     let to = SocketAddr::new(address, 80);
-                    match in_namespace(&netns, move || ask_tcp(to)) {
-                        Ok(_) => answered += 1,
+                    match in_namespace(&netns, move || whoami_tcp(to)) {
+                        Ok(_) => responded += 1,
                         Err(error) => failed.push(format!("{error:#}")),
                     }
                 }
             }
-            (answered, failed)
+            (responded, failed)
         });
         Self { stop, thread }
     }
@@ -413,7 +413,7 @@ impl Follower {
 
 /// A node that has learned that a task leaves gives its address no more, long before it is gone.
 #[test]
-fn no_name_leads_to_a_task_that_has_left() {
+fn no_name_resolves_to_a_task_that_has_stopped() {
     let lab = joined(1, 2).unwrap();
     let manager = lab.host(1);
     done(manager, &["network", "create", "-d", "overlay", "back"]);
@@ -425,25 +425,27 @@ fn no_name_leads_to_a_task_that_has_left() {
     let count = |netns: &Path| Ok(found(netns, "tasks.db", RecordType::A)?.0.len());
     let all_know = |wanted: usize| {
         wait_until("all nodes to know", SHORT, || {
-            let counts: Result<Vec<usize>> = clients.iter().map(|one| count(&space(one))).collect();
+            let counts: Result<Vec<usize>> =
+                clients.iter().map(|item| count(&space(item))).collect();
             Ok(counts?.iter().all(|count| *count == wanted))
         })
         .unwrap();
     };
     all_know(6);
-    let followers: Vec<Follower> = clients.iter().map(|one| Follower::begin(space(one))).collect();
+    let followers: Vec<Follower> =
+        clients.iter().map(|item| Follower::begin(space(item))).collect();
     for _ in 0..3 {
-        let begun = Instant::now();
+        let started = Instant::now();
         done(manager, &["service", "scale", "-d", "db=2"]);
         all_know(2);
-        println!("withdrawn on all nodes {:?} after the command began", begun.elapsed());
+        println!("withdrawn on all nodes {:?} after the command began", started.elapsed());
         done(manager, &["service", "scale", "-d", "db=6"]);
         manager.wait_for_running("db", 6, LONG).unwrap();
         all_know(6);
     }
     for follower in followers {
-        let (answered, failed) = follower.end();
-        assert!(answered > 100, "{answered}");
+        let (responded, failed) = follower.end();
+        assert!(responded > 100, "{responded}");
         assert_eq!(failed, Vec::<String>::new());
     }
 }

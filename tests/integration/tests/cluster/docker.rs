@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use integration::{Answer, IMAGE, LONG, Lab, joined, wait_until};
+use integration::{CommandOutput, IMAGE, LONG, Lab, joined, wait_until};
 
 const LINES: &str = include_str!("docker.txt");
 const STACK: &str = include_str!("stack.yml");
@@ -28,7 +28,7 @@ fn read(text: &str) -> Vec<Case> {
             let (host, args) = rest.split_once(' ').unwrap();
             cases.push(Case {
                 host: host.parse().unwrap_or(1),
-                args: words(args),
+                args: split_arguments(args),
                 ..Case::default()
             });
             continue;
@@ -50,7 +50,7 @@ fn read(text: &str) -> Vec<Case> {
 }
 
 /// Splits at spaces, except inside a template.
-fn words(line: &str) -> Vec<String> {
+fn split_arguments(line: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for part in line.split(' ') {
         match words.last_mut() {
@@ -82,7 +82,7 @@ fn are_like(patterns: &[String], lines: &[&str]) -> bool {
     }
 }
 
-fn differences(case: &Case, answer: &Answer) -> String {
+fn differences(case: &Case, answer: &CommandOutput) -> String {
     let mut text = String::new();
     if answer.code != case.code {
         writeln!(text, "  ended with {}, not {}: {}", answer.code, case.code, answer.err).unwrap();
@@ -118,7 +118,7 @@ fn only_reads(case: &Case) -> bool {
 }
 
 #[test]
-fn dockers_command_drives_a_cluster() {
+fn the_docker_cli_drives_a_cluster() {
     let lab = joined(3, 0).unwrap();
     std::fs::write(lab.folder().join("stack.yml"), STACK).unwrap();
     let (mut wrong, cases) = (String::new(), read(LINES));
@@ -163,22 +163,22 @@ fn settle(lab: &Lab, case: &Case) {
 }
 
 #[test]
-fn a_node_outside_of_a_cluster_says_so_in_dockers_words() {
+fn a_node_outside_a_cluster_returns_dockers_error() {
     let lab = integration::booted(1).unwrap();
     let host = lab.host(1);
     let docker = |args: &[&str]| host.docker(lab.folder(), args).unwrap();
-    let refused = docker(&["service", "ls"]).failure().unwrap();
-    assert!(refused.contains("This node is not a swarm manager. Use \"docker swarm init\""));
-    let refused = docker(&["swarm", "join", "--token", "BAD", "127.0.0.1:2377"]).failure();
-    assert!(refused.unwrap().contains("token"));
+    let rejected = docker(&["service", "ls"]).failure().unwrap();
+    assert!(rejected.contains("This node is not a swarm manager. Use \"docker swarm init\""));
+    let rejected = docker(&["swarm", "join", "--token", "BAD", "127.0.0.1:2377"]).failure();
+    assert!(rejected.unwrap().contains("token"));
     let left = docker(&["swarm", "leave"]).failure().unwrap();
     assert!(left.contains("This node is not part of a swarm"), "{left}");
     let state = docker(&["info", "--format", "{{.Swarm.LocalNodeState}}"]).ok().unwrap();
     assert_eq!(state, "inactive\n");
 
-    let made = docker(&["swarm", "init", "--advertise-addr", host.address()]).ok().unwrap();
-    assert!(made.starts_with("Swarm initialized: current node ("), "{made}");
-    assert!(made.contains("    docker swarm join --token SWMTKN-1-"), "{made}");
+    let created = docker(&["swarm", "init", "--advertise-addr", host.address()]).ok().unwrap();
+    assert!(created.starts_with("Swarm initialized: current node ("), "{created}");
+    assert!(created.contains("    docker swarm join --token SWMTKN-1-"), "{created}");
     let archive = lab.folder().join("whoami.tar");
     integration::load_image(&lab).unwrap();
     docker(&["rmi", IMAGE]).ok().unwrap();
@@ -190,7 +190,7 @@ fn a_node_outside_of_a_cluster_says_so_in_dockers_words() {
 /// Checks the behaviour that a current docker command, or a program with its library, meets on one
 /// node.
 #[test]
-fn dockers_current_command_finds_what_it_expects() {
+fn the_latest_docker_cli_works() {
     let Some(program) = current() else {
         return testkit::skip("it needs the current docker command, and DOCKER_BIN unset");
     };
@@ -198,46 +198,49 @@ fn dockers_current_command_finds_what_it_expects() {
     integration::load_image(&lab).unwrap();
     let host = lab.host(1);
     let docker = |line: &str| {
-        let words = words(line);
+        let words = split_arguments(line);
         let args: Vec<&str> = words.iter().map(String::as_str).collect();
         host.docker_of(&program, lab.folder(), &args).unwrap()
     };
-    let said = |line: &str| docker(line).ok().unwrap().trim().to_owned();
+    let output = |line: &str| docker(line).ok().unwrap().trim().to_owned();
     let ip = host.address();
-    said(&format!("swarm init --advertise-addr {ip}"));
+    output(&format!("swarm init --advertise-addr {ip}"));
     // Settings count for a cluster that begins anew, too.
-    said(&format!("swarm init --force-new-cluster --autolock --advertise-addr {ip}"));
-    assert!(said("swarm unlock-key -q").starts_with("SWMKEY-"));
+    output(&format!("swarm init --force-new-cluster --autolock --advertise-addr {ip}"));
+    assert!(output("swarm unlock-key -q").starts_with("SWMKEY-"));
     std::fs::write(lab.folder().join("file"), "x").unwrap();
-    let id = said("config create one file");
-    said(&format!("config create {id} file"));
-    said(&format!("config rm {id}"));
-    assert_eq!(said("config ls --format {{.Name}}"), id, "an id wins over a name");
+    let id = output("config create one file");
+    output(&format!("config create {id} file"));
+    output(&format!("config rm {id}"));
+    assert_eq!(output("config ls --format {{.Name}}"), id, "an id wins over a name");
 
-    said("network create -d overlay back");
-    said("network create bridged");
+    output("network create -d overlay back");
+    output("network create bridged");
     let taken = docker("network create -d overlay bridged").failure().unwrap();
     assert!(taken.contains("already exists"), "{taken}");
     let create = "service create -d --name MyApp --tty --network back --cap-add SYS_CHROOT \
                   --stop-signal SIGTERM --log-driver json-file --log-opt env=a --env a=b";
-    said(&format!("{create} {IMAGE}"));
+    output(&format!("{create} {IMAGE}"));
     host.wait_for_running("MyApp", 1, LONG).unwrap();
-    assert_eq!(said("inspect --format {{.Spec.Name}} MyApp"), "MyApp");
+    assert_eq!(output("inspect --format {{.Spec.Name}} MyApp"), "MyApp");
     let peer = "network inspect -v --format \
                 {{range .Services}}{{range .Tasks}}{{.EndpointIP}}{{end}}{{end}} back";
-    assert!(said(peer).parse::<std::net::IpAddr>().is_ok());
-    let container = said("ps -q --filter network=back");
-    assert!(!container.is_empty() && said("ps -q --filter network=bridged").is_empty());
+    assert!(output(peer).parse::<std::net::IpAddr>().is_ok());
+    let container = output("ps -q --filter network=back");
+    assert!(!container.is_empty() && output("ps -q --filter network=bridged").is_empty());
     let settings = "{{json .HostConfig.CapAdd}}{{.Config.StopSignal}}";
-    let shown = said(&format!("inspect --format {settings} {container}"));
+    let shown = output(&format!("inspect --format {settings} {container}"));
     assert_eq!(shown, r#"["CAP_SYS_CHROOT"]SIGTERM"#);
-    let written = said("service logs --raw --details MyApp");
+    let written = output("service logs --raw --details MyApp");
     assert!(written.contains("a=b") && !written.contains('\u{0}'), "no frames: {written:?}");
-    let written = said(&format!("logs --details {container}"));
+    let written = output(&format!("logs --details {container}"));
     assert!(written.starts_with("a=b ") && !written.contains('\u{0}'), "{written:?}");
-    said("service update -d --label-add x=y MyApp");
+    output("service update -d --label-add x=y MyApp");
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
-    let told = said(&format!("events --since 0 --until {}", now.as_secs() + 1));
-    assert!(told.contains("service create") && told.contains("service update"), "{told}");
-    assert!(said("system df --format {{.Type}}:{{.TotalCount}}").contains("Images:1"));
+    let reported = output(&format!("events --since 0 --until {}", now.as_secs() + 1));
+    assert!(
+        reported.contains("service create") && reported.contains("service update"),
+        "{reported}"
+    );
+    assert!(output("system df --format {{.Type}}:{{.TotalCount}}").contains("Images:1"));
 }

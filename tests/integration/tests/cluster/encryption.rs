@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use integration::{
-    Capture, Host, IMAGE, LONG, Lab, Load, SHORT, Task, alone, ask_with_word, booted, in_namespace,
-    joined, load_image, wait_until,
+    Capture, DatagramStream, Host, IMAGE, LONG, Lab, SHORT, Task, alone, booted, in_namespace,
+    joined, load_image, wait_until, whoami_with_marker,
 };
 
 /// Word that is sent on the encrypted network; `PLAIN` is the one for the network beside it.
@@ -61,16 +61,16 @@ impl Nets {
             if network == "secret" { (&self.secret, SECRET) } else { (&self.plain, PLAIN) };
         let (near, there) = (self.task_netns(tasks, from), self.task_on(tasks, to));
         let target = SocketAddr::new(address_on(&self.lab, there), 80);
-        let seen = in_namespace(&near, move || ask_with_word(target, word))?;
+        let seen = in_namespace(&near, move || whoami_with_marker(target, word))?;
         anyhow::ensure!(seen.task == there.name, "{} answered", seen.task);
         Ok(())
     }
 
     /// A stream of datagrams on the encrypted network, from the task of one host to another's.
-    fn stream(&self, from: usize, to: usize, rate: u32) -> Load {
+    fn stream(&self, from: usize, to: usize, rate: u32) -> DatagramStream {
         let address = address_on(&self.lab, self.task_on(&self.secret, to));
         let [near, far] = [from, to].map(|number| self.task_netns(&self.secret, number));
-        Load::begin(&near, &far, SocketAddr::new(address, 7777), rate, DATAGRAM).unwrap()
+        DatagramStream::start(&near, &far, SocketAddr::new(address, 7777), rate, DATAGRAM).unwrap()
     }
 
     /// The one of these tasks that is on a host.
@@ -101,12 +101,12 @@ impl Nets {
     }
 
     /// Checks that nothing of the encrypted network was sent in cleartext.
-    fn assert_silence(&self, capture: &Capture) {
-        let heard = capture.heard().unwrap();
-        assert_eq!(heard.clear.get(&self.vnis.0), None, "{heard:?}");
-        assert_eq!(capture.says(SECRET).unwrap(), 0);
-        assert!(heard.clear.contains_key(&self.vnis.1), "{heard:?}");
-        assert!(heard.encrypted > 0 && capture.says(PLAIN).unwrap() > 0, "{heard:?}");
+    fn assert_no_cleartext(&self, capture: &Capture) {
+        let received = capture.counts().unwrap();
+        assert_eq!(received.clear.get(&self.vnis.0), None, "{received:?}");
+        assert_eq!(capture.occurrences(SECRET).unwrap(), 0);
+        assert!(received.clear.contains_key(&self.vnis.1), "{received:?}");
+        assert!(received.encrypted > 0 && capture.occurrences(PLAIN).unwrap() > 0, "{received:?}");
     }
 }
 
@@ -145,7 +145,7 @@ impl Sandbox {
     }
 
     /// The hardware address that the node has on this network.
-    fn hardware(&self) -> String {
+    fn mac_address(&self) -> String {
         let text = self.run("ip -o link show vx");
         let mut words = text.split_whitespace().skip_while(|word| *word != "link/ether");
         words.nth(1).unwrap().to_owned()
@@ -153,8 +153,8 @@ impl Sandbox {
 
     /// Makes the device anew, as it should never be: in the namespace of the host, and with its
     /// routes; it leads to the addresses of `others`.
-    fn make_in_clear(&self, host: &Host, others: &[(&Self, &Host)]) {
-        let hardware = self.hardware();
+    fn recreate_unencrypted(&self, host: &Host, others: &[(&Self, &Host)]) {
+        let hardware = self.mac_address();
         let routes = self.run("ip route show table all dev vx");
         let neighbours = self.run("ip -6 neigh show dev vx");
         let mtu = "mtu 1370";
@@ -169,7 +169,7 @@ impl Sandbox {
         on_host(host, &format!("ip link set vx netns {}", self.path.display()));
         self.run("ip link set vx up");
         for (other, at) in others {
-            let (to, dst) = (other.hardware(), at.address());
+            let (to, dst) = (other.mac_address(), at.address());
             self.run(&format!("bridge fdb replace {to} dev vx dst {dst} self permanent"));
         }
         for line in neighbours.lines().filter(|line| line.contains("PERMANENT")) {
@@ -219,12 +219,12 @@ fn forged(vni: u32, hardware: [&str; 2], ends: [IpAddr; 2]) -> Vec<u8> {
 }
 
 #[test]
-fn nothing_of_an_encrypted_network_is_in_clear_while_daemons_and_netd_die() {
+fn an_encrypted_network_leaks_nothing_while_daemons_and_netd_die() {
     let nets = Nets::new();
     let third = nets.lab.host(3);
-    let capture = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
     // The daemon alone: the tunnel goes on.
     third.kill().unwrap();
     nets.all_cross();
@@ -235,40 +235,40 @@ fn nothing_of_an_encrypted_network_is_in_clear_while_daemons_and_netd_die() {
     }
     nets.cross("plain");
     nets.crosses("secret", 1, 2).unwrap();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
     third.start().unwrap();
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
 }
 
 #[test]
-fn a_wrong_forwarding_entry_leads_nowhere_and_is_mended() {
+fn a_wrong_forwarding_entry_leaks_nothing_and_is_repaired() {
     let nets = Nets::new();
-    let capture = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
     let (second, third) = (nets.lab.host(2), nets.lab.host(3));
     let vni = nets.vnis.0;
     let (here, there) = (Sandbox::new(second, vni), Sandbox::new(third, vni));
     // Nobody mends it meanwhile.
     second.freeze().unwrap();
-    let to = there.hardware();
+    let to = there.mac_address();
     here.run(&format!("bridge fdb replace {to} dev vx dst {} self permanent", third.address()));
     nets.crosses("secret", 2, 3).unwrap_err();
     nets.crosses("secret", 2, 1).unwrap();
     nets.crosses("plain", 2, 3).unwrap();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
     second.thaw().unwrap();
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
 }
 
 /// Control for the other tests: shows that they would hear something.
 #[test]
-fn an_ear_hears_a_device_that_was_made_in_clear_until_it_is_made_anew() {
+fn the_capture_sees_an_unencrypted_device_until_it_is_recreated() {
     let nets = Nets::new();
-    let capture = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
     let vni = nets.vnis.0;
     let hosts = [nets.lab.host(2), nets.lab.host(3)];
     let sandboxes = hosts.map(|host| Sandbox::new(host, vni));
@@ -278,12 +278,12 @@ fn an_ear_hears_a_device_that_was_made_in_clear_until_it_is_made_anew() {
     // Both in the wrong namespace, and without the belt.
     for (own, other) in [(0, 1), (1, 0)] {
         on_host(hosts[own], "nft flush ruleset");
-        sandboxes[own].make_in_clear(hosts[own], &[(&sandboxes[other], hosts[other])]);
+        sandboxes[own].recreate_unencrypted(hosts[own], &[(&sandboxes[other], hosts[other])]);
     }
     nets.crosses("secret", 2, 3).expect("it works, in clear");
-    let heard = capture.heard().unwrap();
-    assert!(heard.clear.contains_key(&vni), "{heard:?}");
-    assert!(capture.says(SECRET).unwrap() > 0);
+    let received = capture.counts().unwrap();
+    assert!(received.clear.contains_key(&vni), "{received:?}");
+    assert!(capture.occurrences(SECRET).unwrap() > 0);
     for host in hosts {
         host.thaw().unwrap();
     }
@@ -298,20 +298,20 @@ fn an_ear_hears_a_device_that_was_made_in_clear_until_it_is_made_anew() {
     })
     .unwrap();
     nets.all_cross();
-    let again = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let again = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
-    nets.assert_silence(&again);
+    nets.assert_no_cleartext(&again);
 }
 
 #[test]
-fn packets_in_clear_are_not_taken_and_are_a_condition_of_the_node() {
+fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
     let mut lab = joined(1, 2).unwrap();
     lab.add_client().unwrap();
     let nets = Nets::on(lab);
     let (second, third) = (nets.lab.host(2), nets.lab.host(3));
     let forge = |vni: u32, tasks: &[Task]| {
         let ends = [2, 3].map(|number| address_on(&nets.lab, nets.task_on(tasks, number)));
-        let [from, to] = [second, third].map(|host| Sandbox::new(host, vni).hardware());
+        let [from, to] = [second, third].map(|host| Sandbox::new(host, vni).mac_address());
         forged(vni, [&from, &to], ends)
     };
     let listen = |tasks: &[Task]| {
@@ -358,20 +358,20 @@ fn packets_in_clear_are_not_taken_and_are_a_condition_of_the_node() {
 }
 
 /// Returns a node's encryption status, as `node inspect` shows it.
-fn said(manager: &Host, node: &str) -> serde_json::Value {
+fn encryption_status(manager: &Host, node: &str) -> serde_json::Value {
     let shown = manager.shoal(&["node", "inspect", "--format", "{{json .}}", node]);
     shown.unwrap().json().unwrap()["Description"]["Encryption"].clone()
 }
 
 #[test]
-fn keys_are_changed_under_load_without_a_lost_packet() {
+fn keys_rotate_under_load_without_packet_loss() {
     // A tunnel in user space on busy cores loses packets, whatever its keys.
     let _alone = alone();
     let nets = Nets::new();
     let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
-    let capture = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     for generation in 2..=3 {
-        let before = said(manager, "h3");
+        let before = encryption_status(manager, "h3");
         let streams = [nets.stream(1, 3, RATE), nets.stream(3, 2, RATE / 10)];
         let sent = |count: u64| {
             wait_until("datagrams", LONG, || Ok(streams[0].sent() > count)).unwrap();
@@ -382,13 +382,13 @@ fn keys_are_changed_under_load_without_a_lost_packet() {
         let rotate = ["swarm", "rotate-network-key", "--detach"];
         manager.shoal(&rotate).unwrap().ok().unwrap();
         // Meanwhile there is no other one.
-        let refused = manager.shoal(&rotate).unwrap().failure().unwrap();
-        assert!(refused.contains("h3"), "{refused}");
+        let rejected = manager.shoal(&rotate).unwrap().failure().unwrap();
+        assert!(rejected.contains("h3"), "{rejected}");
         std::thread::sleep(Duration::from_millis(300));
         third.thaw().unwrap();
         wait_until("one key of each node", LONG, || {
             for node in ["h1", "h2", "h3"] {
-                let now = said(manager, node);
+                let now = encryption_status(manager, node);
                 let keys = now["Keys"].as_object().unwrap();
                 let only = keys.len() == 1 && keys.contains_key(&generation.to_string());
                 anyhow::ensure!(only && now["SendsWith"] == generation, "{node}: {now}");
@@ -398,14 +398,14 @@ fn keys_are_changed_under_load_without_a_lost_packet() {
         .unwrap();
         sent(streams[0].sent() + u64::from(RATE) / 2);
         for stream in streams {
-            let arrived = stream.end().unwrap();
+            let arrived = stream.finish().unwrap();
             println!("generation {generation}: {arrived:?}");
             assert_eq!(arrived.received, arrived.sent, "{arrived:?}");
         }
-        assert_ne!(said(manager, "h3")["Keys"], before["Keys"]);
+        assert_ne!(encryption_status(manager, "h3")["Keys"], before["Keys"]);
     }
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
 }
 
 const DATAGRAM: usize = 1_300;
@@ -414,7 +414,7 @@ const RATE: u32 = 1_923;
 
 /// It does not know that it is none any more, and goes on sending.
 #[test]
-fn a_removed_node_is_no_peer_at_once() {
+fn a_removed_node_stops_being_a_peer_at_once() {
     let nets = Nets::new();
     let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
     third.freeze().unwrap();
@@ -446,14 +446,14 @@ fn a_peer_is_followed_to_another_address() {
     load_image(&lab).unwrap();
     let nets = Nets::on(lab);
     let third = nets.lab.host(3);
-    let capture = Capture::begin(&nets.lab, &[SECRET, PLAIN]).unwrap();
+    let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
     // With the first address its network's others go, too.
     on_host(third, "ip addr add 10.254.0.33/24 dev eth0");
     on_host(third, &format!("ip addr del {}/24 dev eth0", third.address()));
     on_host(third, "ip addr replace 10.254.0.33/24 dev eth0");
     nets.all_cross();
-    nets.assert_silence(&capture);
+    nets.assert_no_cleartext(&capture);
 }
 
 /// The others take its handshakes for repeated ones.
@@ -463,13 +463,13 @@ fn a_node_whose_clock_is_set_back_an_hour_is_reached_again() {
     let third = nets.lab.host(3);
     third.kill().unwrap();
     third.kill_netd().unwrap();
-    third.start_off_by("-1h");
+    third.set_clock_offset("-1h");
     third.start().unwrap();
     nets.all_cross();
 }
 
 #[test]
-fn two_encrypted_networks_of_one_subnet_do_not_meet() {
+fn two_encrypted_networks_with_the_same_subnet_are_isolated() {
     let lab = joined(1, 2).unwrap();
     let manager = lab.host(1);
     for name in ["red", "blue"] {
@@ -487,7 +487,7 @@ fn two_encrypted_networks_of_one_subnet_do_not_meet() {
             for server in own {
                 let to = SocketAddr::new(address_on(&lab, server), 80);
                 wait_until("its own network's", LONG, || {
-                    let seen = lab.ask_from(client, to)?;
+                    let seen = lab.whoami_from(client, to)?;
                     anyhow::ensure!(seen.task == server.name, "{} answered", seen.task);
                     Ok(true)
                 })
@@ -497,7 +497,7 @@ fn two_encrypted_networks_of_one_subnet_do_not_meet() {
             for server in other {
                 let address = address_on(&lab, server);
                 if !addresses.contains(&address) {
-                    lab.ask_from(client, SocketAddr::new(address, 80)).unwrap_err();
+                    lab.whoami_from(client, SocketAddr::new(address, 80)).unwrap_err();
                 }
             }
         }
@@ -505,7 +505,7 @@ fn two_encrypted_networks_of_one_subnet_do_not_meet() {
 }
 
 #[test]
-fn a_closed_port_is_what_network_check_says() {
+fn network_check_reports_a_closed_port() {
     let nets = Nets::new();
     let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
     let check = || {
@@ -518,7 +518,7 @@ fn a_closed_port_is_what_network_check_says() {
         Ok(true)
     })
     .unwrap();
-    let backend = said(manager, "h2");
+    let backend = encryption_status(manager, "h2");
     assert_eq!(backend["Backend"], "user-space", "{backend}");
     // Of which no rule of ours can know: a firewall on the way.
     on_host(third, "nft add table netdev closed");
@@ -541,7 +541,7 @@ fn a_closed_port_is_what_network_check_says() {
 
 /// As at a home's router: it reaches the others, and they do not reach it first.
 #[test]
-fn a_node_behind_a_translator_of_addresses_is_on_encrypted_networks() {
+fn a_node_behind_nat_joins_encrypted_networks() {
     let mut lab = booted(3).unwrap();
     lab.add_client().unwrap();
     let (manager, third, router) = (lab.host(1), lab.host(3), lab.client());

@@ -18,7 +18,7 @@ fn hosts_reach_each_other_until_a_link_is_cut() {
     assert!(reaches());
     b.cut().unwrap();
     assert!(!reaches());
-    b.mend().unwrap();
+    b.reconnect().unwrap();
     assert!(reaches());
     let namespace = a.namespace().to_owned();
     drop(lab);

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use integration::{
-    Callers, Host, IMAGE, LONG, Lab, SHORT, Target, Usage, booted, client_hello, joined,
+    BadClients, ClientTarget, Host, IMAGE, LONG, Lab, SHORT, Usage, booted, client_hello, joined,
     load_image, wait_until,
 };
 
 /// A command while hostile callers are at work, in a debug build on a loaded machine.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
 /// Memory that callers may cost, in bytes: two thousand connections at 32 KiB, and room for
 /// allocators.
 const MEMORY_MAX: u64 = 128 << 20;
@@ -41,18 +41,18 @@ fn hostile_callers_on_the_managers_port_harm_nobody() {
     let manager = lab.host(1);
     let token = manager.shoal(&["swarm", "join-token", "-q", "worker"]).unwrap().ok().unwrap();
     let hello = client_hello(&token).unwrap();
-    let target = Target::port(lab.host(3), manager).unwrap();
+    let target = ClientTarget::port(lab.host(3), manager).unwrap();
     let before = manager.usage().unwrap();
 
-    let mut callers = Callers::noisy(&target, 4, b"");
+    let mut callers = BadClients::noisy(&target, 4, b"");
     // A TLS record that announces its greatest length, and a request of another protocol.
-    callers.extend(Callers::noisy(&target, 2, &[0x16, 3, 3, 0x40, 0]));
-    callers.extend(Callers::noisy(&target, 2, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"));
-    callers.push(Callers::silent(&target, 1_000, b"").unwrap());
-    callers.push(Callers::silent(&target, 200, &hello).unwrap());
-    callers.push(Callers::silent(&target, 200, &hello[..hello.len() / 2]).unwrap());
-    callers.push(Callers::slow(&target, 100, &hello));
-    callers.push(Callers::strangers(&target, 200, &token).unwrap());
+    callers.extend(BadClients::noisy(&target, 2, &[0x16, 3, 3, 0x40, 0]));
+    callers.extend(BadClients::noisy(&target, 2, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"));
+    callers.push(BadClients::silent(&target, 1_000, b"").unwrap());
+    callers.push(BadClients::silent(&target, 200, &hello).unwrap());
+    callers.push(BadClients::silent(&target, 200, &hello[..hello.len() / 2]).unwrap());
+    callers.push(BadClients::slow(&target, 100, &hello));
+    callers.push(BadClients::unauthenticated(&target, 200, &token).unwrap());
 
     cluster_works(&lab);
     check_usage(manager, before, callers);
@@ -64,20 +64,20 @@ fn hostile_callers_on_the_sockets_harm_nobody() {
     let hosts = [lab.host(1), lab.host(2)];
     let before = hosts.map(|host| host.usage().unwrap());
     let callers = hosts.map(|host| {
-        let target = Target::socket(host);
-        let mut callers = Callers::noisy(&target, 2, b"");
-        callers.extend(Callers::noisy(&target, 2, PREFACE));
-        callers.push(Callers::silent(&target, 1_000, b"").unwrap());
-        callers.push(Callers::silent(&target, 300, &PREFACE[..8]).unwrap());
-        callers.push(Callers::silent(&target, 300, PREFACE).unwrap());
-        callers.push(Callers::slow(&target, 100, PREFACE));
+        let target = ClientTarget::socket(host);
+        let mut callers = BadClients::noisy(&target, 2, b"");
+        callers.extend(BadClients::noisy(&target, 2, PREFACE));
+        callers.push(BadClients::silent(&target, 1_000, b"").unwrap());
+        callers.push(BadClients::silent(&target, 300, &PREFACE[..8]).unwrap());
+        callers.push(BadClients::silent(&target, 300, PREFACE).unwrap());
+        callers.push(BadClients::slow(&target, 100, PREFACE));
         callers
     });
 
     cluster_works(&lab);
     let worker = lab.host(2);
-    let refused = worker.shoal(&["node", "ls"]).unwrap().failure().unwrap();
-    assert!(refused.contains("not a swarm manager"), "{refused}");
+    let rejected = worker.shoal(&["node", "ls"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("not a swarm manager"), "{rejected}");
     let images = worker.shoal(&["image", "ls", "--format", "{{.Repository}}"]).unwrap();
     assert_eq!(images.ok().unwrap(), "shoal/whoami\n");
     for ((host, before), callers) in hosts.into_iter().zip(before).zip(callers) {
@@ -101,24 +101,24 @@ fn manager_worker_joiner() -> Lab {
 fn cluster_works(lab: &Lab) {
     let manager = lab.host(1);
     for args in [&["node", "ls", "-q"][..], &["info"], &["service", "ls"]] {
-        let begun = Instant::now();
+        let started = Instant::now();
         manager.shoal(args).unwrap().ok().unwrap();
-        assert!(begun.elapsed() < ANSWER_MAX, "{args:?} took {:?}", begun.elapsed());
+        assert!(started.elapsed() < COMMAND_TIME_MAX, "{args:?} took {:?}", started.elapsed());
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     lab.host(3).join(manager, "worker").unwrap();
     manager.wait_for_nodes(3, SHORT).unwrap();
-    let joined = begun.elapsed();
+    let joined = started.elapsed();
     let args = ["service", "create", "--name", "web", "--replicas", "6", "--wait-timeout", "1m"];
     manager.shoal(&[&args[..], &[IMAGE]].concat()).unwrap().ok().unwrap();
     let spread = manager.spread("web").unwrap();
     assert!(spread.len() == 3 && spread.values().all(|count| *count == 2), "{spread:?}");
-    println!("joined after {joined:?}, running after {:?}", begun.elapsed() - joined);
+    println!("joined after {joined:?}, running after {:?}", started.elapsed() - joined);
 }
 
 /// Memory is bounded while the callers are there, and their files are given back when they go.
-fn check_usage(host: &Host, before: Usage, callers: Vec<Callers>) {
-    assert_eq!(host.ended().unwrap(), None);
+fn check_usage(host: &Host, before: Usage, callers: Vec<BadClients>) {
+    assert_eq!(host.exit_status().unwrap(), None);
     let during = host.usage().unwrap();
     println!("{}: {before:?} before, {during:?} with callers", host.name());
     assert!(during.bytes < before.bytes + MEMORY_MAX, "{before:?} before, {during:?} with callers");

@@ -22,7 +22,7 @@ fn replicas(host: &Host, name: &str) -> anyhow::Result<String> {
 }
 
 #[test]
-fn a_job_does_its_work_once_and_what_waits_for_it_starts_then() {
+fn a_job_runs_once_and_then_its_dependents_start() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let after = "--name after --depends-on work:completed";
@@ -52,7 +52,7 @@ fn each_task_gets_a_resource_of_its_own() {
     let config = lab.folder().join("shoal.toml");
     std::fs::write(&config, "node_generic_resources = [\"gpu=left\", \"gpu=right\"]\n").unwrap();
     manager.stop().unwrap();
-    manager.start_with(&["--config", config.to_str().unwrap()]);
+    manager.set_daemon_options(&["--config", config.to_str().unwrap()]);
     manager.start().unwrap();
     let options = "--name cards --replicas 3 --generic-resource gpu=1";
     create(manager, options, "echo has $DOCKER_RESOURCE_GPU; exec /bin/busybox sleep 1000");
@@ -62,14 +62,14 @@ fn each_task_gets_a_resource_of_its_own() {
     })
     .unwrap();
     wait_until("the reason of the third", LONG, || {
-        let why = manager.shoal(&["explain", "service", "cards"])?.ok()?;
-        Ok(why.contains("insufficient resources on 1 node"))
+        let reason = manager.shoal(&["explain", "service", "cards"])?.ok()?;
+        Ok(reason.contains("insufficient resources on 1 node"))
     })
     .unwrap();
 }
 
 #[test]
-fn what_must_never_run_twice_does_not_though_its_node_is_cut_off() {
+fn an_at_most_once_task_never_runs_twice_even_if_its_node_is_cut_off() {
     let lab = joined(1, 2).unwrap();
     let manager = lab.host(1);
     let options = "--name ledger --isolation-stop 15s --stop-grace-period 1s --constraint \
@@ -84,7 +84,7 @@ fn what_must_never_run_twice_does_not_though_its_node_is_cut_off() {
             Ok(running.len() == 1 && running[0].node != first.node)
         })?;
         std::thread::sleep(Duration::from_secs(1));
-        cut.mend()
+        cut.reconnect()
     })
     .unwrap();
     let at_once =

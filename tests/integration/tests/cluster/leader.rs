@@ -12,9 +12,9 @@ fn other_than<'a>(lab: &'a Lab, name: &str) -> &'a Host {
     lab.hosts().iter().take(3).find(|host| host.name() != name).expect("there are three managers")
 }
 
-fn new_leader(asked: &Host, old: &str) -> String {
+fn new_leader(requested: &Host, old: &str) -> String {
     wait_for("another leader", LONG, || {
-        let leader = asked.leader()?;
+        let leader = requested.leader()?;
         Ok((leader != old).then_some(leader))
     })
     .unwrap()
@@ -27,14 +27,18 @@ fn a_killed_leader_is_replaced_and_adopts_its_containers_when_it_is_back() {
     let old = lab.host(1).leader().unwrap();
     host_named(&lab, &old).kill().unwrap();
 
-    let asked = other_than(&lab, &old);
-    let leader = new_leader(asked, &old);
+    let requested = other_than(&lab, &old);
+    let leader = new_leader(requested, &old);
     assert_ne!(leader, old);
-    asked.shoal(&["service", "update", "-d", "--label-add", "x=y", "web"]).unwrap().ok().unwrap();
+    requested
+        .shoal(&["service", "update", "-d", "--label-add", "x=y", "web"])
+        .unwrap()
+        .ok()
+        .unwrap();
 
     host_named(&lab, &old).start().unwrap();
-    asked.wait_for_nodes(3, LONG).unwrap();
-    let after = asked.wait_for_running("web", 6, LONG).unwrap();
+    requested.wait_for_nodes(3, LONG).unwrap();
+    let after = requested.wait_for_running("web", 6, LONG).unwrap();
     let ids = |tasks: &[integration::Task]| {
         let mut ids: Vec<String> = tasks.iter().map(|task| task.id.clone()).collect();
         ids.sort();

@@ -34,7 +34,7 @@ fn a_leader_that_hangs_loses_nothing_and_runs_nothing_twice_for_long() {
     let (samples, hang) = watched(lab.hosts(), || hang(&lab, hung)).unwrap();
 
     let slots = hang.slots.clone();
-    check_doubles(&samples, &slots, &hang, hung);
+    check_duplicates(&samples, &slots, &hang, hung);
     check_others_undisturbed(&samples, &before, hung);
     check_kept(&lab, &hang.acknowledged);
 }
@@ -50,46 +50,46 @@ struct Hang {
 }
 
 fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
-    let asked = lab.hosts().iter().find(|host| host.name() != hung.name()).expect("three hosts");
+    let requested =
+        lab.hosts().iter().find(|host| host.name() != hung.name()).expect("three hosts");
     let writers = Writers::default();
     let (from, to) = thread::scope(|scope| {
         // One asks the leader itself, before, while and after it hangs.
         for host in lab.hosts() {
             scope.spawn(|| writers.write(host));
         }
-        let times =
-            (|| {
-                wait_until("the first writes", SHORT, || Ok(writers.count() >= 5))?;
-                let from = Instant::now();
-                hung.freeze()?;
-                wait_for("another leader", LONG, || {
-                    Ok((asked.leader()? != hung.name()).then_some(()))
-                })?;
-                let written = writers.count();
-                wait_until("writes without it", SHORT, || Ok(writers.count() > written))?;
-                asked.shoal(&["service", "rm", "gone"])?.ok()?;
-                wait_until("its tasks to run elsewhere", LONG, || {
-                    let spread = asked.spread("web")?;
-                    Ok(!spread.contains_key(hung.name()) && spread.values().sum::<usize>() == 6)
-                })?;
-                // The time is the point.
-                thread::sleep((from + HANG).saturating_duration_since(Instant::now()));
-                hung.thaw()?;
-                let to = Instant::now();
-                wait_until("nothing to run twice", LONG, || {
-                    let ids: usize =
-                        lab.hosts().iter().map(|h| containers(h).map_or(9, |c| c.len())).sum();
-                    ensure!(ids == 6, "{ids} containers");
-                    Ok(true)
-                })?;
-                asked.wait_for_nodes(3, LONG)?;
-                asked.wait_for_running("web", 6, LONG)?;
-                Ok::<_, anyhow::Error>((from, to))
-            })();
+        let times = (|| {
+            wait_until("the first writes", SHORT, || Ok(writers.count() >= 5))?;
+            let from = Instant::now();
+            hung.freeze()?;
+            wait_for("another leader", LONG, || {
+                Ok((requested.leader()? != hung.name()).then_some(()))
+            })?;
+            let written = writers.count();
+            wait_until("writes without it", SHORT, || Ok(writers.count() > written))?;
+            requested.shoal(&["service", "rm", "gone"])?.ok()?;
+            wait_until("its tasks to run elsewhere", LONG, || {
+                let spread = requested.spread("web")?;
+                Ok(!spread.contains_key(hung.name()) && spread.values().sum::<usize>() == 6)
+            })?;
+            // The time is the point.
+            thread::sleep((from + HANG).saturating_duration_since(Instant::now()));
+            hung.thaw()?;
+            let to = Instant::now();
+            wait_until("nothing to run twice", LONG, || {
+                let ids: usize =
+                    lab.hosts().iter().map(|h| containers(h).map_or(9, |c| c.len())).sum();
+                ensure!(ids == 6, "{ids} containers");
+                Ok(true)
+            })?;
+            requested.wait_for_nodes(3, LONG)?;
+            requested.wait_for_running("web", 6, LONG)?;
+            Ok::<_, anyhow::Error>((from, to))
+        })();
         writers.end.store(true, Ordering::Relaxed);
         times
     })?;
-    let tasks = asked.tasks("web")?.into_iter();
+    let tasks = requested.tasks("web")?.into_iter();
     let slots = tasks.map(|task| (task.id, task.name)).collect();
     let acknowledged = writers.acknowledged.into_inner().unwrap();
     Ok(Hang { from, to, acknowledged, slots })
@@ -121,10 +121,15 @@ impl Writers {
 }
 
 /// A slot may have two containers only if one is on the hung node, whose daemon could not stop it.
-fn check_doubles(samples: &[Sample], slots: &BTreeMap<String, String>, hang: &Hang, hung: &Host) {
+fn check_duplicates(
+    samples: &[Sample],
+    slots: &BTreeMap<String, String>,
+    hang: &Hang,
+    hung: &Host,
+) {
     let mut last = None;
     for sample in samples {
-        let doubled = sample.doubled(slots);
+        let doubled = sample.duplicate_slots(slots);
         for (slot, hosts) in &doubled {
             assert_eq!(hosts.len(), 2, "{slot} on {hosts:?}");
             assert!(hosts.iter().any(|host| host == hung.name()), "{slot} on {hosts:?}");

@@ -26,13 +26,13 @@ fn named(name: &str) -> v1::ObjectRef {
 
 /// Until the service has as many running tasks as wanted.
 async fn running(control: &mut ControlClient<Channel>, name: &str, count: u64) -> v1::Service {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let view = control.get_service(named(name)).await.unwrap().into_inner();
         if view.running == count {
             return view.service.unwrap();
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{name}: {} run", view.running);
+        assert!(started.elapsed() < Duration::from_secs(60), "{name}: {} run", view.running);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -77,7 +77,7 @@ async fn drive(channel: Channel, name: &str) {
     assert!(lines.message().await.unwrap().is_some(), "it says where it listens");
     control.remove_service(named(name)).await.unwrap();
     let gone = control.get_service(named(name)).await.unwrap_err();
-    assert_eq!(wire::fault_of(&gone).code, types::ErrorCode::NotFound);
+    assert_eq!(wire::status_to_fault(&gone).code, types::ErrorCode::NotFound);
 
     let name = name.to_owned();
     let network = types::NetworkSpec { name, ipv4: true, ..Default::default() };
@@ -87,7 +87,7 @@ async fn drive(channel: Channel, name: &str) {
 }
 
 #[test]
-fn programs_of_the_first_release_are_answered_by_every_manager() {
+fn every_manager_serves_clients_of_the_first_release() {
     let lab = joined(2, 0).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for (at, name) in [(1, "one"), (2, "two")] {

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use integration::{
-    Host, IMAGE, LONG, SHORT, Seen, Task, ask_tcp, booted, in_namespace, joined, wait_for,
-    wait_until,
+    Host, IMAGE, LONG, SHORT, Task, WhoamiResponse, booted, in_namespace, joined, wait_for,
+    wait_until, whoami_tcp,
 };
 
 fn done(host: &Host, args: &[&str]) -> String {
@@ -22,8 +22,8 @@ fn listed(host: &Host) -> Vec<String> {
 }
 
 /// Asks from within a task's container, until it is answered.
-fn ask_from(host: &Host, task: &Task, to: IpAddr) -> anyhow::Result<Seen> {
-    in_namespace(&host.task_netns(&task.id), move || ask_tcp(SocketAddr::new(to, 80)))
+fn ask_from(host: &Host, task: &Task, to: IpAddr) -> anyhow::Result<WhoamiResponse> {
+    in_namespace(&host.task_netns(&task.id), move || whoami_tcp(SocketAddr::new(to, 80)))
 }
 
 /// `web.1.<id>`, as containers are called.
@@ -32,7 +32,7 @@ fn container(task: &Task) -> String {
 }
 
 #[test]
-fn a_node_has_networks_of_its_own_also_outside_a_cluster() {
+fn a_node_has_local_networks_even_outside_a_cluster() {
     let lab = booted(1).unwrap();
     let host = lab.host(1);
     let built_in = ["bridge bridge local", "host host local", "none null local"];
@@ -81,11 +81,11 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "2"];
     done(manager, &[&create[..], &place, &[IMAGE]].concat());
     let tasks = manager.wait_for_running("web", 2, LONG).unwrap();
-    let [one, two] = &tasks[..] else { panic!("{tasks:?}") };
-    let at = worker.address_of(one, &container(two)).unwrap();
+    let [item, two] = &tasks[..] else { panic!("{tasks:?}") };
+    let at = worker.address_of(item, &container(two)).unwrap();
     assert!(at.to_string().starts_with("172.17.0."), "{at}");
-    let own = worker.address_of(one, &one.name).unwrap();
-    let seen = ask_from(worker, one, at).unwrap();
+    let own = worker.address_of(item, &item.name).unwrap();
+    let seen = ask_from(worker, item, at).unwrap();
     assert_eq!((seen.task.as_str(), seen.client.ip()), (two.name.as_str(), own));
 
     done(manager, &["network", "create", "mine"]);
@@ -94,16 +94,16 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     // A network of this node alone, which the manager knows nothing of.
     done(worker, &["network", "create", "--subnet", "10.77.0.0/24", "lan"]);
     assert!(!listed(manager).contains(&"lan bridge local".to_owned()));
-    refused(manager, &["network", "connect", "lan", &container(one)], "No such container");
-    done(worker, &["network", "connect", "--alias", "db", "lan", &container(one)]);
+    refused(manager, &["network", "connect", "lan", &container(item)], "No such container");
+    done(worker, &["network", "connect", "--alias", "db", "lan", &container(item)]);
     let more = ["--ip", "10.77.0.40", "lan", &two.id[..10]];
     done(worker, &[&["network", "connect"], &more[..]].concat());
-    refused(worker, &["network", "connect", "lan", &container(one)], "already exists in network");
-    refused(worker, &["network", "connect", "host", &container(one)], "host network");
-    refused(worker, &["network", "rm", "lan"], &container(one));
+    refused(worker, &["network", "connect", "lan", &container(item)], "already exists in network");
+    refused(worker, &["network", "connect", "host", &container(item)], "host network");
+    refused(worker, &["network", "rm", "lan"], &container(item));
     assert_eq!(worker.address_of(two, "db").unwrap().to_string(), "10.77.0.2");
     let connected: IpAddr = [10, 77, 0, 40].into();
-    assert_eq!(ask_from(worker, one, connected).unwrap().task, two.name);
+    assert_eq!(ask_from(worker, item, connected).unwrap().task, two.name);
     let shown = worker.shoal(&["network", "inspect", "lan"]).unwrap().json().unwrap();
     let there = &shown[0]["Containers"][&two.id];
     assert_eq!(there["IPv4Address"], "10.77.0.40/24");
@@ -111,27 +111,27 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
 
     // What is connected outlives the daemon; what a hand removes comes back.
     worker.kill().unwrap();
-    assert_eq!(ask_from(worker, one, connected).unwrap().task, two.name);
+    assert_eq!(ask_from(worker, item, connected).unwrap().task, two.name);
     worker.start().unwrap();
     manager.wait_for_nodes(2, LONG).unwrap();
     assert_eq!(worker.address_of(two, "db").unwrap().to_string(), "10.77.0.2");
     worker.inside("nft", &["flush", "ruleset"]).unwrap().ok().unwrap();
-    worker.inside_task(&one.id, "ip", &["link", "del", "eth1"]).unwrap().ok().unwrap();
+    worker.inside_task(&item.id, "ip", &["link", "del", "eth1"]).unwrap().ok().unwrap();
     wait_until("the link to come back", SHORT, || {
-        worker.inside_task(&one.id, "ip", &["link", "show", "eth1"])?.ok()?;
-        ask_from(worker, one, connected).map(|seen| seen.task == two.name)
+        worker.inside_task(&item.id, "ip", &["link", "show", "eth1"])?.ok()?;
+        ask_from(worker, item, connected).map(|seen| seen.task == two.name)
     })
     .unwrap();
 
-    done(worker, &["network", "disconnect", "lan", &container(one)]);
-    refused(worker, &["network", "disconnect", "lan", &container(one)], "is not connected");
-    done(worker, &["network", "disconnect", "--force", "lan", &container(one)]);
+    done(worker, &["network", "disconnect", "lan", &container(item)]);
+    refused(worker, &["network", "disconnect", "lan", &container(item)], "is not connected");
+    done(worker, &["network", "disconnect", "--force", "lan", &container(item)]);
     refused(
         worker,
-        &["network", "disconnect", "bridge", &container(one)],
+        &["network", "disconnect", "bridge", &container(item)],
         "because its service is",
     );
-    wait_until("the way to be closed", SHORT, || Ok(ask_from(worker, one, connected).is_err()))
+    wait_until("the way to be closed", SHORT, || Ok(ask_from(worker, item, connected).is_err()))
         .unwrap();
     assert!(worker.resolve(&two.id, "a", "db").is_err(), "its names are gone");
     // What is connected goes with its container.
@@ -143,7 +143,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
 }
 
 #[test]
-fn each_node_makes_its_part_of_a_network_of_its_own_configuration() {
+fn each_node_creates_a_network_from_its_own_configuration() {
     let lab = joined(1, 2).unwrap();
     let manager = lab.host(1);
     let create = ["network", "create"];
@@ -247,23 +247,27 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
         let words = ["service", "create", "-d", "--name", name, "--constraint", &place, IMAGE];
         done(manager, &words);
     }
-    let one = manager.wait_for_running("one", 1, LONG).unwrap().remove(0);
+    let item = manager.wait_for_running("one", 1, LONG).unwrap().remove(0);
     let two = manager.wait_for_running("two", 1, LONG).unwrap().remove(0);
     let (second, third) = (lab.host(2), lab.host(3));
 
     // A worker knows the name, though none of its tasks is on the network.
     refused(second, &["network", "create", "side"], "network with name side already exists");
-    refused(second, &["network", "connect", "closed", &container(&one)], "not manually attachable");
     refused(
         second,
-        &["network", "connect", "nosuch", &container(&one)],
+        &["network", "connect", "closed", &container(&item)],
+        "not manually attachable",
+    );
+    refused(
+        second,
+        &["network", "connect", "nosuch", &container(&item)],
         "network nosuch not found",
     );
     refused(second, &["network", "connect", "side", &container(&two)], "No such container");
-    let outside = ["network", "connect", "--ip", "10.98.0.9", "side", &one.id];
+    let outside = ["network", "connect", "--ip", "10.98.0.9", "side", &item.id];
     refused(second, &outside, "is no address that a container of side may have");
     let first = ["network", "connect", "--ip", "10.99.0.77", "--alias", "db", "side"];
-    done(second, &[&first[..], &[&container(&one)]].concat());
+    done(second, &[&first[..], &[&container(&item)]].concat());
     let taken = ["network", "connect", "--ip", "10.99.0.77", "side", &two.id];
     refused(third, &taken, "Address already in use: 10.99.0.77");
     done(third, &["network", "connect", "side", &two.id]);
@@ -274,12 +278,12 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
         assert_eq!(third.address_of(&two, "db").unwrap(), at);
         let own = third.address_of(&two, &two.name).unwrap();
         let seen = wait_for("an answer", SHORT, || Ok(Some(ask_from(third, &two, at)?))).unwrap();
-        assert_eq!((seen.task.as_str(), seen.client.ip()), (one.name.as_str(), own));
+        assert_eq!((seen.task.as_str(), seen.client.ip()), (item.name.as_str(), own));
     };
     works();
     assert!(listed(third).contains(&"side overlay swarm".to_owned()));
     let shown = second.shoal(&["network", "inspect", "side"]).unwrap().json().unwrap();
-    assert_eq!(shown[0]["Containers"][&one.id]["IPv4Address"], "10.99.0.77/24");
+    assert_eq!(shown[0]["Containers"][&item.id]["IPv4Address"], "10.99.0.77/24");
     refused(manager, &["network", "rm", "side"], "is in use by container");
     refused(second, &["network", "rm", "side"], "is the cluster's");
 
@@ -292,7 +296,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     manager.wait_for_nodes(3, LONG).unwrap();
     works();
 
-    done(second, &["network", "disconnect", "side", &container(&one)]);
+    done(second, &["network", "disconnect", "side", &container(&item)]);
     wait_until("the name to be gone", SHORT, || Ok(third.resolve(&two.id, "a", "db").is_err()))
         .unwrap();
     assert!(ask_from(third, &two, at).is_err());
@@ -306,7 +310,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
 }
 
 #[test]
-fn what_cannot_be_connected_in_time_is_not_connected() {
+fn a_connect_that_times_out_leaves_the_container_disconnected() {
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
     done(manager, &["network", "create", "-d", "overlay", "--attachable", "side"]);
@@ -314,11 +318,11 @@ fn what_cannot_be_connected_in_time_is_not_connected() {
     done(manager, &[&["service", "create", "-d", "--name", "web"], &place[..], &[IMAGE]].concat());
     let task = manager.wait_for_running("web", 1, LONG).unwrap().remove(0);
     worker.cut().unwrap();
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let connect = ["network", "connect", "side", &task.id];
     refused(worker, &connect, "attaching to network failed, make sure your network options");
-    assert!(begun.elapsed().as_secs() < 40, "{:?}", begun.elapsed());
-    worker.mend().unwrap();
+    assert!(started.elapsed().as_secs() < 40, "{:?}", started.elapsed());
+    worker.reconnect().unwrap();
     manager.wait_for_nodes(2, LONG).unwrap();
     wait_until("the network to be free", LONG, || {
         Ok(manager.shoal(&["network", "rm", "side"])?.ok().is_ok())

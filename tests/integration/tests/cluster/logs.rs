@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use integration::{LONG, in_namespace, running, wait_until};
 
 #[test]
-fn lines_of_all_tasks_are_shown_with_who_wrote_them() {
+fn lines_of_all_tasks_are_shown_with_their_source() {
     let lab = running(2, 1, "web", 3).unwrap();
     for host in [lab.host(1), lab.host(2)] {
         wait_until("a line of each task", LONG, || {
@@ -23,14 +23,14 @@ fn lines_of_all_tasks_are_shown_with_who_wrote_them() {
         })
         .unwrap();
     }
-    let one = lab.host(1).shoal(&["service", "logs", "--tail", "1", "--raw", "web"]).unwrap();
-    assert_eq!(one.lines().unwrap().len(), 3);
+    let item = lab.host(1).shoal(&["service", "logs", "--tail", "1", "--raw", "web"]).unwrap();
+    assert_eq!(item.lines().unwrap().len(), 3);
     let stamped = lab.host(1).shoal(&["service", "logs", "-t", "web"]).unwrap().lines().unwrap();
     assert!(stamped.iter().all(|line| line.starts_with("20") && line.contains("Z web.")));
 }
 
 #[test]
-fn lines_that_are_followed_go_on_after_their_nodes_daemon_was_restarted() {
+fn following_logs_continues_after_a_daemon_restart() {
     let lab = running(1, 1, "web", 2).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
     let tasks = manager.running_tasks("web").unwrap();

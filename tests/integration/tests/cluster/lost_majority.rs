@@ -23,18 +23,19 @@ fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
 }
 
 #[test]
-fn a_manager_that_is_left_goes_on_alone_and_has_others_again() {
+fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     let lab = running(3, 1, "web", 4).unwrap();
     let (left, lost) = (lab.host(1), lab.host(2));
-    let refused = left.shoal(&["swarm", "init", "--force-new-cluster"]).unwrap().failure().unwrap();
-    assert!(refused.contains("the swarm has a leader"), "{refused}");
+    let rejected =
+        left.shoal(&["swarm", "init", "--force-new-cluster"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("the swarm has a leader"), "{rejected}");
     for host in [lost, lab.host(3)] {
         host.cut().unwrap();
         host.kill().unwrap();
     }
     wait_until("writes to be refused", LONG, || {
-        let refused = left.shoal(&["service", "scale", "-d", "web=3"])?.failure()?;
-        Ok(refused.contains("does not have a leader"))
+        let rejected = left.shoal(&["service", "scale", "-d", "web=3"])?.failure()?;
+        Ok(rejected.contains("does not have a leader"))
     })
     .unwrap();
     left.shoal(&["swarm", "init", "--force-new-cluster"]).unwrap().ok().unwrap();
@@ -42,7 +43,7 @@ fn a_manager_that_is_left_goes_on_alone_and_has_others_again() {
     // The worker follows, though it was told by a leader that is gone.
     left.wait_for_running("web", 3, LONG).unwrap();
     // One that comes back is a worker of it.
-    lost.mend().unwrap();
+    lost.reconnect().unwrap();
     lost.start().unwrap();
     wait_until("the lost manager to be a worker", LONG, || {
         let format = "{{.Hostname}} {{.Status}}{{.ManagerStatus}}";
@@ -61,11 +62,11 @@ fn a_manager_that_is_left_goes_on_alone_and_has_others_again() {
 }
 
 #[test]
-fn only_a_manager_of_a_cluster_can_go_on_alone() {
+fn only_a_manager_can_force_a_new_cluster() {
     let lab = joined(1, 1).unwrap();
     let force = ["swarm", "init", "--force-new-cluster"];
-    let refused = lab.host(2).shoal(&force).unwrap().failure().unwrap();
-    assert!(refused.contains("this node is a worker"), "{refused}");
+    let rejected = lab.host(2).shoal(&force).unwrap().failure().unwrap();
+    assert!(rejected.contains("this node is a worker"), "{rejected}");
     lab.host(2).shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
     // Outside of a cluster it begins one, as with docker.
     lab.host(2).shoal(&force).unwrap().ok().unwrap();
@@ -73,7 +74,7 @@ fn only_a_manager_of_a_cluster_can_go_on_alone() {
 }
 
 #[test]
-fn published_ports_lead_to_nodes_that_answer_also_when_nobody_leads() {
+fn published_ports_avoid_dead_nodes_even_without_a_leader() {
     let lab = joined(3, 1).unwrap();
     let (left, worker) = (lab.host(1), lab.host(4));
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "4", "-p", "8080:80"];
@@ -84,9 +85,9 @@ fn published_ports_lead_to_nodes_that_answer_also_when_nobody_leads() {
         host.kill().unwrap();
     }
     wait_until("each connection to be answered", LONG, || {
-        for asked in [left, worker] {
+        for requested in [left, worker] {
             for _ in 0..12 {
-                left.ask(asked.port_v4(8080))?;
+                left.whoami(requested.port_v4(8080))?;
             }
         }
         Ok(true)

@@ -53,13 +53,13 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
         let args = ["node", "ls", "--filter", &filter, "--format", "{{.ManagerStatus}}"];
         assert_eq!(first.shoal(&args).unwrap().ok().unwrap().trim(), "");
     }
-    let refused = first.shoal(&["node", "demote", "h1"]).unwrap().failure().unwrap();
-    assert!(refused.contains("last manager"), "{refused}");
+    let rejected = first.shoal(&["node", "demote", "h1"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("last manager"), "{rejected}");
 
-    let refused = first.shoal(&["node", "rm", "h1"]).unwrap().failure().unwrap();
-    assert!(refused.contains("manager"), "{refused}");
-    let refused = first.shoal(&["node", "rm", "h2"]).unwrap().failure().unwrap();
-    assert!(refused.contains("is not down"), "{refused}");
+    let rejected = first.shoal(&["node", "rm", "h1"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("manager"), "{rejected}");
+    let rejected = first.shoal(&["node", "rm", "h2"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("is not down"), "{rejected}");
     lab.host(3).kill().unwrap();
     wait_until("h3 to be down", LONG, || {
         let args = ["node", "ls", "--filter", "name=h3", "--format", "{{.Status}}"];
@@ -80,7 +80,7 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
 }
 
 #[test]
-fn a_manager_that_has_joined_counts_at_once() {
+fn a_manager_can_vote_as_soon_as_it_has_joined() {
     let lab = booted(3).unwrap();
     let [first, second, third] = lab.hosts() else { panic!("three hosts") };
     first.shoal(&["swarm", "init", "--advertise-addr", first.address()]).unwrap().ok().unwrap();
@@ -115,19 +115,19 @@ fn hosts_without_ipv4_become_a_cluster() {
 fn leaving_needs_force_on_a_manager_and_not_on_a_worker() {
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
-    let refused = manager.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
-    assert!(refused.contains("--force"), "{refused}");
+    let rejected = manager.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("--force"), "{rejected}");
     let text = worker.shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
     assert_eq!(text, "Node left the swarm.\n");
-    let refused = worker.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
-    assert!(refused.contains("not part of a swarm"), "{refused}");
+    let rejected = worker.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("not part of a swarm"), "{rejected}");
     manager.shoal(&["swarm", "leave", "--force"]).unwrap().ok().unwrap();
-    let refused = manager.shoal(&["node", "ls"]).unwrap().failure().unwrap();
-    assert!(refused.contains("swarm init"), "{refused}");
+    let rejected = manager.shoal(&["node", "ls"]).unwrap().failure().unwrap();
+    assert!(rejected.contains("swarm init"), "{rejected}");
 }
 
 #[test]
-fn a_host_whose_udp_ports_are_taken_is_not_taken_in() {
+fn a_host_whose_udp_ports_are_in_use_cannot_join() {
     let lab = booted(2).unwrap();
     let (first, second) = (lab.host(1), lab.host(2));
     let take = |host: &integration::Host, port: u16| {
@@ -138,8 +138,8 @@ fn a_host_whose_udp_ports_are_taken_is_not_taken_in() {
     let init = ["swarm", "init", "--advertise-addr", first.address()];
     let chosen = [&init[..], &["--encryption-ports", "5001,5002"]].concat();
     let taken = take(first, 5_001);
-    let refused = first.shoal(&chosen).unwrap().failure().unwrap();
-    assert!(refused.contains("UDP port 5001") && refused.contains(&own), "{refused}");
+    let rejected = first.shoal(&chosen).unwrap().failure().unwrap();
+    assert!(rejected.contains("UDP port 5001") && rejected.contains(&own), "{rejected}");
     drop(taken);
     first.shoal(&chosen).unwrap().ok().unwrap();
     let info = first.shoal(&["info"]).unwrap().ok().unwrap();
@@ -147,9 +147,9 @@ fn a_host_whose_udp_ports_are_taken_is_not_taken_in() {
 
     for port in [5_002, 4_789] {
         let taken = take(second, port);
-        let refused = second.join(first, "worker").unwrap_err().to_string();
-        assert!(refused.contains(&format!("UDP port {port}")), "{refused}");
-        assert!(refused.contains(&own), "{refused}");
+        let rejected = second.join(first, "worker").unwrap_err().to_string();
+        assert!(rejected.contains(&format!("UDP port {port}")), "{rejected}");
+        assert!(rejected.contains(&own), "{rejected}");
         drop(taken);
     }
     // Nothing is left of it, and those that the cluster does not use are nobody's.
@@ -162,9 +162,9 @@ fn a_host_whose_udp_ports_are_taken_is_not_taken_in() {
     for port in ["5001", "5002"] {
         let publish = format!("{port}:80/udp");
         let args = ["service", "create", "-d", "--publish", &publish, "--name", "web", IMAGE];
-        let refused = first.shoal(&args).unwrap().failure().unwrap();
+        let rejected = first.shoal(&args).unwrap().failure().unwrap();
         let words = format!("port {port}/udp is that of encrypted networks of the cluster");
-        assert!(refused.contains(&words), "{refused}");
+        assert!(rejected.contains(&words), "{rejected}");
     }
     // A member that starts again has its own devices on these ports.
     second.kill().unwrap();

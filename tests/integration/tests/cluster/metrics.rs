@@ -14,7 +14,7 @@ pub(crate) const PORT: u16 = 9323;
 const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0";
 
 /// Sends a request to a metrics server from within a host, and returns the answer.
-fn ask(from: &Host, to: SocketAddr, request: &str) -> Result<String> {
+fn send_request(from: &Host, to: SocketAddr, request: &str) -> Result<String> {
     let request = request.to_owned();
     in_namespace(&from.netns(), move || {
         let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(3))?;
@@ -34,7 +34,7 @@ impl Scrape {
     pub(crate) fn of(from: &Host, host: &Host) -> Result<Self> {
         let to = SocketAddr::new(host.address().parse()?, PORT);
         let head = format!("GET /metrics HTTP/1.1\r\nHost: x\r\nAccept: {OPEN_METRICS}\r\n\r\n");
-        let answer = ask(from, to, &head)?;
+        let answer = send_request(from, to, &head)?;
         let (head, body) = answer.split_once("\r\n\r\n").context("an answer")?;
         anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "{head}\n{body}");
         anyhow::ensure!(head.contains("application/openmetrics-text; version=1.0.0"), "{head}");
@@ -65,7 +65,7 @@ fn measured() -> Lab {
     let at = format!("0.0.0.0:{PORT}");
     for host in lab.hosts() {
         host.stop().unwrap();
-        host.start_with(&["--metrics-addr", &at, "--encryption", "user-space"]);
+        host.set_daemon_options(&["--metrics-addr", &at, "--encryption", "user-space"]);
         host.start().unwrap();
     }
     lab.host(1).wait_for_nodes(2, LONG).unwrap();
@@ -117,7 +117,7 @@ fn traffic(lab: &Lab, from: usize, to: usize) -> (f64, f64) {
 }
 
 #[test]
-fn a_scrape_tells_of_tunnels_and_of_the_cluster() {
+fn a_scrape_has_tunnel_and_cluster_metrics() {
     let lab = measured();
     let (manager, worker) = (lab.host(1), lab.host(2));
     let alone = Scrape::of(manager, worker).unwrap();
@@ -133,7 +133,7 @@ fn a_scrape_tells_of_tunnels_and_of_the_cluster() {
     let vip =
         wait_for(name, SHORT, || Ok(Some(manager.resolve(&first.id, "a", "db")?[0]))).unwrap();
     for _ in 0..40 {
-        lab.ask_from(first, SocketAddr::new(vip, 80)).unwrap();
+        lab.whoami_from(first, SocketAddr::new(vip, 80)).unwrap();
     }
     wait_until("both ends count what was sent", SHORT, || {
         let now = (traffic(&lab, 1, 2), traffic(&lab, 2, 1));
@@ -187,7 +187,7 @@ fn send(from: &Host, to: SocketAddr, packet: Vec<u8>) {
 }
 
 #[test]
-fn drops_are_told_by_cause_and_packets_in_clear_by_direction() {
+fn drops_are_counted_by_cause_and_cleartext_packets_by_direction() {
     let lab = measured();
     let (near, far) = (lab.host(1), lab.host(2));
     connected(&lab);
@@ -220,7 +220,7 @@ fn drops_are_told_by_cause_and_packets_in_clear_by_direction() {
 }
 
 #[test]
-fn a_network_that_is_inspected_shows_the_tunnels_of_the_node_that_is_asked() {
+fn network_inspect_shows_the_tunnels_of_the_local_node() {
     let lab = measured();
     connected(&lab);
     for (own, peer) in [(1, 2), (2, 1)] {
@@ -255,7 +255,7 @@ fn a_network_that_is_inspected_shows_the_tunnels_of_the_node_that_is_asked() {
 }
 
 #[test]
-fn an_address_that_cannot_be_had_is_refused_by_its_field() {
+fn an_unavailable_address_is_rejected_with_its_setting() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let file = host.folder().join("shoal.toml");
@@ -268,19 +268,19 @@ fn an_address_that_cannot_be_had_is_refused_by_its_field() {
         (["--metrics-addr", &taken], "--metrics-addr 127.0.0.1:9323: cannot listen: Address"),
         (["--metrics-addr", "192.0.2.99:1"], "--metrics-addr 192.0.2.99:1: cannot listen: Cannot"),
     ] {
-        host.start_with(&options);
+        host.set_daemon_options(&options);
         host.spawn().unwrap();
-        wait_until("the daemon ends", SHORT, || Ok(host.ended()?.is_some())).unwrap();
+        wait_until("the daemon ends", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
         assert!(host.log_tail(3).contains(words), "{words}\n{}", host.log_tail(3));
     }
     drop(holder);
-    host.start_with(&["--metrics-addr", &taken]);
+    host.set_daemon_options(&["--metrics-addr", &taken]);
     host.start().unwrap();
     let to: SocketAddr = taken.parse().unwrap();
-    let get = ask(host, to, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    let get = send_request(host, to, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     assert!(get.contains("\nshoal_build_info{version="), "{get}");
     assert!(!get.contains("swarm_"), "it is in no cluster: {get}");
-    let other = ask(host, to, "GET /debug HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    let other = send_request(host, to, "GET /debug HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     assert!(other.starts_with("HTTP/1.1 404"), "{other}");
     assert!(host.log().contains("metrics are served"), "{}", host.log());
 }

@@ -29,7 +29,7 @@ fn a_mounted_socket_reaches_the_daemon_that_replaces_another() {
     let path = lab.folder().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     let notify = format!("NOTIFY_SOCKET={}", path.display());
-    host.start_under(&["env", &notify]);
+    host.set_wrapper_command(&["env", &notify]);
     host.start().unwrap();
     let kept = left_with(&manager);
     load_image(&lab).unwrap();
@@ -46,7 +46,7 @@ fn a_mounted_socket_reaches_the_daemon_that_replaces_another() {
 
     host.kill().unwrap();
     let hand_over = format!("LISTEN_PID=$$ LISTEN_FDS=1 exec \"$@\" 3<&{kept}");
-    host.start_under(&["env", &notify, "bash", "-c", &hand_over, "bash"]);
+    host.set_wrapper_command(&["env", &notify, "bash", "-c", &hand_over, "bash"]);
     host.start().unwrap();
     let services = wait_for("an answer through the mounted socket", LONG, || ask().map(Some));
     assert_eq!(services.unwrap().lines().count(), 1);

@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, alone, ask_tcp, booted, in_namespace, joined, load_image,
-    wait_until,
+    Host, IMAGE, LONG, Lab, SHORT, Task, alone, booted, in_namespace, joined, load_image,
+    wait_until, whoami_tcp,
 };
 use nix::sys::signal::{Signal, kill};
 
@@ -34,12 +34,12 @@ fn task_on<'a>(tasks: &'a [Task], host: &Host) -> &'a Task {
 }
 
 /// Repeats a request, and measures the longest time between two successes.
-struct Asking {
+struct Poller {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
 }
 
-impl Asking {
+impl Poller {
     fn begin(ask: impl Fn() -> bool + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&stop);
@@ -65,15 +65,18 @@ impl Asking {
 }
 
 /// Names and new connections of one container, and published ports of its node.
-fn all_ways(lab: &Lab, host: &Host, task: &Task) -> Vec<(&'static str, Asking)> {
+fn check_connectivity(lab: &Lab, host: &Host, task: &Task) -> Vec<(&'static str, Poller)> {
     let vip = SocketAddr::new(host.address_of(task, "db").unwrap(), 80);
     let (inside, client) = (host.task_netns(&task.id), lab.client().netns());
     let mesh = host.port_v4(8080);
     let (names, services) = (inside.clone(), inside);
     vec![
-        ("names", Asking::begin(move || in_namespace(&names, look_up).is_ok())),
-        ("services", Asking::begin(move || in_namespace(&services, move || ask_tcp(vip)).is_ok())),
-        ("ports", Asking::begin(move || in_namespace(&client, move || ask_tcp(mesh)).is_ok())),
+        ("names", Poller::begin(move || in_namespace(&names, look_up).is_ok())),
+        (
+            "services",
+            Poller::begin(move || in_namespace(&services, move || whoami_tcp(vip)).is_ok()),
+        ),
+        ("ports", Poller::begin(move || in_namespace(&client, move || whoami_tcp(mesh)).is_ok())),
     ]
 }
 
@@ -96,9 +99,9 @@ fn another_build_of_the_daemon_takes_over_without_a_gap() {
     let (manager, third) = (lab.host(1), lab.host(3));
     let task = task_on(&tasks, third);
     let before = third.netd().unwrap();
-    let ways = all_ways(&lab, third, task);
+    let ways = check_connectivity(&lab, third, task);
     third.kill().unwrap();
-    third.start_another_build().unwrap();
+    third.use_another_build().unwrap();
     third.start().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
     wait_until("another process that keeps names", SHORT, || Ok(third.netd()? != before)).unwrap();
@@ -117,7 +120,7 @@ fn netd_that_is_killed_is_back_within_a_second() {
     let (lab, tasks) = cluster();
     let third = lab.host(3);
     let task = task_on(&tasks, third);
-    let ways = all_ways(&lab, third, task);
+    let ways = check_connectivity(&lab, third, task);
     let before = third.netd().unwrap();
     kill(before, Signal::SIGKILL).unwrap();
     wait_until("another process that keeps names", SHORT, || {
@@ -131,7 +134,7 @@ fn netd_that_is_killed_is_back_within_a_second() {
     }
     // By ::1, too: its forwarder is a part of the same process.
     let loopback: SocketAddr = "[::1]:8080".parse().unwrap();
-    wait_until("an answer by ::1", SHORT, || Ok(third.ask(loopback).is_ok())).unwrap();
+    wait_until("an answer by ::1", SHORT, || Ok(third.whoami(loopback).is_ok())).unwrap();
 }
 
 #[test]
@@ -145,16 +148,16 @@ fn a_node_is_reached_when_its_host_has_another_address() {
     load_image(&lab).unwrap();
     let tasks = everywhere(manager);
     for (host, address) in [(third, "10.254.0.33/24"), (lab.host(2), "10.254.0.22/24")] {
-        moves(manager, host, &tasks, address);
+        change_address(manager, host, &tasks, address);
     }
 }
 
 /// Replaces all of a host's IPv4 addresses with another one.
-fn moves(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
+fn change_address(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
     let (here, there) = (task_on(tasks, manager), task_on(tasks, third));
     let far = SocketAddr::new(manager.address_of(here, &there.name).unwrap(), 80);
     let inside = manager.task_netns(&here.id);
-    let reaches = move |to| in_namespace(&inside, move || ask_tcp(to)).is_ok();
+    let reaches = move |to| in_namespace(&inside, move || whoami_tcp(to)).is_ok();
     assert!(reaches(far));
     let old = format!("{}/24", third.address());
     // With the first one its network's others go, too.

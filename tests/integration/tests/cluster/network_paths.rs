@@ -44,7 +44,7 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
     let vip = SocketAddr::new(addresses(&lab, client, "db")[0], 80);
     let [own, gone] = [cut, dead].map(|host| of(&servers, host).name.clone());
     let reached = |client: &Task, count: usize| -> anyhow::Result<BTreeSet<String>> {
-        (0..count).map(|_| Ok(lab.ask_from(client, vip)?.task)).collect()
+        (0..count).map(|_| Ok(lab.whoami_from(client, vip)?.task)).collect()
     };
     wait_until("every task is reached", SHORT, || Ok(reached(client, 20)?.len() == 3)).unwrap();
     // The managers are away for it, the other nodes are not.
@@ -62,7 +62,7 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
     .unwrap();
     assert_eq!(addresses(&lab, client, "tasks.db").len(), 2, "its address is not given out");
 
-    dead.mend().unwrap();
+    dead.reconnect().unwrap();
     cut.inside("ip", &[&["rule", "del"], &rule[..]].concat()).unwrap().ok().unwrap();
     lab.host(1).wait_for_nodes(3, LONG).unwrap();
     wait_until("every task is reached again", LONG, || Ok(reached(client, 20)?.len() == 3))
@@ -95,7 +95,7 @@ fn conditions(host: &Host, node: &str) -> String {
 }
 
 #[test]
-fn a_check_says_in_words_what_is_wrong_between_the_nodes() {
+fn network_check_explains_problems_between_nodes() {
     let (lab, ..) = with_services(1, 2);
     let manager = lab.host(1);
     let (code, table, error) = check(manager, &[]);
@@ -109,7 +109,7 @@ fn a_check_says_in_words_what_is_wrong_between_the_nodes() {
     assert!(error.contains("nonesuch"), "{error}");
 
     let (narrow, deaf) = (lab.host(3), lab.host(2));
-    narrow.narrow(1_400).unwrap();
+    narrow.limit_mtu(1_400).unwrap();
     let (code, json, error) = check(manager, &["--format", "json", "back"]);
     assert_eq!(code, 1, "{json}");
     assert!(error.contains("4 things are not as they should be"), "{error}");
@@ -117,7 +117,7 @@ fn a_check_says_in_words_what_is_wrong_between_the_nodes() {
     assert_eq!(bad.len(), 4, "{json}");
     // A bridge lets pass four bytes more than its port's, for a VLAN's tag.
     assert!(bad.iter().all(|line| line.contains("packets over 1354 bytes do not pass")), "{json}");
-    narrow.narrow(1_500).unwrap();
+    narrow.limit_mtu(1_500).unwrap();
 
     let rule = ["pref", "1", "ipproto", "udp", "dport", "4789", "blackhole"];
     deaf.inside("ip", &[&["rule", "add"], &rule[..]].concat()).unwrap().ok().unwrap();
@@ -133,8 +133,8 @@ fn a_check_says_in_words_what_is_wrong_between_the_nodes() {
     wait_until("and so does the network", LONG, || Ok(!problems(manager).is_empty())).unwrap();
     let expected = "not reached from everywhere: h1 - h2 (back): no answer over the data path";
     wait_until("and its services", SHORT, || {
-        let said = reason(manager, "db");
-        anyhow::ensure!(said.contains(expected), "{said} / {}", problems(manager));
+        let output = reason(manager, "db");
+        anyhow::ensure!(output.contains(expected), "{output} / {}", problems(manager));
         Ok(true)
     })
     .unwrap();
@@ -159,7 +159,7 @@ fn a_check_says_in_words_what_is_wrong_between_the_nodes() {
 }
 
 #[test]
-fn a_port_that_a_program_of_a_host_holds_is_named_on_node_and_service() {
+fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
     let mut lab = joined(1, 2).unwrap();
     lab.add_client().unwrap();
     let (manager, taken) = (lab.host(1), lab.host(2));
@@ -175,13 +175,13 @@ fn a_port_that_a_program_of_a_host_holds_is_named_on_node_and_service() {
     let inspected = manager.shoal(&["service", "inspect", "web"]).unwrap().json().unwrap();
     assert_eq!(inspected[0]["Reasons"][0]["Code"], "port-taken");
     wait_until("the others answer", SHORT, || {
-        lab.client().ask(manager.port_v4(8080)).map(|_| true)
+        lab.client().whoami(manager.port_v4(8080)).map(|_| true)
     })
     .unwrap();
     // The program goes away: it is published within seconds, and nothing is said any more.
     drop(held);
     wait_until("the node answers", LONG, || {
-        Ok(lab.client().ask(taken.port_v4(8080)).is_ok()
+        Ok(lab.client().whoami(taken.port_v4(8080)).is_ok()
             && !reason(manager, "web").contains("8080"))
     })
     .unwrap();

@@ -86,7 +86,7 @@ fn a_container_reaches_only_what_it_may() {
         assert!(in_namespace(&home.netns(), move || Ok(connects_to(target))).unwrap());
         let target = host.port_v4(VXLAN);
         let netns = home.task_netns(&stranger.id);
-        let refused = in_namespace(&netns, move || Ok(udp_refused(target)));
-        assert!(refused.unwrap(), "the VXLAN port of {target} from a container");
+        let rejected = in_namespace(&netns, move || Ok(udp_refused(target)));
+        assert!(rejected.unwrap(), "the VXLAN port of {target} from a container");
     }
 }

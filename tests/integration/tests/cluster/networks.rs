@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, ask_tcp, ask_udp, connections, in_namespace, joined,
-    wait_for, wait_until,
+    Host, IMAGE, LONG, Lab, SHORT, Task, connections, in_namespace, joined, wait_for, wait_until,
+    whoami_tcp, whoami_udp,
 };
 
 /// Three nodes, and a client outside.
@@ -55,14 +55,14 @@ fn services_find_and_reach_each_other_by_name_across_nodes() {
         let own = lab.host_of(client).address_of(client, &client.name).unwrap();
         let mut seen = BTreeSet::new();
         wait_until("every task behind the virtual address", SHORT, || {
-            let answer = lab.ask_from(client, SocketAddr::new(vip, 80))?;
+            let answer = lab.whoami_from(client, SocketAddr::new(vip, 80))?;
             assert_eq!(answer.client.ip(), own, "the source address is kept");
             seen.insert(answer.task);
             Ok(seen == names)
         })
         .unwrap();
         for address in each {
-            lab.ask_from(client, SocketAddr::new(address, 80)).unwrap();
+            lab.whoami_from(client, SocketAddr::new(address, 80)).unwrap();
         }
     }
 }
@@ -90,14 +90,14 @@ fn a_published_port_answers_on_every_node_and_the_task_sees_the_client() {
         for (target, own) in
             [(host.port_v4(8080), client.port_v4(0)), (host.port_v6(8080), client.port_v6(0))]
         {
-            let seen = wait_for("an answer", SHORT, || Ok(Some(client.ask(target)?))).unwrap();
+            let seen = wait_for("an answer", SHORT, || Ok(Some(client.whoami(target)?))).unwrap();
             assert_eq!((seen.node.as_str(), seen.client.ip()), ("h2", own.ip()), "by {target}");
-            let udp = in_namespace(&client.netns(), move || ask_udp(target)).unwrap();
+            let udp = in_namespace(&client.netns(), move || whoami_udp(target)).unwrap();
             assert_eq!(udp.client.ip(), own.ip(), "UDP by {target}");
         }
         // From the node itself, by loopback and by its own address.
         for target in ["127.0.0.1:8080".parse().unwrap(), host.port_v4(8080)] {
-            let seen = host.ask(target).unwrap();
+            let seen = host.whoami(target).unwrap();
             assert_eq!(seen.node, "h2", "{target} on {}", host.name());
         }
     }
@@ -113,9 +113,9 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
     create(manager, &[&words[..], &place].concat());
     manager.wait_for_running("web", 10, LONG).unwrap();
     let target = lab.host(3).port_v4(8080);
-    wait_until("an answer", SHORT, || lab.client().ask(target).map(|_| true)).unwrap();
-    let begun = Instant::now();
-    let asking = Asking::begin(&lab, target);
+    wait_until("an answer", SHORT, || lab.client().whoami(target).map(|_| true)).unwrap();
+    let started = Instant::now();
+    let asking = Clients::begin(&lab, target);
     // One update may not be long enough for so many.
     let mut updates = 0;
     while updates == 0 || (asking.answered() < connections() && !asking.is_over()) {
@@ -124,35 +124,35 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
         let args = ["service", "update", "--env-add", &env, "--wait-timeout", "5m", "web"];
         manager.shoal(&args).unwrap().ok().unwrap();
     }
-    let (answered, failed) = asking.finish();
-    println!("{answered} answers in {:?}, during {updates} updates", begun.elapsed());
+    let (responded, failed) = asking.finish();
+    println!("{responded} answers in {:?}, during {updates} updates", started.elapsed());
     assert_eq!(failed, Vec::<String>::new());
-    assert!(answered >= connections(), "{answered}");
+    assert!(responded >= connections(), "{responded}");
 }
 
 /// Clients that send requests continuously.
-struct Asking {
+struct Clients {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
     threads: Vec<std::thread::JoinHandle<anyhow::Result<Vec<String>>>>,
 }
 
-impl Asking {
+impl Clients {
     const CLIENTS: usize = 4;
     /// This many failures are enough to show what is wrong.
     const FAILURES_MAX: usize = 20;
 
     fn begin(lab: &Lab, target: SocketAddr) -> Self {
-        let (stop, answered) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let (stop, responded) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let thread = |_| {
-            let (stop, answered, path) =
-                (Arc::clone(&stop), Arc::clone(&answered), lab.client().netns());
+            let (stop, responded, path) =
+                (Arc::clone(&stop), Arc::clone(&responded), lab.client().netns());
             std::thread::spawn(move || {
                 in_namespace(&path, move || {
                     let mut failed = Vec::new();
                     while !stop.load(Relaxed) && failed.len() < Self::FAILURES_MAX {
-                        match ask_tcp(target) {
-                            Ok(_) => drop(answered.fetch_add(1, Relaxed)),
+                        match whoami_tcp(target) {
+                            Ok(_) => drop(responded.fetch_add(1, Relaxed)),
                             Err(error) => failed.push(format!("{error:#}")),
                         }
                     }
@@ -161,7 +161,7 @@ impl Asking {
             })
         };
         let threads = (0..Self::CLIENTS).map(thread).collect();
-        Self { stop, answered, threads }
+        Self { stop, answered: responded, threads }
     }
 
     fn answered(&self) -> u64 {
@@ -175,7 +175,7 @@ impl Asking {
 
     fn finish(self) -> (u64, Vec<String>) {
         self.stop.store(true, Relaxed);
-        let failed = self.threads.into_iter().flat_map(|one| one.join().unwrap().unwrap());
+        let failed = self.threads.into_iter().flat_map(|item| item.join().unwrap().unwrap());
         let failed = failed.collect();
         (self.answered.load(Relaxed), failed)
     }
@@ -191,7 +191,7 @@ fn a_node_that_is_cut_off_gets_no_new_connections_and_comes_back() {
     let nodes = || -> anyhow::Result<BTreeSet<String>> {
         let mut nodes = BTreeSet::new();
         for _ in 0..30 {
-            nodes.insert(lab.client().ask(target)?.node);
+            nodes.insert(lab.client().whoami(target)?.node);
         }
         Ok(nodes)
     };
@@ -203,12 +203,12 @@ fn a_node_that_is_cut_off_gets_no_new_connections_and_comes_back() {
     std::thread::sleep(Duration::from_secs(5));
     let left = nodes().unwrap();
     assert!(!left.contains(lost.name()), "{left:?}");
-    lost.mend().unwrap();
+    lost.reconnect().unwrap();
     wait_until("all nodes answer again", LONG, || Ok(nodes()?.len() == 3)).unwrap();
 }
 
 #[test]
-fn names_and_traffic_go_on_without_the_daemon_and_what_is_deleted_comes_back() {
+fn dns_and_traffic_work_without_the_daemon_and_deleted_rules_are_restored() {
     let lab = cluster();
     let manager = lab.host(1);
     manager.shoal(&["network", "create", "-d", "overlay", "back"]).unwrap().ok().unwrap();
@@ -216,28 +216,28 @@ fn names_and_traffic_go_on_without_the_daemon_and_what_is_deleted_comes_back() {
     let tasks = manager.wait_for_running("db", 3, LONG).unwrap();
     let task = tasks.iter().find(|task| task.node == "h3").unwrap();
     let vip = lab.host_of(task).address_of(task, "db").unwrap();
-    lab.ask_from(task, SocketAddr::new(vip, 80)).unwrap();
+    lab.whoami_from(task, SocketAddr::new(vip, 80)).unwrap();
 
     let third = lab.host(3);
     third.kill().unwrap();
     assert_eq!(third.resolve(&task.id, "a", "db").unwrap(), [vip], "names without the daemon");
-    lab.ask_from(task, SocketAddr::new(vip, 80)).unwrap();
-    lab.client().ask(third.port_v4(8080)).unwrap();
+    lab.whoami_from(task, SocketAddr::new(vip, 80)).unwrap();
+    lab.client().whoami(third.port_v4(8080)).unwrap();
     third.start().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
 
     third.inside("nft", &["flush", "ruleset"]).unwrap();
     wait_until("the rules to come back", SHORT, || {
-        lab.client().ask(third.port_v4(8080)).map(|_| true)
+        lab.client().whoami(third.port_v4(8080)).map(|_| true)
     })
     .unwrap();
-    lab.ask_from(task, SocketAddr::new(vip, 80)).unwrap();
+    lab.whoami_from(task, SocketAddr::new(vip, 80)).unwrap();
     assert_eq!(third.resolve(&task.id, "a", "db").unwrap(), [vip]);
 }
 
 /// A stop is held back for a node that hangs, not for ever, and the node is named on the service.
 #[test]
-fn who_does_not_let_go_of_a_task_in_time_is_named_on_its_service() {
+fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     let lab = cluster();
     let manager = lab.host(1);
     create(manager, &["--name", "web", "-p", "8080:80", "--replicas", "3"]);
@@ -298,7 +298,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
         .iter()
         .map(|task| {
             let port = wait_for("its port", SHORT, || shown(task)).unwrap();
-            let seen = lab.client().ask(lab.host_of(task).port_v4(port)).unwrap();
+            let seen = lab.client().whoami(lab.host_of(task).port_v4(port)).unwrap();
             assert_eq!((seen.task.as_str(), seen.node.as_str()), (&*task.name, &*task.node));
             port
         })
@@ -310,7 +310,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
     third.start().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
     assert_eq!(shown(task).unwrap(), Some(chosen[at]));
-    lab.client().ask(third.port_v4(chosen[at])).unwrap();
+    lab.client().whoami(third.port_v4(chosen[at])).unwrap();
     manager
         .shoal(&["service", "update", "--force", "--wait-timeout", "1m", "web"])
         .unwrap()
@@ -322,7 +322,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
 
 /// A task that has what it needs already is not replaced for a port more.
 #[test]
-fn a_further_port_replaces_no_task_and_a_network_those_of_its_service_only() {
+fn adding_a_port_replaces_no_task_and_adding_a_network_only_its_services() {
     let lab = cluster();
     let manager = lab.host(1);
     let client = lab.client();
@@ -340,7 +340,7 @@ fn a_further_port_replaces_no_task_and_a_network_those_of_its_service_only() {
     };
     update(&["--publish-add", "8081:80"], "web");
     wait_until("the further port on every node", SHORT, || {
-        lab.hosts().iter().try_for_each(|host| client.ask(host.port_v4(8081)).map(drop))?;
+        lab.hosts().iter().try_for_each(|host| client.whoami(host.port_v4(8081)).map(drop))?;
         Ok(true)
     })
     .unwrap();

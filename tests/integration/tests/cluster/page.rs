@@ -9,9 +9,9 @@ use serde_json::Value as Json;
 
 /// `SHOAL_PAGE` names another script: `long`, `measure` or `picture`.
 #[test]
-fn chromium_drives_the_page() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
-    assert!(Command::new(folder.join("tools")).status().unwrap().success());
+fn chromium_drives_the_dashboard() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
+    assert!(Command::new(dir.join("tools")).status().unwrap().success());
     let script = std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned());
     let lab = joined(1, 2).unwrap();
     let sockets: Json =
@@ -19,7 +19,7 @@ fn chromium_drives_the_page() {
     // In the host's namespace the browser reaches nothing but this cluster.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", lab.host(1).netns().display()));
-    command.args(["timeout", "20m", "node"]).arg(folder.join(script + ".mjs"));
+    command.args(["timeout", "20m", "node"]).arg(dir.join(script + ".mjs"));
     command.env("SHOAL_BIN", program("shoal", "SHOAL_BIN", false).unwrap());
     command.env("SOCKETS", sockets.to_string()).env("ADDRESS", lab.host(1).address());
     let output = command.current_dir(lab.folder()).output().unwrap();
@@ -43,7 +43,7 @@ fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
         points.iter().filter_map(|point| point[figure].as_f64()).fold(0., f64::max)
     };
     wait_until("all four figures", LONG, || {
-        manager.ask(manager.port_v4(8080))?;
+        manager.whoami(manager.port_v4(8080))?;
         Ok((0..4).all(|figure| peak("web", figure) > 0.) && peak("idle", 1) > 0.)
     })
     .unwrap();
@@ -54,8 +54,8 @@ fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
         "{table}"
     );
     assert!(shoal("service stats nosuch").failure().unwrap().contains("nosuch"));
-    let refusal = worker.shoal(&["ui", "--no-browser"]).unwrap().failure().unwrap();
-    assert!(refusal.contains("manager"), "{refusal}");
+    let rejection = worker.shoal(&["ui", "--no-browser"]).unwrap().failure().unwrap();
+    assert!(rejection.contains("manager"), "{rejection}");
 
     worker.stop().unwrap();
     let without = shoal("service stats web");

@@ -13,9 +13,9 @@ fn a_pushed_image_runs_on_another_node() {
     let lab = joined(1, 1).unwrap();
     let (first, second) = (lab.host(1), lab.host(2));
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let folder = lab.folder().join("registry");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("tls.pem"), pair.cert.pem() + &pair.signing_key.serialize_pem()).unwrap();
+    let dir = lab.folder().join("registry");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("tls.pem"), pair.cert.pem() + &pair.signing_key.serialize_pem()).unwrap();
     let _registry = Registry::serve(&lab, Some(&format!("{USER}:{PASSWORD_HASH}"))).unwrap();
     let own = program("shoal", "SHOAL_BIN", false).unwrap();
     let socket = format!("unix://{}", first.socket().display());

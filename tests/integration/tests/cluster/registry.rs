@@ -13,7 +13,7 @@ pub(crate) const PASSWORD_HASH: &str =
 const NAME: &str = "127.0.0.1:5000/team/app:1";
 
 #[test]
-fn nodes_pull_what_was_pinned_with_the_login_of_who_asked() {
+fn nodes_pull_the_pinned_image_with_the_users_login() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let registry = Registry::serve(&lab, Some(&format!("{USER}:{PASSWORD_HASH}"))).unwrap();
@@ -24,15 +24,15 @@ fn nodes_pull_what_was_pinned_with_the_login_of_who_asked() {
     std::fs::create_dir_all(&layout).unwrap();
     let tar = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&layout).status();
     assert!(tar.unwrap().success());
-    let digest = registry.hold(&layout, "team/app", "1").unwrap();
+    let digest = registry.add_image(&layout, "team/app", "1").unwrap();
 
-    let folder = format!("DOCKER_CONFIG={}", lab.folder().join("docker").display());
+    let dir = format!("DOCKER_CONFIG={}", lab.folder().join("docker").display());
     let (shoal, socket) = (
         program("shoal", "SHOAL_BIN", false).unwrap(),
         format!("unix://{}", manager.socket().display()),
     );
     let as_user = |args: &[&str]| {
-        let begin = [folder.as_str(), shoal.to_str().unwrap(), "-H", &socket];
+        let begin = [dir.as_str(), shoal.to_str().unwrap(), "-H", &socket];
         manager.inside("env", &[&begin[..], args].concat()).unwrap()
     };
     let login = ["login", "-u", USER, "-p", PASSWORD, "127.0.0.1:5000"];
@@ -42,8 +42,8 @@ fn nodes_pull_what_was_pinned_with_the_login_of_who_asked() {
     let create = |name, options: &[&str]| {
         as_user(&[&["service", "create", "-d", "--name", name], options, &on_worker].concat())
     };
-    let made = create("with", &["--with-registry-auth"]);
-    assert_eq!((made.code, made.err.as_str()), (0, ""));
+    let created = create("with", &["--with-registry-auth"]);
+    assert_eq!((created.code, created.err.as_str()), (0, ""));
     manager.wait_for_running("with", 1, LONG).unwrap();
     let shown = manager.shoal(&["service", "inspect", "with"]).unwrap().ok().unwrap();
     assert!(shown.contains(&format!("{NAME}@{digest}")), "{shown}");

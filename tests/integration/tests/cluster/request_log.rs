@@ -15,7 +15,7 @@ fn requests(host: &Host, call: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_request_has_one_number_and_one_caller_on_every_node_that_it_passes() {
+fn a_request_has_the_same_id_and_caller_on_every_node() {
     let lab = joined(2, 1).unwrap();
     let leader = lab.host(1).leader().unwrap();
     let managers = &lab.hosts()[..2];
@@ -29,8 +29,8 @@ fn a_request_has_one_number_and_one_caller_on_every_node_that_it_passes() {
 
     let again = follower.shoal(&create).unwrap().failure().unwrap();
     assert!(again.contains("web"), "{again}");
-    let refused = r#"call="POST /services/create" object="web" result=409"#;
-    assert!(follower.log().contains(refused), "{}", follower.log_tail(20));
+    let rejected = r#"call="POST /services/create" object="web" result=409"#;
+    assert!(follower.log().contains(rejected), "{}", follower.log_tail(20));
 
     let created = requests(follower, "POST /services/create");
     assert_eq!(created.len(), 2, "{}", follower.log_tail(20));

@@ -1,10 +1,10 @@
 //! Loses all managers, and restores the cluster from a backup file.
 
 use integration::{
-    Answer, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,
+    CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,
 };
 
-use crate::shared_images::{make, run};
+use crate::shared_images::{create_image, run};
 
 /// Waits for the tasks, but not for the default monitor period of 5 s.
 pub(crate) const CREATE: &str = "service create -q --update-monitor 500ms";
@@ -24,7 +24,7 @@ pub(crate) fn backup(lab: &Lab, host: &Host) {
     run(host, &format!("swarm backup --key-file {0}/key {0}/file", lab.folder().display()));
 }
 
-pub(crate) fn restore(lab: &Lab, host: &Host) -> Answer {
+pub(crate) fn restore(lab: &Lab, host: &Host) -> CommandOutput {
     let line = format!(
         "swarm restore --availability drain --advertise-addr {1} --key-file {0}/key {0}/file",
         lab.folder().display(),
@@ -50,18 +50,18 @@ fn wait_for_services(host: &Host, wanted: &str) {
 }
 
 #[test]
-fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
+fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     let lab = cluster(3);
     let (manager, worker, newer) = (lab.host(1), lab.host(2), lab.host(3));
     run(manager, "secret create word /etc/passwd");
     run(manager, &format!("{CREATE} --name web --secret word -p 8080:80 {IMAGE}"));
     run(manager, &format!("{CREATE} --name changed {IMAGE}"));
-    let old_image = make(manager, IMAGE, "my/app", 10);
+    let old_image = create_image(manager, IMAGE, "my/app", 10);
     let tokens =
         || ["worker", "manager"].map(|role| run(manager, &format!("swarm join-token -q {role}")));
     let old_tokens = tokens();
     backup(&lab, manager);
-    let new_image = make(manager, IMAGE, "my/app", 10);
+    let new_image = create_image(manager, IMAGE, "my/app", 10);
     assert_ne!(new_image, old_image);
     save_as_windows(&lab.folder().join("key"));
     newer.join(manager, "worker").unwrap();
@@ -76,9 +76,9 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
     manager.start().unwrap();
-    let said = restore(&lab, manager).ok().unwrap();
-    assert!(said.contains("later") && said.contains("not in the file"), "{said}");
-    assert!(said.contains("The join tokens are new"), "{said}");
+    let output = restore(&lab, manager).ok().unwrap();
+    assert!(output.contains("later") && output.contains("not in the file"), "{output}");
+    assert!(output.contains("The join tokens are new"), "{output}");
     assert!(tokens().iter().all(|token| !old_tokens.contains(token)));
     // The node remembers them through a restart.
     worker.kill().unwrap();
@@ -97,7 +97,7 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     run(manager, "service adopt changed");
     wait_for_services(manager, &services);
     assert!(run(manager, "service inspect changed").contains("AFTER=file"));
-    wait_until("the port", SHORT, || manager.ask(newer.port_v4(8080)).map(|_| true)).unwrap();
+    wait_until("the port", SHORT, || manager.whoami(newer.port_v4(8080)).map(|_| true)).unwrap();
     wait_until("the containers of before", SHORT, || Ok(running() == before)).unwrap();
     assert_eq!(run(manager, "swarm unknown"), "");
     for host in [manager, newer] {
@@ -141,8 +141,8 @@ fn a_node_follows_only_one_of_two_restores() {
             lab.folder().display()
         ),
     );
-    let refused = worker.shoal(&["swarm", "rejoin", &second]).unwrap().failure().unwrap();
-    assert!(refused.contains("follows the leader at"), "{refused}");
+    let rejected = worker.shoal(&["swarm", "rejoin", &second]).unwrap().failure().unwrap();
+    assert!(rejected.contains("follows the leader at"), "{rejected}");
 
     // A third one at the very address that the worker calls.
     first.kill().unwrap();
@@ -189,7 +189,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     run(first, "secret create after /etc/passwd");
     first.stop().unwrap();
     std::fs::rename(&share, &away).unwrap();
-    first.start_off_by("+1d");
+    first.set_clock_offset("+1d");
     first.start().unwrap();
     wait_until("the failure", LONG, || {
         Ok(shoal(first, "swarm backup --status").failure()?.contains("mount the share"))
@@ -204,12 +204,12 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
 
     first.kill().unwrap();
     second.stop().unwrap();
-    second.start_off_by("+1d");
+    second.set_clock_offset("+1d");
     second.start().unwrap();
     let (address, key, share) = (second.address(), key.display(), share.display());
-    let said =
+    let output =
         run(second, &format!("swarm restore --advertise-addr {address} --key-file {key} {share}"));
-    assert!(said.starts_with(&format!("Restored from {share}/swarm-")), "{said}");
+    assert!(output.starts_with(&format!("Restored from {share}/swarm-")), "{output}");
     assert_eq!(run(second, "secret ls -q").lines().count(), 2);
     run(second, "swarm backup --schedule off");
     assert!(

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use integration::{Host, IMAGE, LONG, ask_tcp, connections, in_namespace, joined, wait_until};
+use integration::{Host, IMAGE, LONG, connections, in_namespace, joined, wait_until, whoami_tcp};
 
 const CLIENTS: usize = 4;
 
@@ -19,33 +19,33 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
     manager.shoal(&create).unwrap().ok().unwrap();
     manager.wait_for_running("web", 50, LONG).unwrap();
 
-    let (made, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (created, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
     let ports: Vec<_> = lab.hosts().iter().map(|host| host.port_v4(8080)).collect();
     for port in &ports {
         wait_until("the published port", LONG, || {
             let port = *port;
-            in_namespace(&lab.client().netns(), move || ask_tcp(port).map(|_| true))
+            in_namespace(&lab.client().netns(), move || whoami_tcp(port).map(|_| true))
         })
         .unwrap();
     }
     thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| {
-                let (made, is_over, ports) = (&made, &is_over, &ports);
+                let (created, is_over, ports) = (&created, &is_over, &ports);
                 let netns = lab.client().netns();
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         // A thread in the namespace for a hundred connections.
                         let to = ports.clone();
-                        let asked = in_namespace(&netns, move || {
+                        let requested = in_namespace(&netns, move || {
                             (0..100)
-                                .try_for_each(|n| ask_tcp(to[(n + client) % to.len()]).map(drop))
+                                .try_for_each(|n| whoami_tcp(to[(n + client) % to.len()]).map(drop))
                         });
-                        if let Err(error) = asked {
-                            let made = made.load(Ordering::Relaxed);
-                            return Err(format!("after {made} connections: {error:#}"));
+                        if let Err(error) = requested {
+                            let created = created.load(Ordering::Relaxed);
+                            return Err(format!("after {created} connections: {error:#}"));
                         }
-                        made.fetch_add(100, Ordering::Relaxed);
+                        created.fetch_add(100, Ordering::Relaxed);
                     }
                     Ok(())
                 })
@@ -59,7 +59,7 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
                 for node in ["h3", "h4"] {
                     manager.shoal(&["node", "update", "--availability", "active", node])?.ok()?;
                 }
-                let done = made.load(Ordering::Relaxed) >= connections();
+                let done = created.load(Ordering::Relaxed) >= connections();
                 if done || clients.iter().any(thread::ScopedJoinHandle::is_finished) {
                     return Ok(());
                 }
@@ -72,7 +72,7 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
         }
         changed.unwrap();
     });
-    eprintln!("{} connections, none failed", made.into_inner());
+    eprintln!("{} connections, none failed", created.into_inner());
 }
 
 fn drain(manager: &Host, node: &str) -> anyhow::Result<()> {
@@ -102,8 +102,8 @@ fn an_update_that_fails_is_rolled_back_and_says_why() {
     .unwrap();
     // None of the old ones had to go.
     assert_eq!(manager.running_tasks("web").unwrap(), before);
-    let why = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
-    assert!(why.contains("rollback completed"), "{why}");
+    let reason = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
+    assert!(reason.contains("rollback completed"), "{reason}");
 
     manager.shoal(&["service", "update", "--env-add", "A=1", "web"]).unwrap().ok().unwrap();
     manager.shoal(&["service", "rollback", "web"]).unwrap().ok().unwrap();
@@ -127,8 +127,8 @@ fn a_service_stops_starts_and_moves_to_nodes_that_return() {
     .unwrap();
     manager.shoal(&["service", "stop", "web"]).unwrap().ok().unwrap();
     manager.wait_for_running("web", 0, LONG).unwrap();
-    let why = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
-    assert!(why.contains("shoal service start web"), "{why}");
+    let reason = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
+    assert!(reason.contains("shoal service start web"), "{reason}");
     manager.shoal(&["service", "start", "web"]).unwrap().ok().unwrap();
     manager.wait_for_running("web", 4, LONG).unwrap();
 }

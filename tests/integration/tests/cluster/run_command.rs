@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use integration::{
-    Lab, Layer, Registry, SHORT, booted, make_layout, program, wait_for, wait_until,
+    Lab, Layer, Registry, SHORT, booted, create_layout, program, wait_for, wait_until,
 };
 use nix::pty::{Winsize, openpty};
 use nix::sys::signal::{Signal, kill};
@@ -28,9 +28,9 @@ impl Node {
     /// A shell script in the lab's folder, whose `shoal` asks this node.
     fn script(&self, line: &str) -> String {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap().canonicalize().unwrap();
-        let (folder, socket) = (self.0.folder(), self.0.host(1).socket());
+        let (dir, socket) = (self.0.folder(), self.0.host(1).socket());
         format!(
-            "cd {folder:?}; export PATH={:?}:$PATH DOCKER_CONFIG=$PWD \
+            "cd {dir:?}; export PATH={:?}:$PATH DOCKER_CONFIG=$PWD \
              SHOAL_HOST=unix://{socket:?}; {line}",
             shoal.parent().unwrap()
         )
@@ -61,7 +61,7 @@ fn exit_code(mut child: Child) -> Option<i32> {
 }
 
 #[test]
-fn run_gives_the_streams_and_the_exit_code_of_its_program() {
+fn run_passes_on_the_streams_and_the_exit_code() {
     let node = Node::start();
     let run = "shoal run --rm --name job";
     for (line, expected) in [
@@ -79,10 +79,10 @@ fn run_gives_the_streams_and_the_exit_code_of_its_program() {
         node.prints(&line, expected);
     }
     let layout = node.0.folder().join("layout");
-    make_layout(&layout, &[Layer { below: "/bin".as_ref(), files: vec!["busybox".into()] }])
+    create_layout(&layout, &[Layer { below: "/bin".as_ref(), files: vec!["busybox".into()] }])
         .unwrap();
     let registry = Registry::serve(&node.0, None).unwrap();
-    registry.hold(&layout, "app", "latest").unwrap();
+    registry.add_image(&layout, "app", "latest").unwrap();
     node.prints(&format!("{run} 127.0.0.1:5000/app /busybox echo pulled"), "pulled");
 }
 

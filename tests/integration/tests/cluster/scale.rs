@@ -9,7 +9,7 @@ fn replicas_spread_scale_and_leave_nothing_behind() {
     let lab = joined(3, 2).unwrap();
     let first = lab.host(1);
     let before: Vec<Leftovers> =
-        lab.hosts().iter().map(|h| Leftovers::at_rest(h).unwrap()).collect();
+        lab.hosts().iter().map(|h| Leftovers::baseline(h).unwrap()).collect();
 
     let args = ["service", "create", "--name", "web", "--replicas", "6", "--wait-timeout", "2m"];
     let out = first.shoal(&[&args[..], &[IMAGE]].concat()).unwrap().ok().unwrap();

@@ -68,7 +68,7 @@ fn a_service_that_fits_nowhere_says_why_and_waiting_ends() {
 }
 
 #[test]
-fn a_task_that_ends_is_replaced_within_its_policy() {
+fn a_task_that_exits_is_replaced_according_to_its_restart_policy() {
     let lab = joined(1, 0).unwrap();
     let manager = lab.host(1);
     let args = [

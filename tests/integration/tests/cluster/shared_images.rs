@@ -17,7 +17,7 @@ pub(crate) fn run(host: &Host, line: &str) -> String {
 pub(crate) fn cluster(hosts: usize, members: usize) -> Lab {
     let lab = Lab::new(hosts).unwrap();
     for host in lab.hosts() {
-        host.start_with(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
+        host.set_daemon_options(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
         host.start().unwrap();
     }
     let first = lab.host(1);
@@ -42,7 +42,7 @@ pub(crate) fn load(host: &Host) {
 }
 
 /// Makes an image with one more layer of so many random bytes, and returns its ID.
-pub(crate) fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
+pub(crate) fn create_image(host: &Host, base: &str, name: &str, bytes: u64) -> String {
     let dir = host.folder().join("context");
     std::fs::create_dir_all(&dir).unwrap();
     let path = dir.join("noise");
@@ -82,14 +82,14 @@ fn an_image_outlives_the_node_that_made_it() {
     let lab = cluster(4, 2);
     let (manager, builder, late) = (lab.host(1), lab.host(3), lab.host(4));
     load(builder);
-    let id = make(builder, IMAGE, APP, 1_000);
+    let id = create_image(builder, IMAGE, APP, 1_000);
     builder.join(manager, "worker").unwrap();
     wait_for_copies(&lab, &id, 2);
-    let made = manager
+    let created = manager
         .docker(lab.folder(), &["service", "create", "-d", "--name", "web", "--replicas", "6", APP])
         .unwrap();
     let warning = format!("image {APP}:latest comes from worker h3\n");
-    assert_eq!((made.code, made.err), (0, warning));
+    assert_eq!((created.code, created.err), (0, warning));
     manager.wait_for_running("web", 6, LONG).unwrap();
     assert_eq!(manager.spread("web").unwrap().len(), 3);
     assert!(run(manager, "service inspect web").contains(&format!("{APP}:latest@{id}")));
@@ -121,7 +121,7 @@ fn the_building_node_sends_an_image_once_and_only_missing_layers_travel() {
     let lab = cluster(6, 6);
     let builder = lab.host(1);
     load(builder);
-    make(builder, IMAGE, APP, bytes);
+    create_image(builder, IMAGE, APP, bytes);
     run(builder, &format!("service create -d --name web --replicas 6 {APP}"));
     builder.wait_for_running("web", 6, LONG).unwrap();
     assert_eq!(builder.spread("web").unwrap().len(), 6);
@@ -130,7 +130,7 @@ fn the_building_node_sends_an_image_once_and_only_missing_layers_travel() {
     assert!(bytes <= sent && sent <= wire && wire <= bytes * 3 / 2, "{sent}, {wire}");
 
     let before = counted(lab.host(6), "received");
-    make(builder, APP, APP, 10_000);
+    create_image(builder, APP, APP, 10_000);
     run(lab.host(6), &format!("create {APP}"));
     assert!((10_000..20_000).contains(&(counted(lab.host(6), "received") - before)));
 }
@@ -162,13 +162,13 @@ fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
 }
 
 #[test]
-fn a_registry_comes_after_built_names_and_before_loaded_ones_and_may_be_away() {
+fn a_registry_ranks_below_built_images_and_above_loaded_ones_and_may_be_down() {
     const NAME: &str = "127.0.0.1:5000/team/app:1";
     let lab = cluster(4, 3);
     let registry = Registry::serve(&lab, None).unwrap();
     let (manager, outsider) = (lab.host(1), lab.host(4));
     load(outsider);
-    let pushed = make(outsider, IMAGE, NAME, 10);
+    let pushed = create_image(outsider, IMAGE, NAME, 10);
     run(outsider, &format!("image push {NAME}"));
     let runs = |service: &str, node: usize| {
         run(
@@ -183,7 +183,7 @@ fn a_registry_comes_after_built_names_and_before_loaded_ones_and_may_be_away() {
     load(manager);
     run(manager, &format!("image tag {IMAGE} {NAME}"));
     assert_eq!(runs("loaded", 2), pushed);
-    let built = make(manager, IMAGE, NAME, 10);
+    let built = create_image(manager, IMAGE, NAME, 10);
     assert_eq!(runs("built", 2), built);
     run(manager, &format!("image pull {NAME}"));
     assert_eq!(runs("pulled", 2), pushed);

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use integration::{Answer, Host, IMAGE, LONG, Lab, SHORT, booted, program, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, program, wait_until};
 
 const SERVER: &str = "/usr/sbin/sshd";
 const PORT: u16 = 2222;
@@ -40,9 +40,9 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     assert_eq!(far.running_tasks("web").unwrap().len(), 2, "the page's visitor has scaled it");
 
     // What goes wrong on the way keeps its exit code and its words.
-    let refused = ssh.shoal(near, PORT, &["service", "inspect", "nosuch"]);
-    assert_eq!(refused.code, 1, "{refused:?}");
-    assert!(refused.err.contains("nosuch"), "{refused:?}");
+    let rejected = ssh.shoal(near, PORT, &["service", "inspect", "nosuch"]);
+    assert_eq!(rejected.code, 1, "{rejected:?}");
+    assert!(rejected.err.contains("nosuch"), "{rejected:?}");
     let nobody = ssh.shoal(near, PORT + 1, &["node", "ls"]);
     assert_eq!(nobody.code, 1, "{nobody:?}");
     assert!(nobody.err.contains("ssh://root@10.254.0.1 does not answer"), "{nobody:?}");
@@ -133,7 +133,7 @@ impl Ssh {
     }
 
     /// Runs `shoal` on `near` against the daemon behind the server.
-    fn shoal(&self, near: &Host, port: u16, args: &[&str]) -> Answer {
+    fn shoal(&self, near: &Host, port: u16, args: &[&str]) -> CommandOutput {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
         let path = format!("PATH={}:{}", self.path.display(), std::env::var("PATH").unwrap());
         let url = format!("ssh://root@10.254.0.1:{port}");

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use integration::{Answer, Host, IMAGE, LONG, Lab, Leftovers, booted, load_image, wait_until};
+use integration::{
+    CommandOutput, Host, IMAGE, LONG, Lab, Leftovers, booted, load_image, wait_until,
+};
 
 use crate::storm::below;
 
@@ -18,7 +20,7 @@ fn lab() -> Lab {
     lab
 }
 
-fn try_docker(host: &Host, line: &str) -> Answer {
+fn try_docker(host: &Host, line: &str) -> CommandOutput {
     host.docker(host.folder(), &line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
@@ -27,7 +29,7 @@ fn docker(host: &Host, line: &str) -> String {
 }
 
 /// Runs a script in the background. It sees a folder of the host as `/out`.
-fn try_run(host: &Host, options: &str, script: &str) -> Answer {
+fn try_run(host: &Host, options: &str, script: &str) -> CommandOutput {
     let out = format!("{}:/out", host.folder().join("out").display());
     let mut args = vec!["run", "-d", "-v", "/bin/busybox:/bin/sh:ro", "-v", &out];
     args.extend(options.split(' '));
@@ -92,7 +94,7 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
 }
 
 #[test]
-fn containers_stop_and_start_in_the_order_of_their_needs() {
+fn containers_stop_and_start_in_dependency_order() {
     let lab = lab();
     let host = lab.host(1);
     // Without the order, the quicker one of each step would come first.
@@ -157,10 +159,10 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
     let lab = lab();
     let host = lab.host(1);
     run(host, "--name stays", SERVER);
-    let (pid, before) = (field(host, "stays", ".State.Pid"), Leftovers::at_rest(host).unwrap());
-    let begun = std::time::Instant::now();
+    let (pid, before) = (field(host, "stays", ".State.Pid"), Leftovers::baseline(host).unwrap());
+    let started = std::time::Instant::now();
     assert_eq!(live(host), 6);
-    let (length, mut random) = (begun.elapsed().as_millis() as u64, 3);
+    let (length, mut random) = (started.elapsed().as_millis() as u64, 3);
     // The state after each command. The one that was cut off may or may not have happened.
     let states =
         ["", "one:running", "one:running", "two:running", "two:exited", "two:running", "", ""];

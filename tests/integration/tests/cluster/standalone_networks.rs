@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use integration::{
-    Host, IMAGE, LONG, SHORT, ask_tcp, booted, in_namespace, joined, load_image, wait_until,
+    Host, IMAGE, LONG, SHORT, booted, in_namespace, joined, load_image, wait_until, whoami_tcp,
 };
 
 fn done(host: &Host, line: &str) -> String {
@@ -27,7 +27,7 @@ fn run(host: &Host, options: &str) -> String {
 /// Looks a name up in a container and calls it; returns its address.
 fn call(host: &Host, from: &str, name: &str) -> anyhow::Result<IpAddr> {
     let address = host.resolve(from, "a", name)?[0];
-    in_namespace(&host.task_netns(from), move || ask_tcp(SocketAddr::new(address, 80)))?;
+    in_namespace(&host.task_netns(from), move || whoami_tcp(SocketAddr::new(address, 80)))?;
     Ok(address)
 }
 
@@ -48,7 +48,7 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     found("db").unwrap();
     found("store").unwrap();
     call(worker, &db, "web").unwrap();
-    manager.ask(worker.port_v4(8080)).unwrap();
+    manager.whoami(worker.port_v4(8080)).unwrap();
     refused(manager, &format!("run {fixed} {IMAGE}"), "Address already in use");
 
     for driver in ["overlay", "bridge"] {
@@ -98,11 +98,11 @@ fn a_container_keeps_its_port_and_names_through_a_clusters_life() {
     let (manager, host) = (lab.host(1), lab.host(2));
     run(host, "--name first -p 8080:80 -p [::1]:8081:80");
     let other = run(host, "--link first:friend");
-    let before = manager.ask(host.port_v4(8080)).unwrap().task;
+    let before = manager.whoami(host.port_v4(8080)).unwrap().task;
     let is_untouched = || {
-        assert_eq!(manager.ask(host.port_v4(8080)).unwrap().task, before);
+        assert_eq!(manager.whoami(host.port_v4(8080)).unwrap().task, before);
         for port in [8080, 8081] {
-            assert_eq!(host.ask((Ipv6Addr::LOCALHOST, port).into()).unwrap().task, before);
+            assert_eq!(host.whoami((Ipv6Addr::LOCALHOST, port).into()).unwrap().task, before);
         }
         assert_eq!(call(host, &other, "first").unwrap(), call(host, &other, "friend").unwrap());
     };
@@ -114,14 +114,14 @@ fn a_container_keeps_its_port_and_names_through_a_clusters_life() {
     host.join(manager, "worker").unwrap();
     done(manager, &format!("service create -d --name web -p 8080:80 -p 9090:80 {IMAGE}"));
     for at in [host.port_v4(9090), manager.port_v4(8080)] {
-        wait_until("the service", LONG, || Ok(manager.ask(at)?.task == "web.1")).unwrap();
+        wait_until("the service", LONG, || Ok(manager.whoami(at)?.task == "web.1")).unwrap();
     }
     is_untouched();
     refused(host, &format!("run -p 9090:80 {IMAGE}"), "already allocated by service web");
-    let said = "port 8080/tcp is held by container first: not published for service web";
-    wait_until(said, SHORT, || {
+    let output = "port 8080/tcp is held by container first: not published for service web";
+    wait_until(output, SHORT, || {
         let answer = manager.shoal(&["node", "ls"])?;
-        Ok(format!("{answer:?}").contains(said))
+        Ok(format!("{answer:?}").contains(output))
     })
     .unwrap();
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use integration::{
-    Host, IMAGE, LONG, Lab, Layer, Leftovers, Registry, containers, joined, make_layout, wait_until,
+    Host, IMAGE, LONG, Lab, Layer, Leftovers, Registry, containers, create_layout, joined,
+    wait_until,
 };
 
 const LARGE: &str = "127.0.0.1:5000/large:1";
@@ -36,9 +37,9 @@ fn with_large_image(lab: &Lab) -> Registry {
         std::fs::write(files.join(name), bytes).unwrap();
         Layer { below: &files, files: vec![name.to_owned()] }
     });
-    make_layout(&layout, &layers).unwrap();
+    create_layout(&layout, &layers).unwrap();
     let registry = Registry::serve(lab, None).unwrap();
-    registry.hold(&layout, "large", "1").unwrap();
+    registry.add_image(&layout, "large", "1").unwrap();
     registry
 }
 
@@ -47,7 +48,7 @@ fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled(
     let rounds = std::env::var("SHOAL_ROUNDS").ok().and_then(|text| text.parse().ok());
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
-    let before = Leftovers::at_rest(worker).unwrap();
+    let before = Leftovers::baseline(worker).unwrap();
     let _registry = with_large_image(&lab);
     create(manager, "grows", "3");
     create(manager, "stays", "2");
@@ -112,7 +113,7 @@ fn another_build_takes_over_fifty_containers_and_what_was_started_in_them() {
         })
         .unwrap();
         host.kill().unwrap();
-        host.start_another_build().unwrap();
+        host.use_another_build().unwrap();
         host.start().unwrap();
         drop(session.join().unwrap());
     });

@@ -27,12 +27,12 @@ fn inside(host: &Host, container: &str, program: &[&str]) -> String {
 }
 
 /// Files below a folder that hold the text.
-fn holding(folder: &Path, text: &[u8]) -> Vec<String> {
+fn files_containing(dir: &Path, text: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let (path, kind) = (entry.path(), entry.file_type().unwrap());
         if kind.is_dir() {
-            found.extend(holding(&path, text));
+            found.extend(files_containing(&path, text));
         } else if kind.is_file() {
             let bytes = fs::read(&path).unwrap_or_default();
             let has = bytes.windows(text.len()).any(|window| window == text);
@@ -57,8 +57,8 @@ fn ask(host: &Host, path: &str, head: &str, body: &str) -> (UnixStream, String) 
 fn a_terminal_that_is_closed_hangs_up(host: &Host) {
     let sleeps = || host.shoal(&["top", "web.1"]).unwrap().ok().unwrap().contains("sleep 4321");
     let program = r#"{"AttachStdin":true,"Tty":true,"Cmd":["/bin/busybox","sleep","4321"]}"#;
-    let (_, made) = ask(host, "/v1.50/containers/web.1/exec", "", program);
-    let id = made.split('"').nth(3).unwrap();
+    let (_, created) = ask(host, "/v1.50/containers/web.1/exec", "", program);
+    let id = created.split('"').nth(3).unwrap();
     let upgrade = "Connection: Upgrade\r\nUpgrade: tcp\r\n";
     let (client, answer) = ask(host, &format!("/exec/{id}/start"), upgrade, r#"{"Tty":true}"#);
     assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
@@ -112,7 +112,7 @@ fn any_manager_reaches_into_containers_of_other_nodes() {
 }
 
 #[test]
-fn secrets_reach_their_tasks_and_no_disk() {
+fn secrets_reach_their_tasks_and_are_not_on_disk_in_cleartext() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let write = |name: &str, text: &str| {
@@ -120,8 +120,8 @@ fn secrets_reach_their_tasks_and_no_disk() {
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let (one, two) = (write("one", "correct horse"), write("two", "battery staple"));
-    manager.shoal(&["secret", "create", "password", &one]).unwrap().ok().unwrap();
+    let (item, two) = (write("one", "correct horse"), write("two", "battery staple"));
+    manager.shoal(&["secret", "create", "password", &item]).unwrap().ok().unwrap();
     let template = write("template", "name={{.Service.Name}} slot={{.Task.Slot}}");
     let args = ["config", "create", "--template-driver", "golang", "app.conf", &template];
     manager.shoal(&args).unwrap().ok().unwrap();
@@ -141,7 +141,7 @@ fn secrets_reach_their_tasks_and_no_disk() {
     for host in lab.hosts() {
         for text in ["correct horse", "battery staple"] {
             let text = text.as_bytes();
-            assert_eq!(holding(&host.data_dir(), text), [""; 0], "on {}", host.name());
+            assert_eq!(files_containing(&host.data_dir(), text), [""; 0], "on {}", host.name());
         }
     }
     for args in [&["secret", "inspect", "password"][..], &["service", "inspect", "web"]] {
@@ -169,8 +169,8 @@ fn a_task_runs_once_it_is_healthy_and_is_replaced_when_it_is_not() {
     inside(manager, "web.1", &["rm", "/data/well"]);
     wait_until("the ill one to end", LONG, || {
         let tasks = manager.tasks("web")?;
-        let ended = tasks.iter().find(|one| one.id == task.id);
-        Ok(ended.is_some_and(|one| one.state == "Failed" && one.error.contains("unhealthy")))
+        let ended = tasks.iter().find(|item| item.id == task.id);
+        Ok(ended.is_some_and(|item| item.state == "Failed" && item.error.contains("unhealthy")))
     })
     .unwrap();
 }

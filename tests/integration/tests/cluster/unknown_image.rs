@@ -29,10 +29,10 @@ fn a_host_without_ca_certificates_is_told_which_package_is_missing() {
     let lab = booted(1).unwrap();
     let host = lab.host(1);
     host.stop().unwrap();
-    host.start_under(&["env", "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR=/dev/null"]);
+    host.set_wrapper_command(&["env", "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR=/dev/null"]);
     host.start().unwrap();
     // Not on loopback, so that it has to speak TLS; nobody listens.
     let image = format!("{}:5000/a/b:1", host.address());
-    let refused = host.shoal(&["image", "pull", &image]).unwrap().failure().unwrap();
-    assert!(refused.contains("package ca-certificates"), "{refused}");
+    let rejected = host.shoal(&["image", "pull", &image]).unwrap().failure().unwrap();
+    assert!(rejected.contains("package ca-certificates"), "{rejected}");
 }

@@ -35,8 +35,8 @@ fn starts(lab: &Lab, wanted: usize) -> Vec<String> {
 
 fn wait_for_status(manager: &Host, words: &str) {
     wait_until(words, LONG, || {
-        let said = manager.volume_column("data", "Status")?.concat();
-        anyhow::ensure!(said.contains(words), "{said}");
+        let output = manager.volume_column("data", "Status")?.concat();
+        anyhow::ensure!(output.contains(words), "{output}");
         Ok(true)
     })
     .unwrap();
@@ -59,8 +59,8 @@ fn start(labels_of_data: &[&str]) -> Lab {
             .concat()
             .join(",volume-label=")
     };
-    let said = format!("--mount=type=bind,source={}/said,target=/said", lab.folder().display());
-    let mounts = [&mount("data", labels_of_data), &mount("log", &[]), &said, MACHINE_MOUNT];
+    let output = format!("--mount=type=bind,source={}/said,target=/said", lab.folder().display());
+    let mounts = [&mount("data", labels_of_data), &mount("log", &[]), &output, MACHINE_MOUNT];
     let head = ["service", "create", "-d", "--name=app", "--no-resolve-image", "--env=WORD=sound"];
     run(manager, "node update --availability pause h1");
     let rest = [MACHINE_IMAGE, "/bin/sh", "-c", COUNTER];
@@ -97,12 +97,15 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
     refused(manager, "volume restore data --new-repository --at 48h", "the oldest backup is");
     assert_eq!(starts(&lab, 1), ["empty"], "a restore that fails stops no task");
 
-    let said = run(manager, "volume restore log --new-repository");
-    assert!(said.contains("B); the data before is kept") && said.lines().count() == 2, "{said}");
+    let output = run(manager, "volume restore log --new-repository");
+    assert!(
+        output.contains("B); the data before is kept") && output.lines().count() == 2,
+        "{output}"
+    );
     assert_eq!(starts(&lab, 2)[1], saved.to_string());
 
     let retained =
-        said.lines().next().unwrap().split([' ', ';']).find(|word| word.contains(".kept-"));
+        output.lines().next().unwrap().split([' ', ';']).find(|word| word.contains(".kept-"));
     assert_eq!(run(manager, &format!("volume use {}", retained.unwrap())).lines().count(), 2);
     let resumed: usize = starts(&lab, 3)[2].parse().unwrap();
     assert!(resumed > saved && count(worker, "data") >= resumed);

@@ -77,7 +77,7 @@ fn data_goes_along_with_a_move_and_a_drain() {
     fs::write(file(second, "data", "log"), "another's").unwrap();
     move_when_allowed(manager, second);
     wait_for_starts(second, 3);
-    let kept = second.kept_volume().unwrap();
+    let kept = second.retained_volume().unwrap();
     ok(second, "volume prune --all --force");
     assert_eq!(read(second, &kept, "log"), "another's");
     wait_until("the old folder to go", LONG, || Ok(ok(first, "volume ls -q").is_empty())).unwrap();
@@ -93,15 +93,15 @@ fn data_goes_along_with_a_move_and_a_drain() {
 
 fn wait_for_column(manager: &Host, column: &str, words: &str) {
     wait_until(words, LONG, || {
-        let said = manager.volume_column("data", column)?.concat();
-        anyhow::ensure!(said.contains(words), "{said}");
+        let output = manager.volume_column("data", column)?.concat();
+        anyhow::ensure!(output.contains(words), "{output}");
         Ok(true)
     })
     .unwrap();
 }
 
 #[test]
-fn an_empty_home_starts_no_task_and_does_not_wipe_out_the_copy() {
+fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
     let lab = joined(1, 1).unwrap();
     let (holder, home) = (lab.host(1), lab.host(2));
     ok(home, "volume create data");
@@ -120,18 +120,18 @@ fn an_empty_home_starts_no_task_and_does_not_wipe_out_the_copy() {
     assert_eq!(ok(home, "volume ls -q"), "");
 
     ok(home, "volume create data");
-    let kept = holder.kept_volume().unwrap();
+    let kept = holder.retained_volume().unwrap();
     wait_until("its report", LONG, || Ok(holder.volume_column(&kept, "Node")? == ["h1"])).unwrap();
     ok(holder, &format!("volume use {kept}"));
     assert_eq!(read(holder, "data", "precious"), "all there");
 }
 
 #[test]
-fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
+fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metrics() {
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
     manager.stop().unwrap();
-    manager.start_with(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
+    manager.set_daemon_options(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
     manager.start().unwrap();
     let metric = |name: &str, node| {
         let labels = [("volume", "data"), ("node", node)];
@@ -141,7 +141,7 @@ fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
     ok(worker, &format!("volume create {labels}={}/backups data", lab.folder().display()));
     wait_for_column(manager, "Copy", "old");
     assert_eq!((metric("backup_age_seconds", "h2"), metric("loss_seconds", "h2")), (None, None));
-    let (begun, mut count) = (Instant::now(), 0);
+    let (started, mut count) = (Instant::now(), 0);
     ok(manager, "volume backup data");
     wait_until("a round with the file", LONG, || {
         count += 1;
@@ -151,7 +151,7 @@ fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
     })
     .unwrap();
     for name in ["copy_age_seconds", "backup_age_seconds", "pause_seconds"] {
-        assert!(metric(name, "h2").unwrap() <= begun.elapsed().as_secs_f64(), "{name}");
+        assert!(metric(name, "h2").unwrap() <= started.elapsed().as_secs_f64(), "{name}");
     }
 
     fs::rename(worker.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
@@ -159,7 +159,9 @@ fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
     assert_eq!(metric("attention", "h2"), Some(1.0));
     ok(manager, "volume start data --accept-loss");
     assert_eq!(read(manager, "data", "precious").len(), 1_000);
-    assert!((1.0..begun.elapsed().as_secs_f64()).contains(&metric("loss_seconds", "h1").unwrap()));
+    assert!(
+        (1.0..started.elapsed().as_secs_f64()).contains(&metric("loss_seconds", "h1").unwrap())
+    );
 
     wait_for_column(manager, "Copy", "old");
     ok(manager, "volume rm data");
@@ -172,7 +174,7 @@ fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
 }
 
 #[test]
-fn a_full_holder_says_so_and_catches_up_later() {
+fn a_full_standby_says_so_and_catches_up_later() {
     let lab = joined(1, 1).unwrap();
     let (home, holder) = (lab.host(1), lab.host(2));
     let disk = holder.data_dir().join("volumes").display().to_string();
@@ -207,13 +209,13 @@ pub(crate) fn serve_s3(lab: &Lab, host: &Host) -> bool {
 fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     let lab = joined(1, 1).unwrap();
     let (manager, home) = (lab.host(1), lab.host(2));
-    let folder = format!("shoal.backup={}/backups", lab.folder().display());
+    let dir = format!("shoal.backup={}/backups", lab.folder().display());
     let (mut labels, repository) = match serve_s3(&lab, home) {
         true => (
             vec!["shoal.backup=s3://vault/app", "shoal.backup-secret=key"],
             "s3:http://127.0.0.1:8333/vault/app",
         ),
-        false => (vec![&*folder], folder.trim_start_matches("shoal.backup=")),
+        false => (vec![&*dir], dir.trim_start_matches("shoal.backup=")),
     };
     labels.extend([
         "shoal.backup-before=cp /data/note /data/dump",
@@ -237,9 +239,9 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     wait_for_starts(home, 1);
     ok(manager, "volume restore data");
     assert_eq!(read(home, "data", "note"), "two");
-    ok(manager, &format!("volume use {}", home.kept_volume().unwrap()));
+    ok(manager, &format!("volume use {}", home.retained_volume().unwrap()));
     assert_eq!(read(home, "data", "note"), "three");
-    assert_eq!(read(home, &home.kept_volume().unwrap(), "note"), "two");
+    assert_eq!(read(home, &home.retained_volume().unwrap(), "note"), "two");
     wait_for_starts(home, 2);
 
     let password = format!("RESTIC_PASSWORD={}", ok(manager, "volume backups --key").trim());

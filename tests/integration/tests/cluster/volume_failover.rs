@@ -34,8 +34,8 @@ fn is_writing(host: &Host) -> bool {
 
 fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) {
     wait_until(column, LONG, || {
-        let said = manager.volume_column("data", column)?.concat();
-        anyhow::ensure!(is_met(&said), "{said}");
+        let output = manager.volume_column("data", column)?.concat();
+        anyhow::ensure!(is_met(&output), "{output}");
         Ok(true)
     })
     .unwrap();
@@ -102,9 +102,9 @@ fn an_unmounted_disk_is_missing_data_and_prune_and_scaling_leave_it_alone() {
     let unmount = || Command::new("umount").arg("-l").arg(directory(host)).status().unwrap();
     mount();
     create(&lab, host, &[], &["--mount=target=/data/inner"]);
-    wait_for_column(host, "Status", |said| said.contains("/data/inner are not protected"));
-    let refusal = host.shoal(&["service", "scale", "-d", "app=2"]).unwrap().failure().unwrap();
-    assert!(refusal.contains("only one writer"), "{refusal}");
+    wait_for_column(host, "Status", |output| output.contains("/data/inner are not protected"));
+    let rejection = host.shoal(&["service", "scale", "-d", "app=2"]).unwrap().failure().unwrap();
+    assert!(rejection.contains("only one writer"), "{rejection}");
 
     run(host, "service scale app=0");
     wait_until("the container to go", LONG, || Ok(run(host, "ps -aq").is_empty())).unwrap();
@@ -112,7 +112,7 @@ fn an_unmounted_disk_is_missing_data_and_prune_and_scaling_leave_it_alone() {
     assert_eq!(run(host, "volume ls -q"), "data");
 
     assert!(unmount().success());
-    wait_for_column(host, "Status", |said| said.contains("is not mounted"));
+    wait_for_column(host, "Status", |output| output.contains("is not mounted"));
     run(host, "service scale -d app=1");
     wait_until("the task's reason", LONG, || {
         Ok(run(host, "explain service app").contains("the data of its volume data is missing"))
@@ -152,7 +152,7 @@ fn a_restore_of_lost_data_does_not_overwrite_the_copy_of_a_standby_that_was_down
     run(manager, "volume restore data");
 
     standby.start().unwrap();
-    let retained = standby.data_dir().join("volumes").join(standby.kept_volume().unwrap());
+    let retained = standby.data_dir().join("volumes").join(standby.retained_volume().unwrap());
     assert_eq!(fs::read_to_string(retained.join("_data/precious")).unwrap(), PRECIOUS);
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use integration::{IMAGE, LONG, joined, wait_until};
 
 #[test]
-fn a_wait_ends_when_its_end_is_reached() {
+fn a_wait_returns_when_its_condition_is_met() {
     let lab = joined(1, 1).unwrap();
     let first = lab.host(1);
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();
@@ -18,8 +18,8 @@ fn a_wait_ends_when_its_end_is_reached() {
     let once = ["service", "create", "--name", "once", "--restart-condition", "none", IMAGE];
     shoal(&[&once[..], &["image", "/archive"]].concat());
     let fails = ["service", "create", "--name", "fails", "--restart-condition", "none", IMAGE];
-    let told = first.shoal(&[&fails[..], &["--no-such-option"]].concat()).unwrap();
-    assert!(told.failure().unwrap().contains("is not restarted"));
+    let reported = first.shoal(&[&fails[..], &["--no-such-option"]].concat()).unwrap();
+    assert!(reported.failure().unwrap().contains("is not restarted"));
 }
 
 #[test]
@@ -31,13 +31,13 @@ fn a_task_gets_traffic_once_it_listens_and_says_when_it_does_not() {
     // The image's program listens on port 80.
     shoal(&[&create[..], &["web", "-p", "8080:80", IMAGE]].concat());
     shoal(&[&create[..], &["deaf", "-p", "8081:81", IMAGE]].concat());
-    let begun = Instant::now();
+    let started = Instant::now();
     first.wait_for_running("web", 1, LONG).unwrap();
     first.wait_for_running("deaf", 1, LONG).unwrap();
-    assert!(begun.elapsed() >= Duration::from_secs(4), "it was not waited for");
-    let why = |task: &str| shoal(&["explain", "task", task]);
-    assert!(why("deaf.1").contains("did not listen on all of its published ports (81)"));
-    assert!(!why("web.1").contains("listen"), "{}", why("web.1"));
+    assert!(started.elapsed() >= Duration::from_secs(4), "it was not waited for");
+    let reason = |task: &str| shoal(&["explain", "task", task]);
+    assert!(reason("deaf.1").contains("did not listen on all of its published ports (81)"));
+    assert!(!reason("web.1").contains("listen"), "{}", reason("web.1"));
 }
 
 #[test]
@@ -50,20 +50,20 @@ fn a_node_leaves_within_the_time_of_its_slowest_task() {
     first.shoal(&[&args[..], &slow[..]].concat()).unwrap().ok().unwrap();
     first.wait_for_running("slow", 8, LONG).unwrap();
     std::thread::scope(|scope| {
-        let begun = Instant::now();
+        let started = Instant::now();
         let left = scope.spawn(|| leaving.shoal(&["swarm", "leave"]).unwrap().ok().unwrap());
         while !left.is_finished() {
-            let asked = Instant::now();
+            let requested = Instant::now();
             leaving.shoal(&["info"]).unwrap().ok().unwrap();
-            assert!(asked.elapsed() < Duration::from_secs(3), "info waits for the end");
+            assert!(requested.elapsed() < Duration::from_secs(3), "info waits for the end");
         }
         left.join().unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(15), "one after the other");
+        assert!(started.elapsed() < Duration::from_secs(15), "one after the other");
     });
 }
 
 #[test]
-fn logs_that_are_followed_show_tasks_that_start_later() {
+fn following_logs_shows_tasks_that_start_later() {
     let lab = joined(1, 0).unwrap();
     let first = lab.host(1);
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();

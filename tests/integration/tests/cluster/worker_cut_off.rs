@@ -24,7 +24,7 @@ fn tasks_of_a_host_that_is_cut_off_run_elsewhere() {
     let waits = |task: &integration::Task| task.desired == "Ready" && task.state == "Pending";
     assert!(manager.tasks("ledger").unwrap().iter().any(waits), "a replacement finds no place");
 
-    cut.mend().unwrap();
+    cut.reconnect().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
     manager.wait_for_running("web", 6, LONG).unwrap();
     let only = BTreeSet::from([ledger.id.clone()]);

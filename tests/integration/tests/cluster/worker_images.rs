@@ -3,10 +3,10 @@
 use integration::{Host, IMAGE, Registry, SHORT, wait_until};
 
 use crate::restore::CREATE;
-use crate::shared_images::{cluster, has, load, make, run, wait_for_copies};
+use crate::shared_images::{cluster, create_image, has, load, run, wait_for_copies};
 
 /// The ID of the image that a new container of this name gets on the host.
-fn meaning(host: &Host, name: &str) -> String {
+fn resolved_image_id(host: &Host, name: &str) -> String {
     let container = run(host, &format!("create {name}"));
     let id = run(host, &format!("inspect --format {{{{.Image}}}} {container}"));
     run(host, &format!("rm {container}"));
@@ -33,7 +33,7 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     let lab = cluster(3, 3);
     let [manager, worker, other] = [1, 2, 3].map(|number| lab.host(number));
     load(manager);
-    let trusted = make(manager, IMAGE, "team/app", 10);
+    let trusted = create_image(manager, IMAGE, "team/app", 10);
 
     for (name, reason) in [("team/app", "belongs to node h1"), (HOSTED, "registry host")] {
         let (is_built, printed) = build_on(worker, IMAGE, name);
@@ -41,14 +41,14 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     }
     let tagged = worker.shoal(&["image", "tag", "team/app", HOSTED]).unwrap();
     assert!(tagged.code == 0 && tagged.err.contains("registry host"), "{}", tagged.err);
-    assert_ne!(meaning(worker, "team/app"), trusted, "the worker keeps its own build");
-    assert_eq!([manager, other].map(|host| meaning(host, "team/app")), [&*trusted; 2]);
+    assert_ne!(resolved_image_id(worker, "team/app"), trusted, "the worker keeps its own build");
+    assert_eq!([manager, other].map(|host| resolved_image_id(host, "team/app")), [&*trusted; 2]);
     failure(manager, &format!("create --pull never {HOSTED}"));
     run(worker, "image rm team/app");
-    assert_eq!(meaning(worker, "team/app"), trusted);
+    assert_eq!(resolved_image_id(worker, "team/app"), trusted);
 
-    let own = make(worker, IMAGE, "worker/app", 10);
-    assert_eq!([manager, other].map(|host| meaning(host, "worker/app")), [&*own; 2]);
+    let own = create_image(worker, IMAGE, "worker/app", 10);
+    assert_eq!([manager, other].map(|host| resolved_image_id(host, "worker/app")), [&*own; 2]);
     let (is_built, printed) = build_on(manager, "worker/app", "team/derived");
     assert!(!is_built && printed.contains("builds on other nodes never use it"), "{printed}");
     failure(other, "create --pull never docker.io/worker/app");
@@ -71,19 +71,19 @@ fn a_registry_outranks_a_worker_and_only_its_manifest_proves_a_digest() {
     let config = lab.folder().join("mirror.toml");
     std::fs::write(&config, r#"registry_mirrors = ["http://127.0.0.1:5000"]"#).unwrap();
     for host in lab.hosts() {
-        host.start_with(&["--config", &config.to_string_lossy()]);
+        host.set_daemon_options(&["--config", &config.to_string_lossy()]);
         host.start().unwrap();
     }
     let [manager, worker, other] = [1, 2, 3].map(|number| lab.host(number));
     run(manager, &format!("swarm init --advertise-addr {}", manager.address()));
     [worker, other].iter().for_each(|host| host.join(manager, "worker").unwrap());
     load(worker);
-    let own = make(worker, IMAGE, "app", 10);
-    assert_eq!(meaning(manager, "app"), own, "no registry has the name yet");
+    let own = create_image(worker, IMAGE, "app", 10);
+    assert_eq!(resolved_image_id(manager, "app"), own, "no registry has the name yet");
 
-    let pushed = make(worker, IMAGE, HOSTED, 10);
+    let pushed = create_image(worker, IMAGE, HOSTED, 10);
     run(worker, &format!("image push {HOSTED}"));
-    assert_eq!(meaning(manager, "app"), pushed);
+    assert_eq!(resolved_image_id(manager, "app"), pushed);
     let digest = run(worker, &format!("image inspect --format {{{{.RepoDigests}}}} {HOSTED}"));
     let pinned = digest.trim_matches(['[', ']']);
 
@@ -94,7 +94,7 @@ fn a_registry_outranks_a_worker_and_only_its_manifest_proves_a_digest() {
 }
 
 #[test]
-fn a_prune_frees_one_node_and_ends_no_name() {
+fn a_prune_frees_one_node_and_removes_no_name_from_the_cluster() {
     let lab = cluster(2, 2);
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
     load(manager);
@@ -116,5 +116,5 @@ fn a_prune_frees_one_node_and_ends_no_name() {
     run(worker, "image prune -a -f");
     assert!(has(worker, &id), "the last copy stays");
     assert!(failure(worker, &format!("image rm {id}")).contains("last intact copy"));
-    assert_eq!(meaning(manager, IMAGE), id);
+    assert_eq!(resolved_image_id(manager, IMAGE), id);
 }

@@ -10,61 +10,63 @@ use docker_api::Body;
 use futures::{Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use http_body_util::Limited;
-use manager::api::{Freshness, LogRequest, Turn, find, settings_of};
+use manager::api::{ClusterRequest, Freshness, LogRequest, cluster_record, find};
 use manager::leader::{
-    LEADERS_ASKED_MAX, Whereabouts, leader_away, replaced_meanwhile, unless_replaced,
+    FORWARD_ATTEMPTS_MAX, LeaderLocation, leader_unreachable, replaced_meanwhile, unless_replaced,
 };
 use manager::{ClusterApi, not_leader};
 use state::Snapshot;
 use tonic::{Request, Status};
 use tower::{Service as _, ServiceExt as _};
 use types::{ErrorCode, Fault, NetworkSpec, NodeId, NodeRole, NodeSpec, ServiceId, ServiceSpec};
-use wire::status_of;
+use wire::fault_to_status;
 use wire::v1;
 use wire::v1::control_server::{Control, ControlServer};
 
-use super::{Answer, answered, fault_in, given, prune_filter, reads, refused, views};
+use super::{
+    GrpcResult, error_response, fault_in, is_read_only, prune_filter, required, to_response, views,
+};
 use crate::caller::caller_of;
-use crate::routes::for_services;
-use crate::server::Server;
+use crate::routes::explain_local_network;
+use crate::server::ApiServer;
 
 /// Handles a call on the leader. A follower forwards it, or answers a read from its own copy if
 /// there is no leader.
-pub(super) async fn answer(
-    server: &Server,
+pub(super) async fn handle(
+    server: &ApiServer,
     forwarded: bool,
     request: HttpRequest<Body>,
 ) -> HttpResponse<Body> {
     let cluster = match server.cluster().await {
         Ok(cluster) => cluster,
-        Err(fault) => return refused(&fault),
+        Err(fault) => return error_response(&fault),
     };
     if forwarded {
-        return match cluster.is_led_here() {
+        return match cluster.is_leader() {
             true => serve(cluster, request).await,
-            false => refused(&not_leader(cluster.leader().address().as_deref())),
+            false => error_response(&not_leader(cluster.leader().address().as_deref())),
         };
     }
     let changes_service = request.uri().path().ends_with("teService");
-    let response = match answer_client(&cluster, request).await {
+    let response = match handle_client(&cluster, request).await {
         Ok(response) => response,
-        Err(fault) => return refused(&fault),
+        Err(fault) => return error_response(&fault),
     };
     match fault_in(&response).filter(|_| changes_service) {
-        Some(fault) => refused(&for_services(server.node(), fault)),
+        Some(fault) => error_response(&explain_local_network(server.node(), fault)),
         None => response,
     }
 }
 
-async fn answer_client(
+async fn handle_client(
     cluster: &ClusterApi,
     request: HttpRequest<Body>,
 ) -> Result<HttpResponse<Body>, Fault> {
     let (head, body) = request.into_parts();
-    let reads = reads(head.uri.path().rsplit('/').next().unwrap_or_default());
+    let reads = is_read_only(head.uri.path().rsplit('/').next().unwrap_or_default());
     // Each call sends one message, which may have to be sent again.
     let body = docker_api::boxed(Limited::new(body, wire::MESSAGE_BYTES_MAX));
-    let message = docker_api::whole(body).await?;
+    let message = docker_api::read_body(body).await?;
     let call = || {
         let mut request = HttpRequest::new(docker_api::full(message.clone()));
         *request.method_mut() = head.method.clone();
@@ -73,25 +75,25 @@ async fn answer_client(
         *request.extensions_mut() = head.extensions.clone();
         request
     };
-    for _ in 0..LEADERS_ASKED_MAX {
-        let replaced = cluster.leader().replaced();
-        let address = match cluster.leader().whereabouts().await {
-            Whereabouts::Here => return Ok(serve(cluster.clone(), call()).await),
-            Whereabouts::Nowhere => break,
-            Whereabouts::There(address) => address,
+    for _ in 0..FORWARD_ATTEMPTS_MAX {
+        let replaced = cluster.leader().wait_until_replaced();
+        let address = match cluster.leader().locate().await {
+            LeaderLocation::Local => return Ok(serve(cluster.clone(), call()).await),
+            LeaderLocation::NoLeader => break,
+            LeaderLocation::Remote(address) => address,
         };
         let channel = cluster.leader().channel(&address)?;
-        let asked = channel.oneshot(call().map(tonic::body::Body::new));
-        match unless_replaced(asked, replaced).await {
-            Some(Ok(answer)) => {
-                let answer = answer.map(docker_api::boxed);
-                let is_away = fault_in(&answer).is_some_and(|fault| is_unavailable(&fault));
+        let requested = channel.oneshot(call().map(tonic::body::Body::new));
+        match unless_replaced(requested, replaced).await {
+            Some(Ok(response)) => {
+                let response = response.map(docker_api::boxed);
+                let is_away = fault_in(&response).is_some_and(|fault| is_unavailable(&fault));
                 if !(reads && is_away) {
-                    return Ok(answer);
+                    return Ok(response);
                 }
             }
             Some(Err(_)) if !reads => {
-                return Err(leader_away(&address));
+                return Err(leader_unreachable(&address));
             }
             None if !reads => return Err(replaced_meanwhile()),
             Some(Err(_)) => break,
@@ -131,17 +133,17 @@ impl ControlApi {
     }
 
     /// Starts a request on the current state, for a write or to read its result.
-    fn turn(&self) -> Turn {
-        self.cluster.turn(self.cluster.snapshot(), self.caller.clone())
+    fn request(&self) -> ClusterRequest {
+        self.cluster.request(self.cluster.snapshot(), self.caller.clone())
     }
 
-    async fn questions(&self) -> Result<(Turn, v1::Freshness), Fault> {
+    async fn read_request(&self) -> Result<(ClusterRequest, v1::Freshness), Fault> {
         let (view, freshness) = self.read().await?;
-        Ok((self.cluster.turn(view, self.caller.clone()), freshness))
+        Ok((self.cluster.request(view, self.caller.clone()), freshness))
     }
 
     async fn cluster_view(&self) -> Result<v1::ClusterView, Fault> {
-        Ok(views::cluster(settings_of(&self.read().await?.0)?))
+        Ok(views::cluster(cluster_record(&self.read().await?.0)?))
     }
 
     async fn tokens(&self) -> Result<v1::JoinTokens, Fault> {
@@ -151,9 +153,9 @@ impl ControlApi {
     }
 
     fn service_view(&self, id: ServiceId) -> Option<v1::ServiceView> {
-        let turn = self.turn();
+        let turn = self.request();
         let service = turn.view.service(id)?;
-        Some(views::service(&turn.view, &turn.hindrances(), service))
+        Some(views::service(&turn.view, &turn.reachability_problems(), service))
     }
 
     async fn node_view(&self, reference: &str) -> Result<v1::NodeView, Fault> {
@@ -166,8 +168,8 @@ impl ControlApi {
         request: v1::UpdateNodeRequest,
     ) -> Result<v1::NodeView, Fault> {
         let id: NodeId = wire::id(&request.id, "id")?;
-        let spec = NodeSpec::try_from(given(request.spec)?)?;
-        self.turn().update_node(id, request.spec_version, spec).await?;
+        let spec = NodeSpec::try_from(required(request.spec)?)?;
+        self.request().update_node(id, request.spec_version, spec).await?;
         self.node_view(&id.to_string()).await
     }
 
@@ -195,7 +197,7 @@ impl ControlApi {
             let peers = self.cluster.peers(&view, network);
             shown.peers = peers.into_iter().map(views::peer).collect();
             let services = view.services_on_network(network.id);
-            shown.services = services.map(|one| views::on_network(network, one)).collect();
+            shown.services = services.map(|item| views::on_network(network, item)).collect();
             let tasks = view.tasks_on_network(network.id);
             shown.tasks = tasks.map(|task| views::attached(&view, network, task)).collect();
         }
@@ -207,91 +209,95 @@ type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Control for ControlApi {
-    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Answer<v1::ClusterView> {
-        answered(self.cluster_view().await)
+    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> GrpcResult<v1::ClusterView> {
+        to_response(self.cluster_view().await)
     }
 
     async fn update_cluster(
         &self,
         request: Request<v1::UpdateClusterRequest>,
-    ) -> Answer<v1::ClusterView> {
+    ) -> GrpcResult<v1::ClusterView> {
         let v1::UpdateClusterRequest { spec_version, spec, add_address_pools } =
             request.into_inner();
-        let spec = given(spec).map_err(|fault| status_of(&fault))?.into();
-        let updated = self.turn().update_cluster(spec_version, spec, add_address_pools).await;
-        updated.map_err(|fault| status_of(&fault))?;
-        answered(self.cluster_view().await)
+        let spec = required(spec).map_err(|fault| fault_to_status(&fault))?.into();
+        let updated = self.request().update_cluster(spec_version, spec, add_address_pools).await;
+        updated.map_err(|fault| fault_to_status(&fault))?;
+        to_response(self.cluster_view().await)
     }
 
     async fn rotate_join_token(
         &self,
         request: Request<v1::RotateJoinTokenRequest>,
-    ) -> Answer<v1::JoinTokens> {
+    ) -> GrpcResult<v1::JoinTokens> {
         let role = match request.into_inner().role {
             role if role == NodeRole::Worker as i32 => NodeRole::Worker,
             role if role == NodeRole::Manager as i32 => NodeRole::Manager,
             role => {
-                return answered(Err(Fault::invalid("role", format!("unknown role {role}"))));
+                return to_response(Err(Fault::invalid("role", format!("unknown role {role}"))));
             }
         };
-        self.turn().rotate_join_token(role).await.map_err(|fault| status_of(&fault))?;
-        answered(self.tokens().await)
+        self.request().rotate_join_token(role).await.map_err(|fault| fault_to_status(&fault))?;
+        to_response(self.tokens().await)
     }
 
     async fn get_join_tokens(
         &self,
         _: Request<v1::GetJoinTokensRequest>,
-    ) -> Answer<v1::JoinTokens> {
-        answered(self.tokens().await)
+    ) -> GrpcResult<v1::JoinTokens> {
+        to_response(self.tokens().await)
     }
 
     async fn rotate_network_key(
         &self,
         _: Request<v1::RotateNetworkKeyRequest>,
-    ) -> Answer<v1::NetworkKeyProgress> {
-        let rotated = self.turn().rotate_network_key().await;
-        answered(rotated.map(|()| views::key_progress(&self.cluster.snapshot())))
+    ) -> GrpcResult<v1::NetworkKeyProgress> {
+        let rotated = self.request().rotate_network_key().await;
+        to_response(rotated.map(|()| views::key_progress(&self.cluster.snapshot())))
     }
 
     async fn get_network_key_progress(
         &self,
         _: Request<v1::GetNetworkKeyProgressRequest>,
-    ) -> Answer<v1::NetworkKeyProgress> {
-        answered(self.read().await.map(|(view, _)| views::key_progress(&view)))
+    ) -> GrpcResult<v1::NetworkKeyProgress> {
+        to_response(self.read().await.map(|(view, _)| views::key_progress(&view)))
     }
 
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Answer<v1::NodeList> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> GrpcResult<v1::NodeList> {
         let request = request.into_inner();
-        answered(self.read().await.map(|(view, freshness)| {
+        to_response(self.read().await.map(|(view, freshness)| {
             let nodes = view.nodes().filter(|node| views::is_node_listed(&request, node));
             let nodes = nodes.map(|node| views::node(&self.cluster, &view, node)).collect();
             v1::NodeList { nodes, freshness: Some(freshness) }
         }))
     }
 
-    async fn get_node(&self, request: Request<v1::ObjectRef>) -> Answer<v1::NodeView> {
-        answered(self.node_view(&request.into_inner().r#ref).await)
+    async fn get_node(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::NodeView> {
+        to_response(self.node_view(&request.into_inner().r#ref).await)
     }
 
-    async fn update_node(&self, request: Request<v1::UpdateNodeRequest>) -> Answer<v1::NodeView> {
-        answered(self.update_node_with(request.into_inner()).await)
+    async fn update_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> GrpcResult<v1::NodeView> {
+        to_response(self.update_node_with(request.into_inner()).await)
     }
 
-    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Answer<v1::Empty> {
-        let (turn, request) = (self.turn(), request.into_inner());
-        let node = find::node(&turn.view, &request.r#ref).map_err(|fault| status_of(&fault))?;
-        answered(turn.remove_node(node, request.force).await.map(|()| v1::Empty {}))
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> GrpcResult<v1::Empty> {
+        let (turn, request) = (self.request(), request.into_inner());
+        let node =
+            find::node(&turn.view, &request.r#ref).map_err(|fault| fault_to_status(&fault))?;
+        to_response(turn.remove_node(node, request.force).await.map(|()| v1::Empty {}))
     }
 
     async fn create_service(
         &self,
         request: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
-        let spec = given(request.into_inner().spec).and_then(ServiceSpec::try_from);
-        let spec = spec.map_err(|fault| status_of(&fault))?;
-        answered(
-            self.turn().create_service(spec).await.map(|id| v1::CreateServiceResponse {
-                id: wire::bytes_of(id.0),
+    ) -> GrpcResult<v1::CreateServiceResponse> {
+        let spec = required(request.into_inner().spec).and_then(ServiceSpec::try_from);
+        let spec = spec.map_err(|fault| fault_to_status(&fault))?;
+        to_response(
+            self.request().create_service(spec).await.map(|id| v1::CreateServiceResponse {
+                id: wire::id_bytes(id.0),
                 warnings: Vec::new(),
             }),
         )
@@ -300,63 +306,65 @@ impl Control for ControlApi {
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
-    ) -> Answer<v1::ServiceList> {
+    ) -> GrpcResult<v1::ServiceList> {
         let request = request.into_inner();
-        answered(self.questions().await.map(|(turn, freshness)| {
-            let (view, hindrances) = (&turn.view, turn.hindrances());
-            let services = view.services().filter(|one| views::is_service_listed(&request, one));
-            let services = services.map(|one| views::service(view, &hindrances, one)).collect();
+        to_response(self.read_request().await.map(|(turn, freshness)| {
+            let (view, hindrances) = (&turn.view, turn.reachability_problems());
+            let services = view.services().filter(|item| views::is_service_listed(&request, item));
+            let services = services.map(|item| views::service(view, &hindrances, item)).collect();
             v1::ServiceList { services, freshness: Some(freshness) }
         }))
     }
 
-    async fn get_service(&self, request: Request<v1::ObjectRef>) -> Answer<v1::ServiceView> {
-        let (turn, _) = self.questions().await.map_err(|fault| status_of(&fault))?;
+    async fn get_service(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::ServiceView> {
+        let (turn, _) = self.read_request().await.map_err(|fault| fault_to_status(&fault))?;
         let found = find::service(&turn.view, &request.into_inner().r#ref);
-        answered(found.map(|service| views::service(&turn.view, &turn.hindrances(), service)))
+        to_response(
+            found.map(|service| views::service(&turn.view, &turn.reachability_problems(), service)),
+        )
     }
 
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::UpdateServiceResponse> {
+    ) -> GrpcResult<v1::UpdateServiceResponse> {
         let v1::UpdateServiceRequest { id, spec_version, spec } = request.into_inner();
-        let id: ServiceId = wire::id(&id, "id").map_err(|fault| status_of(&fault))?;
-        let spec = given(spec).and_then(ServiceSpec::try_from);
-        let spec = spec.map_err(|fault| status_of(&fault))?;
-        let updated = self.turn().update_service(id, spec_version, spec).await;
-        answered(updated.map(|()| v1::UpdateServiceResponse {
+        let id: ServiceId = wire::id(&id, "id").map_err(|fault| fault_to_status(&fault))?;
+        let spec = required(spec).and_then(ServiceSpec::try_from);
+        let spec = spec.map_err(|fault| fault_to_status(&fault))?;
+        let updated = self.request().update_service(id, spec_version, spec).await;
+        to_response(updated.map(|()| v1::UpdateServiceResponse {
             service: self.service_view(id),
             warnings: Vec::new(),
         }))
     }
 
-    async fn remove_service(&self, request: Request<v1::ObjectRef>) -> Answer<v1::Empty> {
-        let turn = self.turn();
+    async fn remove_service(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::Empty> {
+        let turn = self.request();
         let found = find::service(&turn.view, &request.into_inner().r#ref);
-        let id = found.map_err(|fault| status_of(&fault))?.id;
-        answered(turn.remove_service(id).await.map(|()| v1::Empty {}))
+        let id = found.map_err(|fault| fault_to_status(&fault))?.id;
+        to_response(turn.remove_service(id).await.map(|()| v1::Empty {}))
     }
 
-    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Answer<v1::TaskList> {
-        answered(self.list_tasks_of(request.into_inner()).await)
+    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> GrpcResult<v1::TaskList> {
+        to_response(self.list_tasks_of(request.into_inner()).await)
     }
 
-    async fn get_task(&self, request: Request<v1::ObjectRef>) -> Answer<v1::TaskView> {
-        let (view, _) = self.read().await.map_err(|fault| status_of(&fault))?;
+    async fn get_task(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::TaskView> {
+        let (view, _) = self.read().await.map_err(|fault| fault_to_status(&fault))?;
         let found = find::task(&view, &request.into_inner().r#ref);
-        answered(found.map(|task| views::task(&view, task)))
+        to_response(found.map(|task| views::task(&view, task)))
     }
 
     async fn create_network(
         &self,
         request: Request<v1::CreateNetworkRequest>,
-    ) -> Answer<v1::CreateNetworkResponse> {
-        let spec = given(request.into_inner().spec).and_then(NetworkSpec::try_from);
-        let spec = spec.map_err(|fault| status_of(&fault))?;
-        answered(
-            self.turn().create_network(spec).await.map(|id| v1::CreateNetworkResponse {
-                id: wire::bytes_of(id.0),
+    ) -> GrpcResult<v1::CreateNetworkResponse> {
+        let spec = required(request.into_inner().spec).and_then(NetworkSpec::try_from);
+        let spec = spec.map_err(|fault| fault_to_status(&fault))?;
+        to_response(
+            self.request().create_network(spec).await.map(|id| v1::CreateNetworkResponse {
+                id: wire::id_bytes(id.0),
                 warnings: Vec::new(),
             }),
         )
@@ -365,9 +373,9 @@ impl Control for ControlApi {
     async fn list_networks(
         &self,
         request: Request<v1::ListNetworksRequest>,
-    ) -> Answer<v1::NetworkList> {
+    ) -> GrpcResult<v1::NetworkList> {
         let request = request.into_inner();
-        answered(self.read().await.map(|(view, freshness)| {
+        to_response(self.read().await.map(|(view, freshness)| {
             let listed = view.networks().filter(|n| views::is_network_listed(&view, &request, n));
             let networks = listed.map(|network| views::network(&view, network)).collect();
             v1::NetworkList { networks, freshness: Some(freshness) }
@@ -377,24 +385,24 @@ impl Control for ControlApi {
     async fn get_network(
         &self,
         request: Request<v1::GetNetworkRequest>,
-    ) -> Answer<v1::NetworkView> {
-        answered(self.network_view(request.into_inner()).await)
+    ) -> GrpcResult<v1::NetworkView> {
+        to_response(self.network_view(request.into_inner()).await)
     }
 
-    async fn remove_network(&self, request: Request<v1::ObjectRef>) -> Answer<v1::Empty> {
-        let turn = self.turn();
+    async fn remove_network(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::Empty> {
+        let turn = self.request();
         let found = find::network(&turn.view, &request.into_inner().r#ref);
-        let id = found.map_err(|fault| status_of(&fault))?.id;
-        answered(turn.remove_network(id).await.map(|()| v1::Empty {}))
+        let id = found.map_err(|fault| fault_to_status(&fault))?.id;
+        to_response(turn.remove_network(id).await.map(|()| v1::Empty {}))
     }
 
     async fn prune_networks(
         &self,
         request: Request<v1::PruneNetworksRequest>,
-    ) -> Answer<v1::PruneNetworksResponse> {
+    ) -> GrpcResult<v1::PruneNetworksResponse> {
         let filter = prune_filter(request.into_inner());
-        let names = self.turn().prune_networks(&filter).await;
-        answered(names.map(|names| v1::PruneNetworksResponse { names }))
+        let names = self.request().prune_networks(&filter).await;
+        to_response(names.map(|names| v1::PruneNetworksResponse { names }))
     }
 
     type CheckNetworksStream = Items<v1::CheckNetworksItem>;
@@ -402,24 +410,24 @@ impl Control for ControlApi {
     async fn check_networks(
         &self,
         request: Request<v1::CheckNetworksRequest>,
-    ) -> Answer<Self::CheckNetworksStream> {
+    ) -> GrpcResult<Self::CheckNetworksStream> {
         let request = request.into_inner();
-        let items = self.turn().check_networks(request.refs, request.only_bad).await;
-        answered(items.map(|items| -> Self::CheckNetworksStream {
+        let items = self.request().check_networks(request.refs, request.only_bad).await;
+        to_response(items.map(|items| -> Self::CheckNetworksStream {
             Box::pin(items.map(|item| Ok(views::check_item(item))))
         }))
     }
 
     type LogsStream = Items<v1::LogsItem>;
 
-    async fn logs(&self, request: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> GrpcResult<Self::LogsStream> {
         let v1::LogsRequest { services: targets, follow, tail, since, until } =
             request.into_inner();
         let request = LogRequest { targets, follow, tail, since, until };
-        let items = self.cluster.log_pieces(request).await;
-        answered(items.map(|items| -> Self::LogsStream {
+        let items = self.cluster.log_chunks(request).await;
+        to_response(items.map(|items| -> Self::LogsStream {
             let item = |item: Result<_, Fault>| {
-                item.map(views::log_item).map_err(|fault| status_of(&fault))
+                item.map(views::log_item).map_err(|fault| fault_to_status(&fault))
             };
             Box::pin(items.map(item))
         }))

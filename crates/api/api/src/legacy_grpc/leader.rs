@@ -5,26 +5,26 @@
 use base::Id;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, ready};
-use manager::api::{CheckStream, LogRequest, LogStream, settings_of};
-use manager::{ClusterApi, OlderLeader};
+use manager::api::{CheckStream, LogRequest, LogStream, cluster_record};
+use manager::{ClusterApi, LegacyLeader};
 use state::{Change, Snapshot};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 use types::{ErrorCode, Fault, NodeRole};
 use wire::v1;
 use wire::v1::control_client::ControlClient;
-use wire::{bytes_of, fault_of};
+use wire::{id_bytes, status_to_fault};
 
 use super::views;
 
 /// A client for the leader, while a cluster is upgraded from the first release.
-pub(crate) struct Leader {
+pub(crate) struct LegacyLeaderClient {
     client: ControlClient<Channel>,
     view: Snapshot,
 }
 
-impl Leader {
-    pub(crate) fn at(cluster: &ClusterApi, address: &str) -> Result<Self, Fault> {
+impl LegacyLeaderClient {
+    pub(crate) fn connect(cluster: &ClusterApi, address: &str) -> Result<Self, Fault> {
         let client = ControlClient::new(cluster.leader().channel(address)?)
             .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
         Ok(Self { client, view: cluster.snapshot() })
@@ -41,11 +41,11 @@ impl Leader {
         match first {
             Change::CreateService { spec, .. } => {
                 let request = v1::CreateServiceRequest { spec: Some((&*spec).into()) };
-                let made = done(client.create_service(request).await)?;
-                wire::id(&made.id, "id").map(Some)
+                let created = done(client.create_service(request).await)?;
+                wire::id(&created.id, "id").map(Some)
             }
             Change::UpdateService { id, expect, spec } => {
-                let (id, spec) = (bytes_of(id.0), Some((&*spec).into()));
+                let (id, spec) = (id_bytes(id.0), Some((&*spec).into()));
                 let request = v1::UpdateServiceRequest { id, spec_version: expect, spec };
                 done(client.update_service(request).await).map(|_| None)
             }
@@ -53,7 +53,7 @@ impl Leader {
                 done(client.remove_service(named(&id)).await).map(|_| None)
             }
             Change::UpdateNode { id, expect, spec } => {
-                let (id, spec) = (bytes_of(id.0), Some((&spec).into()));
+                let (id, spec) = (id_bytes(id.0), Some((&spec).into()));
                 let request = v1::UpdateNodeRequest { id, spec_version: expect, spec };
                 done(client.update_node(request).await).map(|_| None)
             }
@@ -64,8 +64,8 @@ impl Leader {
             }
             Change::CreateNetwork { spec, .. } => {
                 let request = v1::CreateNetworkRequest { spec: Some((&*spec).into()) };
-                let made = done(client.create_network(request).await)?;
-                wire::id(&made.id, "id").map(Some)
+                let created = done(client.create_network(request).await)?;
+                wire::id(&created.id, "id").map(Some)
             }
             Change::RemoveNetwork(id) => {
                 done(client.remove_network(named(&id)).await).map(|_| None)
@@ -79,7 +79,7 @@ impl Leader {
                 done(client.update_cluster(request).await).map(|_| None)
             }
             Change::SetJoinTokens { worker, .. } => {
-                let role = match worker == settings_of(&self.view)?.worker_token {
+                let role = match worker == cluster_record(&self.view)?.worker_token {
                     true => NodeRole::Manager,
                     false => NodeRole::Worker,
                 };
@@ -99,7 +99,7 @@ impl Leader {
     }
 }
 
-impl OlderLeader for Leader {
+impl LegacyLeader for LegacyLeaderClient {
     fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<Option<Id>, Fault>> {
         Box::pin(self.change(changes))
     }
@@ -112,9 +112,9 @@ impl OlderLeader for Leader {
             let items = done(client.logs(request).await)?;
             let item = |item: Result<_, Status>| match item {
                 Ok(item) => views::read_log_item(item).transpose(),
-                Err(status) => Some(Err(fault_of(&status))),
+                Err(status) => Some(Err(status_to_fault(&status))),
             };
-            let items: LogStream = items.filter_map(move |one| ready(item(one))).boxed();
+            let items: LogStream = items.filter_map(move |entry| ready(item(entry))).boxed();
             Ok(items)
         })
     }
@@ -129,7 +129,7 @@ impl OlderLeader for Leader {
             let request = v1::CheckNetworksRequest { refs, only_bad };
             let items = done(client.check_networks(request).await)?;
             let item = |item: Result<_, Status>| item.ok().and_then(views::read_check_item);
-            let items: CheckStream = items.filter_map(move |one| ready(item(one))).boxed();
+            let items: CheckStream = items.filter_map(move |entry| ready(item(entry))).boxed();
             Ok(items)
         })
     }
@@ -139,6 +139,6 @@ fn named(id: &impl std::fmt::Display) -> v1::ObjectRef {
     v1::ObjectRef { r#ref: id.to_string() }
 }
 
-fn done<T>(answer: Result<Response<T>, Status>) -> Result<T, Fault> {
-    answer.map(Response::into_inner).map_err(|status| fault_of(&status))
+fn done<T>(response: Result<Response<T>, Status>) -> Result<T, Fault> {
+    response.map(Response::into_inner).map_err(|status| status_to_fault(&status))
 }

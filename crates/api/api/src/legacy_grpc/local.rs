@@ -6,21 +6,23 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use interfaces::runtime::{
-    ContainerState, ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError,
+    ContainerBackend, ContainerState, ImageRecord, PullItem, RegistryAuth, RuntimeError,
 };
 use tonic::{Request, Response, Status, Streaming};
 use types::{Availability, ClusterSpec, Fault, NetworkSpec};
-use wire::status_of;
+use wire::fault_to_status;
 use wire::v1::local_server::Local;
 use wire::v1::{self, LocalState};
 
 use interfaces::membership::MembershipView as _;
-use membership::{InitOptions, JoinOptions, Standing};
+use membership::{InitOptions, JoinOptions, MembershipStatus};
 use node::Node;
-use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
+use node_network::{
+    ConnectSettings, NetworkContainer, NetworkFilter, NetworkView, TunnelCheckResult,
+};
 
-use super::{answered, given, prune_filter};
-use crate::routes::{fault, finish};
+use super::{prune_filter, required, to_response};
+use crate::routes::{fault, run_to_completion};
 
 /// The service `Local`.
 #[derive(Clone)]
@@ -45,7 +47,7 @@ fn image(record: ImageRecord) -> v1::Image {
 
 fn event(item: Result<PullItem, RuntimeError>) -> Result<v1::ImageEvent, Status> {
     use v1::image_event::Event;
-    let event = match item.map_err(|error| status_of(&fault(&error)))? {
+    let event = match item.map_err(|error| fault_to_status(&fault(&error)))? {
         PullItem::Done(record) => Event::Done(image(record)),
         PullItem::Progress(progress) => Event::Progress(v1::ImageProgress {
             id: progress.id,
@@ -64,7 +66,7 @@ impl LocalApi {
         let is_running = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
         let state = match () {
             () if !facts.error.is_empty() || facts.removed => LocalState::Error,
-            () if facts.begins => LocalState::Pending,
+            () if facts.is_starting => LocalState::Pending,
             () if !facts.member => LocalState::Inactive,
             () if !facts.connected && !facts.manager => LocalState::Pending,
             () => LocalState::Active,
@@ -78,8 +80,8 @@ impl LocalApi {
             data_dir: node.options.data_dir.display().to_string(),
             state: state as i32,
             error,
-            node_id: facts.node.map(|id| wire::bytes_of(id.0)).unwrap_or_default(),
-            cluster_id: facts.cluster.map(|id| wire::bytes_of(id.0)).unwrap_or_default(),
+            node_id: facts.node.map(|id| wire::id_bytes(id.0)).unwrap_or_default(),
+            cluster_id: facts.cluster.map(|id| wire::id_bytes(id.0)).unwrap_or_default(),
             manager: facts.manager,
             node_address: facts.address,
             manager_addresses: facts.managers,
@@ -89,14 +91,15 @@ impl LocalApi {
             os: node.machine.os.clone(),
             architecture: node.machine.architecture.clone(),
             cgroup_version: node.machine.cgroup_version.clone(),
-            containers_running: running.iter().filter(|one| is_running(&one.state)).count() as u64,
+            containers_running: running.iter().filter(|item| is_running(&item.state)).count()
+                as u64,
             images: node.runtime.list_images().await.map_or(0, |images| images.len() as u64),
             version: env!("CARGO_PKG_VERSION").into(),
             metrics_address: node.options.metrics_addr.map(|at| at.to_string()).unwrap_or_default(),
             ..v1::InfoResponse::default()
         };
-        if let Standing::Manager(cluster) = node.status.standing().await
-            && cluster.is_whole()
+        if let MembershipStatus::Manager(cluster) = node.status.get().await
+            && cluster.is_caught_up()
         {
             let view = cluster.snapshot();
             info.nodes = view.node_count() as u64;
@@ -132,7 +135,7 @@ impl Local for LocalApi {
             os: "linux".into(),
             architecture: self.node.machine.architecture.clone(),
             kernel: self.node.machine.kernel.clone(),
-            protocol: wire::PROTOCOL,
+            protocol: wire::PROTOCOL_VERSION,
         }))
     }
 
@@ -155,16 +158,17 @@ impl Local for LocalApi {
             data_path_port: request.data_path_port,
             address_pools: request.address_pools,
             address_pool_mask: request.address_pool_mask,
-            availability: availability(request.availability).map_err(|fault| status_of(&fault))?,
+            availability: availability(request.availability)
+                .map_err(|fault| fault_to_status(&fault))?,
             spec: request.spec.map(ClusterSpec::from).unwrap_or_default(),
             encryption_ports: request.encryption_ports,
             force_new_cluster: request.force_new_cluster,
         };
-        let made = finish(async move { node.membership.init(options).await }).await;
-        answered(made.map(|made| v1::InitResponse {
-            node_id: wire::bytes_of(made.node.0),
-            worker_token: made.worker_token,
-            address: made.address,
+        let created = run_to_completion(async move { node.membership.init(options).await }).await;
+        to_response(created.map(|created| v1::InitResponse {
+            node_id: wire::id_bytes(created.node.0),
+            worker_token: created.worker_token,
+            address: created.address,
         }))
     }
 
@@ -179,11 +183,12 @@ impl Local for LocalApi {
             listen_addr: request.listen_addr,
             advertise_addr: request.advertise_addr,
             data_path_addr: request.data_path_addr,
-            availability: availability(request.availability).map_err(|fault| status_of(&fault))?,
+            availability: availability(request.availability)
+                .map_err(|fault| fault_to_status(&fault))?,
         };
-        let joined = finish(async move { node.membership.join(options).await }).await;
-        answered(joined.map(|joined| v1::JoinResponse {
-            node_id: wire::bytes_of(joined.node.0),
+        let joined = run_to_completion(async move { node.membership.join(options).await }).await;
+        to_response(joined.map(|joined| v1::JoinResponse {
+            node_id: wire::id_bytes(joined.node.0),
             manager: joined.is_manager,
         }))
     }
@@ -194,8 +199,11 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::LeaveResponse>, Status> {
         let node = Arc::clone(&self.node);
         let left =
-            finish(async move { node.membership.leave(request.into_inner().force).await }).await;
-        answered(left.map(|()| v1::LeaveResponse {}))
+            run_to_completion(
+                async move { node.membership.leave(request.into_inner().force).await },
+            )
+            .await;
+        to_response(left.map(|()| v1::LeaveResponse {}))
     }
 
     async fn list_images(
@@ -205,12 +213,14 @@ impl Local for LocalApi {
         let wanted = request.into_inner().reference;
         if !wanted.is_empty() {
             let found = self.node.runtime.find_image(&wanted).await;
-            let found = found.map_err(|error| status_of(&fault(&error)))?;
+            let found = found.map_err(|error| fault_to_status(&fault(&error)))?;
             let images = found.into_iter().map(image).collect();
             return Ok(Response::new(v1::ImageList { images }));
         }
         let images = self.node.runtime.list_images().await.map_err(|error| fault(&error));
-        answered(images.map(|all| v1::ImageList { images: all.into_iter().map(image).collect() }))
+        to_response(
+            images.map(|all| v1::ImageList { images: all.into_iter().map(image).collect() }),
+        )
     }
 
     type PullImageStream = Events;
@@ -246,7 +256,7 @@ impl Local for LocalApi {
         let request = request.into_inner();
         let lines = self.node.runtime.remove_image(&request.reference, request.force).await;
         let lines = lines.map_err(|error| fault(&error));
-        answered(lines.map(|lines| v1::RemoveImageResponse { lines }))
+        to_response(lines.map(|lines| v1::RemoveImageResponse { lines }))
     }
 
     async fn create_network(
@@ -254,11 +264,14 @@ impl Local for LocalApi {
         request: Request<v1::CreateNetworkRequest>,
     ) -> Result<Response<v1::CreateNetworkResponse>, Status> {
         let node = Arc::clone(&self.node);
-        let spec = given(request.into_inner().spec).and_then(NetworkSpec::try_from);
-        let spec = spec.map_err(|fault| status_of(&fault))?;
-        let made = finish(async move { node.attacher.create_network(spec).await }).await;
+        let spec = required(request.into_inner().spec).and_then(NetworkSpec::try_from);
+        let spec = spec.map_err(|fault| fault_to_status(&fault))?;
+        let created =
+            run_to_completion(async move { node.attacher.create_network(spec).await }).await;
         let warnings = Vec::new();
-        answered(made.map(|id| v1::CreateNetworkResponse { id: wire::bytes_of(id.0), warnings }))
+        to_response(
+            created.map(|id| v1::CreateNetworkResponse { id: wire::id_bytes(id.0), warnings }),
+        )
     }
 
     async fn list_networks(
@@ -284,8 +297,8 @@ impl Local for LocalApi {
         request: Request<v1::GetNetworkRequest>,
     ) -> Result<Response<v1::NodeNetworkView>, Status> {
         let request = request.into_inner();
-        let text = network_ref(&request.r#ref).map_err(|fault| status_of(&fault))?;
-        answered(self.node.network.get(text).await.map(network_view))
+        let text = network_ref(&request.r#ref).map_err(|fault| fault_to_status(&fault))?;
+        to_response(self.node.network.get(text).await.map(network_view))
     }
 
     async fn remove_network(
@@ -294,11 +307,11 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::Empty>, Status> {
         let node = Arc::clone(&self.node);
         let wanted = request.into_inner().r#ref;
-        let removed = finish(async move {
+        let removed = run_to_completion(async move {
             let network = &node.network;
             network.remove(network_ref(&wanted)?).await
         });
-        answered(removed.await.map(|()| v1::Empty {}))
+        to_response(removed.await.map(|()| v1::Empty {}))
     }
 
     async fn prune_networks(
@@ -306,8 +319,8 @@ impl Local for LocalApi {
         request: Request<v1::PruneNetworksRequest>,
     ) -> Result<Response<v1::PruneNetworksResponse>, Status> {
         let (node, filter) = (Arc::clone(&self.node), prune_filter(request.into_inner()));
-        let names = finish(async move { node.network.prune(&filter).await });
-        answered(names.await.map(|names| v1::PruneNetworksResponse { names }))
+        let names = run_to_completion(async move { node.network.prune(&filter).await });
+        to_response(names.await.map(|names| v1::PruneNetworksResponse { names }))
     }
 
     async fn connect_network(
@@ -316,12 +329,13 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::Empty>, Status> {
         let v1::ConnectNetworkRequest { network, container, ip, ip6, aliases } =
             request.into_inner();
-        let wishes = Wishes::parse(&ip, &ip6, aliases).map_err(|fault| status_of(&fault))?;
+        let options =
+            ConnectSettings::parse(&ip, &ip6, aliases).map_err(|fault| fault_to_status(&fault))?;
         let node = Arc::clone(&self.node);
-        let done = finish(async move {
-            node.attacher.connect_network(&node.runtime, &network, &container, wishes).await
+        let done = run_to_completion(async move {
+            node.attacher.connect_network(&node.runtime, &network, &container, options).await
         });
-        answered(done.await.map(|()| v1::Empty {}))
+        to_response(done.await.map(|()| v1::Empty {}))
     }
 
     async fn disconnect_network(
@@ -330,11 +344,10 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::Empty>, Status> {
         let v1::DisconnectNetworkRequest { network, container, force } = request.into_inner();
         let node = Arc::clone(&self.node);
-        let done =
-            finish(
-                async move { node.attacher.disconnect_network(&network, &container, force).await },
-            );
-        answered(done.await.map(|()| v1::Empty {}))
+        let done = run_to_completion(async move {
+            node.attacher.disconnect_network(&network, &container, force).await
+        });
+        to_response(done.await.map(|()| v1::Empty {}))
     }
 }
 
@@ -355,15 +368,15 @@ fn availability(number: i32) -> Result<Availability, Fault> {
 }
 
 fn network_view(view: NetworkView) -> v1::NodeNetworkView {
-    let container = |one: NetworkContainer| v1::NetworkContainer {
-        id: one.id,
-        name: one.name,
-        hardware: one.hardware,
-        addresses: one.addresses,
-        connected: one.connected,
+    let container = |item: NetworkContainer| v1::NetworkContainer {
+        id: item.id,
+        name: item.name,
+        hardware: item.mac,
+        addresses: item.addresses,
+        connected: item.connected,
     };
-    let tunnel = |to: TunnelTo| v1::NetworkTunnel {
-        node: wire::bytes_of(to.node.0),
+    let tunnel = |to: TunnelCheckResult| v1::NetworkTunnel {
+        node: wire::id_bytes(to.node.0),
         name: to.name,
         address: to.address.to_string(),
         tunnel: Some((&to.check).into()),

@@ -1,10 +1,10 @@
 //! Converts cluster objects to the legacy gRPC messages. Cluster secrets are never included.
 
-use dispatch::{Hindrances, KeyLag};
+use dispatch::{KeyLag, ReachabilityProblems};
 use manager::ClusterApi;
 use manager::api::{
-    CheckItem, CheckedPath, LogItem, NetworkPeer, TaskLine, completed, counts, data_path_address,
-    find, tasks, with_prefix,
+    CheckItem, CheckedPath, LogItem, NetworkPeer, TaskLine, completed, data_path_address, find,
+    task_counts, tasks, with_prefix,
 };
 use state::Snapshot;
 use types::{Cluster, Fault, Network, Node, Service, Task, TaskState, has_labels};
@@ -13,10 +13,10 @@ use wire::v1::{check_networks_item, logs_item};
 
 pub(super) fn service(
     view: &Snapshot,
-    hindrances: &Hindrances<'_>,
+    hindrances: &ReachabilityProblems<'_>,
     service: &Service,
 ) -> v1::ServiceView {
-    let (running, desired) = counts(view, service);
+    let (running, desired) = task_counts(view, service);
     let mut shown = v1::Service::from(service);
     for spec in [&mut shown.spec, &mut shown.previous].into_iter().flatten() {
         let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
@@ -35,7 +35,7 @@ pub(super) fn is_service_listed(request: &v1::ListServicesRequest, service: &Ser
 }
 
 pub(super) fn node(cluster: &ClusterApi, view: &Snapshot, node: &Node) -> v1::NodeView {
-    let facts = cluster.facts_of(view, node);
+    let facts = cluster.node_facts(view, node);
     v1::NodeView {
         node: Some(node.into()),
         leader: facts.leader,
@@ -62,7 +62,7 @@ pub(super) fn task(view: &Snapshot, task: &Task) -> v1::TaskView {
             .map_or_else(String::new, |service| service.spec.name.clone()),
         node_name: view.node_of(task).map_or_else(String::new, |node| node.hostname().to_owned()),
         spec: view.revision(task.service, task.revision).map(|found| (&*found.spec).into()),
-        reason: if waits { tasks::waits_for(view, task) } else { String::new() },
+        reason: if waits { tasks::pending_reason(view, task) } else { String::new() },
     }
 }
 
@@ -107,7 +107,7 @@ pub(super) fn is_network_listed(
 
 pub(super) fn peer(peer: NetworkPeer) -> v1::NetworkPeer {
     v1::NetworkPeer {
-        node: wire::bytes_of(peer.node.0),
+        node: wire::id_bytes(peer.node.0),
         name: peer.name,
         address: peer.address,
         tasks: peer.tasks,
@@ -117,10 +117,10 @@ pub(super) fn peer(peer: NetworkPeer) -> v1::NetworkPeer {
 }
 
 pub(super) fn on_network(network: &Network, service: &Service) -> v1::NetworkService {
-    let vip = service.held().find(|vip| vip.network == network.id);
+    let vip = service.virtual_addresses().find(|vip| vip.network == network.id);
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     v1::NetworkService {
-        service: wire::bytes_of(service.id.0),
+        service: wire::id_bytes(service.id.0),
         name: service.spec.name.clone(),
         mode: service.spec.endpoint_mode().name().into(),
         vips: vip.map(|vip| with_prefix(network, vip)).unwrap_or_default(),
@@ -130,22 +130,22 @@ pub(super) fn on_network(network: &Network, service: &Service) -> v1::NetworkSer
 
 pub(super) fn attached(view: &Snapshot, network: &Network, task: &Task) -> v1::NetworkTask {
     let node = view.node_of(task);
-    let held = task.held().find(|one| one.network == network.id);
+    let held = task.held_network().find(|item| item.network == network.id);
     v1::NetworkTask {
-        task: wire::bytes_of(task.id.0),
+        task: wire::id_bytes(task.id.0),
         name: find::task_name(view, task),
-        service: wire::bytes_of(task.service.0),
-        node: task.node.map(|node| wire::bytes_of(node.0)).unwrap_or_default(),
+        service: wire::id_bytes(task.service.0),
+        node: task.node.map(|node| wire::id_bytes(node.0)).unwrap_or_default(),
         node_name: node.map_or_else(String::new, |node| node.hostname().to_owned()),
         node_address: node.map_or_else(String::new, |node| data_path_address(node)),
-        addresses: held.map(|one| with_prefix(network, one)).unwrap_or_default(),
+        addresses: held.map(|item| with_prefix(network, item)).unwrap_or_default(),
         state: task.status.state as i32,
     }
 }
 
 pub(super) fn cluster(cluster: &Cluster) -> v1::ClusterView {
     v1::ClusterView {
-        id: wire::bytes_of(cluster.id.0),
+        id: wire::id_bytes(cluster.id.0),
         meta: Some(cluster.meta.into()),
         spec: Some((&cluster.spec).into()),
         ca_certificate: cluster.ca_certificate.clone(),
@@ -160,24 +160,27 @@ pub(super) fn cluster(cluster: &Cluster) -> v1::ClusterView {
 }
 
 pub(super) fn key_progress(view: &Snapshot) -> v1::NetworkKeyProgress {
-    let progress = dispatch::key_progress(view);
+    let progress = dispatch::key_rotation_progress(view);
     let lag = |lag: &KeyLag| v1::NetworkKeyLag {
-        node: wire::bytes_of(lag.node.0),
+        node: wire::id_bytes(lag.node.0),
         name: view.node_name(lag.node),
         waits_for: lag.waits_for.to_owned(),
     };
     v1::NetworkKeyProgress {
         generation: progress.generation,
         live: u32::try_from(progress.live).unwrap_or(u32::MAX),
-        away: u32::try_from(progress.away).unwrap_or(u32::MAX),
+        away: u32::try_from(progress.down).unwrap_or(u32::MAX),
         lags: progress.lags.iter().map(lag).collect(),
     }
 }
 
 pub(super) fn check_item(item: CheckItem) -> v1::CheckNetworksItem {
     let item = match item {
-        CheckItem::Progress { asked, answered } => {
-            check_networks_item::Item::Progress(v1::CheckProgress { asked, answered })
+        CheckItem::Progress { asked: requested, answered: responded } => {
+            check_networks_item::Item::Progress(v1::CheckProgress {
+                asked: requested,
+                answered: responded,
+            })
         }
         CheckItem::Path(path) => check_networks_item::Item::Path(v1::CheckedPath {
             network: path.network,
@@ -199,9 +202,9 @@ pub(super) fn log_item(item: LogItem) -> v1::LogsItem {
     let item = match item {
         LogItem::Warning(text) => logs_item::Item::Warning(text),
         LogItem::Line(line) => logs_item::Item::Line(v1::LogLine {
-            task: wire::bytes_of(line.task.0),
-            node: wire::bytes_of(line.node.0),
-            service: wire::bytes_of(line.service.0),
+            task: wire::id_bytes(line.task.0),
+            node: wire::id_bytes(line.node.0),
+            service: wire::id_bytes(line.service.0),
             task_name: line.task_name,
             node_name: line.node_name,
             stderr: line.stderr,
@@ -232,9 +235,10 @@ pub(super) fn read_log_item(item: v1::LogsItem) -> Result<Option<LogItem>, Fault
 
 pub(super) fn read_check_item(item: v1::CheckNetworksItem) -> Option<CheckItem> {
     Some(match item.item? {
-        check_networks_item::Item::Progress(v1::CheckProgress { asked, answered }) => {
-            CheckItem::Progress { asked, answered }
-        }
+        check_networks_item::Item::Progress(v1::CheckProgress {
+            asked: requested,
+            answered: responded,
+        }) => CheckItem::Progress { asked: requested, answered: responded },
         check_networks_item::Item::Path(path) => CheckItem::Path(Box::new(CheckedPath {
             network: path.network,
             node: path.node,

@@ -2,18 +2,18 @@
 //!
 //! A handler reads the snapshot that it is given, and makes changes through [`manager::Turn`].
 
-mod absent;
-pub(crate) mod check;
+pub(crate) mod cluster_backup;
 pub(crate) mod containers;
-pub(crate) mod data_files;
 pub(crate) mod explain;
 pub(crate) mod logs;
+pub(crate) mod network_check;
 pub(crate) mod networks;
 pub(crate) mod nodes;
+pub(crate) mod objects;
 pub(crate) mod overview;
-pub(crate) mod restore;
+pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;
-pub(crate) mod show;
 pub(crate) mod tasks;
+mod unsupported;
 pub(crate) mod volumes;

@@ -2,16 +2,16 @@
 
 pub(crate) mod archive;
 pub(crate) mod builds;
+pub(crate) mod container_fs;
 pub(crate) mod containers;
+pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
+pub(crate) mod image_sharing;
 pub(crate) mod images;
-pub(crate) mod layers;
 pub(crate) mod membership;
 pub(crate) mod networks;
 pub(crate) mod registry;
-pub(crate) mod sharing;
-pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod system;
 pub(crate) mod top;
@@ -22,7 +22,7 @@ use interfaces::runtime::RuntimeError;
 use tracing::Instrument as _;
 use types::{ErrorCode, Fault};
 
-use crate::server::about;
+use crate::server::set_object_name;
 
 /// Converts a runtime error for a client.
 pub(crate) fn fault(error: &RuntimeError) -> Fault {
@@ -47,7 +47,7 @@ fn bare_fault(error: RuntimeError) -> Fault {
 }
 
 /// Runs a change on its own task, so that it completes even if the client disconnects.
-pub(crate) async fn finish<T: Send + 'static>(
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Fault>> + Send + 'static,
 ) -> Result<T, Fault> {
     // Boxed, so that tokio's task machinery is compiled per result type, not per caller.

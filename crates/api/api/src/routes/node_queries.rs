@@ -6,27 +6,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::{Answer, ApiRequest, Body, Line};
+use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
 use manager::api::find;
-use manager::{ClusterApi, Turn};
+use manager::{ClusterApi, ClusterRequest};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, timeout_at};
 use types::{Fault, NodeId};
-use usage::{ClusterReport, NodeReport, Report, Span};
+use usage::{ClusterReport, NodeReport, Span, UsageReport};
 
-use crate::server::Server;
+use crate::server::ApiServer;
 
-pub(crate) async fn node_usage(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn node_usage(server: ApiServer, request: ApiRequest) -> ApiResult {
     let service = Some(request.query.get("service")).filter(|id| !id.is_empty());
     Ok(docker_api::json(&server.node().usage.report(span(&request)?, service)))
 }
 
 /// The sum of all services on all nodes, unless `service` or `node` names one.
-pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
-    let usage = Report::empty(span(&request)?, turn.api.now());
+pub(crate) async fn usage(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let usage = UsageReport::empty(span(&request)?, turn.api.now());
     let service = match request.query.get("service") {
         "" => String::new(),
         name => find::service(&turn.view, name)?.id.to_string(),
@@ -34,13 +34,13 @@ pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
     let path = format!("/shoal/node/usage?span={}&service={service}", request.query.get("span"));
     let mut answers = ask_nodes::<NodeReport>(&turn, request.query.get("node"), path)?;
     let mut sum = ClusterReport { usage, ..ClusterReport::default() };
-    while let Some(answer) = answers.next().await {
-        match answer {
+    while let Some(response) = answers.next().await {
+        match response {
             Ok((node, report)) => {
                 sum.usage.add(&report.usage);
                 sum.hosts.insert(node.to_string(), report.host);
             }
-            Err(why) => sum.missing.push(why),
+            Err(reason) => sum.missing.push(reason),
         }
     }
     sum.missing.sort();
@@ -48,7 +48,7 @@ pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 /// Without their options, which may hold the password of a file server.
-pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
     let volumes = node.runtime.volumes().list().map_err(|error| super::fault(&error))?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let is_used = node.runtime.is_volume_used(&volume.name);
@@ -56,14 +56,14 @@ pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> Answer
     })))
 }
 
-pub(crate) async fn volumes(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn volumes(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let path = "/shoal/node/volumes".to_owned();
     let mut answers = ask_nodes::<Vec<Json>>(&turn, request.query.get("node"), path)?;
     let (mut nodes, mut missing) = (serde_json::Map::new(), Vec::new());
-    while let Some(answer) = answers.next().await {
-        match answer {
+    while let Some(response) = answers.next().await {
+        match response {
             Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes.into())),
-            Err(why) => missing.push(why),
+            Err(reason) => missing.push(reason),
         }
     }
     missing.sort();
@@ -80,7 +80,7 @@ fn span(request: &ApiRequest) -> Result<Span, Fault> {
 
 /// Asks the node of that name, or all without one. An error names its node.
 pub(crate) fn ask_nodes<T: DeserializeOwned>(
-    turn: &Turn,
+    turn: &ClusterRequest,
     name: &str,
     path: String,
 ) -> Result<impl Stream<Item = Result<(NodeId, T), String>> + Unpin + use<T>, Fault> {
@@ -88,13 +88,13 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
         "" => turn.view.nodes().map(|node| node.id).collect(),
         name => vec![find::node(&turn.view, name)?.id],
     };
-    let (api, view, end) = (turn.api.clone(), turn.view.clone(), Instant::now() + SURVEY_LIMIT);
+    let (api, view, end) = (turn.api.clone(), turn.view.clone(), Instant::now() + TOTAL_TIMEOUT);
     let answers = futures::stream::iter(nodes).map(move |node| {
         let (api, path, name) = (api.clone(), path.clone(), view.node_name(node));
         async move {
-            match timeout_at(end.min(Instant::now() + NODE_LIMIT), ask(&api, node, &path)).await {
-                Ok(Ok(answer)) => Ok((node, answer)),
-                Ok(Err(why)) => Err(format!("{name}: {why}")),
+            match timeout_at(end.min(Instant::now() + NODE_TIMEOUT), ask(&api, node, &path)).await {
+                Ok(Ok(response)) => Ok((node, response)),
+                Ok(Err(reason)) => Err(format!("{name}: {reason}")),
                 Err(_) => Err(format!("{name}: no answer in time")),
             }
         }
@@ -103,17 +103,21 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
 }
 
 async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) -> anyhow::Result<T> {
-    let mut line = Line::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
+    let mut line =
+        HttpConnection::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
     let request = Request::get(path).body(Body::default())?;
     let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
     anyhow::ensure!(head.status != StatusCode::NOT_FOUND, "it runs an older release");
-    let bytes = docker_api::whole_up_to(body, ANSWER_BYTES_MAX).await?;
-    anyhow::ensure!(head.status.is_success(), docker_api::fault_of(head.status, &bytes));
+    let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
+    anyhow::ensure!(
+        head.status.is_success(),
+        docker_api::parse_error_response(head.status, &bytes)
+    );
     Ok(serde_json::from_slice(&bytes)?)
 }
 
 const NODES_AT_ONCE: usize = 32;
-const NODE_LIMIT: Duration = Duration::from_secs(3);
-const SURVEY_LIMIT: Duration = Duration::from_secs(15);
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most that a manager reads of one node's answer. It holds 30,000 volumes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use types::{DeviceMapping, Healthcheck, Labels, Mount, Ulimit};
 
 use super::is_default;
-use crate::{BadJson, of_value};
+use crate::{JsonError, decode_value};
 
 /// A Go slice or map, for which `null` differs from empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Present {}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CreateRequest {
-    pub config: Config,
+    pub config: ContainerCreateConfig,
     pub host: HostConfig,
     /// By the name or id of their network.
     pub endpoints: BTreeMap<String, EndpointSettings>,
@@ -76,7 +76,7 @@ pub struct CreateRequest {
 impl CreateRequest {
     /// # Errors
     /// A value is not of its field's type.
-    pub fn parse(mut body: Value) -> Result<Self, BadJson> {
+    pub fn parse(mut body: Value) -> Result<Self, JsonError> {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "PascalCase", default)]
         struct Parts {
@@ -91,9 +91,9 @@ impl CreateRequest {
         fill_nulls(&mut body, "/NetworkingConfig/EndpointsConfig", &json!({}));
         fill_nulls(&mut body, "/HostConfig/PortBindings", &json!([]));
         fill_nulls(&mut body, "/HostConfig/Tmpfs", &json!(""));
-        let Parts { host_config: host, networking_config } = of_value(body.clone())?;
+        let Parts { host_config: host, networking_config } = decode_value(body.clone())?;
         let endpoints = networking_config.endpoints_config;
-        Ok(Self { config: Config::parse(body)?, host, endpoints })
+        Ok(Self { config: ContainerCreateConfig::parse(body)?, host, endpoints })
     }
 }
 
@@ -107,7 +107,7 @@ fn fill_nulls(body: &mut Value, path: &str, empty: &Value) {
 /// Settings that do not depend on the host; an image has the same ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Config {
+pub struct ContainerCreateConfig {
     pub hostname: String,
     pub domainname: String,
     pub user: String,
@@ -146,10 +146,10 @@ pub struct Config {
     pub shell: Vec<String>,
 }
 
-impl Config {
+impl ContainerCreateConfig {
     /// # Errors
     /// A value is not of its field's type.
-    pub fn parse(mut body: Value) -> Result<Self, BadJson> {
+    pub fn parse(mut body: Value) -> Result<Self, JsonError> {
         fill_nulls(&mut body, "/ExposedPorts", &json!({}));
         fill_nulls(&mut body, "/Volumes", &json!({}));
         fill_nulls(&mut body, "/Labels", &json!(""));
@@ -158,7 +158,7 @@ impl Config {
                 *word = json!([word.take()]);
             }
         }
-        of_value(body)
+        decode_value(body)
     }
 
     /// The command and its arguments.

@@ -68,7 +68,7 @@ pub struct History {
 
 /// Shortens a reference by dropping `docker.io` and `library`.
 #[must_use]
-pub fn familiar(reference: &str) -> &str {
+pub fn familiar_name(reference: &str) -> &str {
     match reference.strip_prefix("docker.io/") {
         Some(name) => {
             name.strip_prefix("library/").filter(|own| !own.contains('/')).unwrap_or(name)
@@ -80,7 +80,7 @@ pub fn familiar(reference: &str) -> &str {
 /// One line of a pull or a load.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct ProgressLine {
     #[serde(skip_serializing_if = "is_default")]
     pub status: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -110,7 +110,7 @@ pub struct ErrorDetail {
     pub message: String,
 }
 
-impl Progress {
+impl ProgressLine {
     /// A line with only a status message.
     #[must_use]
     pub fn status(status: impl Into<String>) -> Self {
@@ -127,7 +127,7 @@ impl Progress {
 
     /// The progress of one layer.
     #[must_use]
-    pub fn of(id: String, status: String, current: u64, total: u64) -> Self {
+    pub fn for_layer(id: String, status: String, current: u64, total: u64) -> Self {
         Self { id, status, detail: Some(Detail { current, total }), ..Self::default() }
     }
 }
@@ -160,7 +160,7 @@ mod tests {
             ("reg.local:5000/library/app:1", "reg.local:5000/library/app:1"),
             ("library/app", "library/app"),
         ] {
-            assert_eq!(familiar(reference), shown);
+            assert_eq!(familiar_name(reference), shown);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use types::TaskSpec;
 
-use crate::query::escaped;
+use crate::query::percent_encode;
 
 /// The variables and labels that `--log-opt env=A,B` and `labels=C` name. Those of the image are
 /// known to its node only.
@@ -29,7 +29,9 @@ pub fn log_attributes(spec: &TaskSpec) -> Vec<(String, String)> {
 #[must_use]
 pub fn log_details(mut pairs: Vec<(&str, &str)>) -> String {
     pairs.sort_unstable();
-    let pair = |(name, value): &(&str, &str)| format!("{}={}", escaped(name), escaped(value));
+    let pair = |(name, value): &(&str, &str)| {
+        format!("{}={}", percent_encode(name), percent_encode(value))
+    };
     pairs.iter().map(pair).collect::<Vec<_>>().join(",") + " "
 }
 

@@ -2,17 +2,17 @@
 //!
 //! Shoal only adds fields. None of Docker's fields has a different meaning.
 
-mod check;
 mod container;
 pub mod create;
-mod data;
 mod event;
 mod image;
 mod info;
 mod log;
 mod network;
+mod network_check;
 mod node;
 mod resource;
+mod secret_or_config;
 mod service;
 pub mod stats;
 mod swarm;
@@ -22,35 +22,38 @@ mod volume;
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use check::{CheckLine, CheckProgress, CheckedPath};
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
-pub use data::{Data, DataSpec, Driver};
 pub use event::{Actor, Event};
 pub use image::{
-    Descriptor, Distribution, History, Image, ImageSummary, Progress, RootFs, familiar,
+    Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,
 };
 pub use info::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 pub use log::{log_attributes, log_details};
 pub use network::{
-    Config, ConfigFrom, Connect, Container, Disconnect, EndpointConfig, FixedAddresses, Ipam,
-    Network, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys, TunnelStatus,
+    ConfigFrom, Connect, Disconnect, EndpointConfig, FixedAddresses, Ipam, IpamConfig, Network,
+    NetworkContainerInfo, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys,
+    TunnelStatus,
 };
+pub use network_check::{CheckLine, CheckProgress, CheckedPath};
 pub use node::{
     CertificateInfo, Engine, Node, NodeDescription, NodeManager, NodeStatus, Plugin, keys_of,
 };
 pub use resource::{GenericResource, NodeResources, generic};
+pub use secret_or_config::{Driver, SecretOrConfigObject, SecretOrConfigRequest};
 pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
-pub use swarm::{Init, Join, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
+pub use swarm::{
+    InitRequest, JoinRequest, JoinTokens, KeyLag, KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,
+};
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
-pub use types::{container_id, container_id_of, task_of_container};
+pub use types::{container_id, container_id_for_name, task_of_container};
 pub use volume::{ClusterBackupStatus, ClusterVolume, UNREADABLE_HEADER};
 
 /// The version of an object, which an update must specify.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Index {
+pub struct ObjectVersion {
     pub index: u64,
 }
 

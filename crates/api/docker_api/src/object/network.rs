@@ -8,7 +8,7 @@ use base::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use types::{
-    ErrorCode, Family, Fault, IpamPool, Labels, NetworkDriver, NetworkSpec, Subnet, TunnelCheck,
+    ErrorCode, Fault, IpFamily, IpamPool, Labels, NetworkDriver, NetworkSpec, Subnet, TunnelCheck,
 };
 
 use super::{is_default, time};
@@ -36,7 +36,7 @@ pub struct Network {
     pub options: BTreeMap<String, String>,
     pub labels: Labels,
     /// The containers on the responding node, by ID.
-    pub containers: BTreeMap<String, Container>,
+    pub containers: BTreeMap<String, NetworkContainerInfo>,
     #[serde(skip_serializing_if = "is_default")]
     pub peers: Vec<NetworkPeer>,
     /// By name.
@@ -53,18 +53,18 @@ pub struct Network {
 impl Network {
     /// Returns the fields that follow from a specification, no matter who made the network.
     #[must_use]
-    pub fn of(spec: &NetworkSpec, subnets: &[Subnet]) -> Self {
-        let config = |subnet: &Subnet| Config {
+    pub fn from_spec(spec: &NetworkSpec, subnets: &[Subnet]) -> Self {
+        let config = |subnet: &Subnet| IpamConfig {
             subnet: subnet.net.to_string(),
             ip_range: subnet.range.map(|range| range.to_string()).unwrap_or_default(),
             gateway: subnet.gateway.to_string(),
-            ..Config::default()
+            ..IpamConfig::default()
         };
         Self {
             name: spec.name.clone(),
             driver: spec.driver.name().to_owned(),
             enable_ipv4: spec.ipv4,
-            enable_ipv6: spec.wants(Family::V6),
+            enable_ipv6: spec.has_family(IpFamily::V6),
             ipam: Ipam {
                 driver: "default".into(),
                 options: None,
@@ -87,12 +87,12 @@ impl Network {
 pub struct Ipam {
     pub driver: String,
     pub options: Option<BTreeMap<String, String>>,
-    pub config: Vec<Config>,
+    pub config: Vec<IpamConfig>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Config {
+pub struct IpamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub subnet: String,
     #[serde(rename = "IPRange", skip_serializing_if = "is_default")]
@@ -111,7 +111,7 @@ pub struct ConfigFrom {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Container {
+pub struct NetworkContainerInfo {
     pub name: String,
     #[serde(rename = "EndpointID")]
     pub endpoint_id: String,
@@ -181,7 +181,7 @@ impl From<TunnelCheck> for TunnelStatus {
             sent_bytes: check.sent_bytes,
             received_bytes: check.received_bytes,
             drops: check.drops,
-            problem: check.trouble,
+            problem: check.problem,
             ..Self::default()
         }
     }
@@ -239,7 +239,7 @@ pub struct NetworkRequest {
 impl From<&NetworkSpec> for NetworkRequest {
     fn from(spec: &NetworkSpec) -> Self {
         let text = |value: Option<String>| value.unwrap_or_default();
-        let pool = |pool: &IpamPool| Config {
+        let pool = |pool: &IpamPool| IpamConfig {
             subnet: text(pool.subnet.map(|net| net.to_string())),
             ip_range: text(pool.range.map(|net| net.to_string())),
             gateway: text(pool.gateway.map(|at| at.to_string())),
@@ -271,7 +271,7 @@ impl From<&NetworkSpec> for NetworkRequest {
 impl NetworkRequest {
     /// `true` if the request is for the cluster: an overlay is, unless the scope says otherwise.
     #[must_use]
-    pub fn is_of_cluster(&self) -> bool {
+    pub fn is_cluster_scoped(&self) -> bool {
         match self.scope.as_str() {
             "swarm" => true,
             "local" => false,
@@ -282,7 +282,7 @@ impl NetworkRequest {
     /// # Errors
     /// Names the field that cannot be read.
     pub fn spec(self) -> Result<NetworkSpec, Fault> {
-        let of_cluster = self.is_of_cluster();
+        let of_cluster = self.is_cluster_scoped();
         let driver = match self.driver.as_str() {
             "" | "default" => NetworkDriver::Bridge,
             name => NetworkDriver::from_name(name).ok_or_else(|| {
@@ -323,7 +323,7 @@ impl NetworkRequest {
     }
 }
 
-fn pool(config: Config) -> Result<IpamPool, Fault> {
+fn pool(config: IpamConfig) -> Result<IpamPool, Fault> {
     fn read<T: std::str::FromStr>(field: &str, text: &str) -> Result<Option<T>, Fault> {
         match text {
             "" => Ok(None),
@@ -367,7 +367,7 @@ pub struct EndpointConfig {
 
 impl EndpointConfig {
     /// Fails with an error that names any unsupported option.
-    pub fn refuse_absent(&self) -> Result<(), Fault> {
+    pub fn reject_unsupported(&self) -> Result<(), Fault> {
         let wanted = [
             ("--link", !self.links.is_empty()),
             ("--driver-opt", !self.driver_opts.is_empty()),
@@ -406,29 +406,29 @@ mod tests {
     use super::*;
 
     fn request(text: &str) -> NetworkRequest {
-        crate::read(text.as_bytes()).unwrap()
+        crate::decode_json(text.as_bytes()).unwrap()
     }
 
     #[test]
-    fn what_dockers_command_sends_is_understood() {
+    fn docker_cli_requests_are_parsed() {
         let spec = request(
             r#"{"Driver":"overlay","Scope":"","IPAM":{"Driver":"default","Options":{},"Config":
             [{"Subnet":"10.9.0.0/24","Gateway":"10.9.0.1"},{}]},"Internal":false,"Attachable":true,
             "ConfigFrom":null,"Options":{"encrypted":""},"Labels":{"a":"b"},"Name":"ov1"}"#,
         );
-        assert!(spec.is_of_cluster());
+        assert!(spec.is_cluster_scoped());
         let spec = spec.spec().unwrap();
         assert!(spec.attachable && spec.is_encrypted() && spec.ipv4 && !spec.ipv6);
         assert_eq!(spec.ipam.len(), 1);
         assert_eq!(spec.ipam[0].gateway, Some("10.9.0.1".parse().unwrap()));
         assert_eq!(NetworkRequest::from(&spec).spec().unwrap(), spec);
         let own = request(r#"{"Name":"br1","Driver":"bridge","IPAM":null}"#);
-        assert!(!own.is_of_cluster());
+        assert!(!own.is_cluster_scoped());
         assert_eq!(own.spec().unwrap().driver, NetworkDriver::Bridge);
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_field() {
         for (text, field) in [
             (r#"{"Driver":"weave"}"#, "--driver"),
             (r#"{"IPAM":{"Driver":"dhcp"}}"#, "--ipam-driver"),

@@ -8,14 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use types::{Labels, NodeEncryption, NodeSpec, Platform};
 
-use super::{Index, NodeResources, PeerKeys, is_default, time};
+use super::{NodeResources, ObjectVersion, PeerKeys, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Node {
     #[serde(rename = "ID")]
     pub id: String,
-    pub version: Index,
+    pub version: ObjectVersion,
     #[serde(with = "time")]
     pub created_at: Timestamp,
     #[serde(with = "time")]
@@ -102,14 +102,14 @@ pub struct NodeManager {
 
 /// A node's WireGuard state, with public keys only.
 #[must_use]
-pub fn keys_of(said: &NodeEncryption) -> PeerKeys {
+pub fn keys_of(output: &NodeEncryption) -> PeerKeys {
     let key = |(generation, key): (&u32, &types::NetworkKey)| {
         (generation.to_string(), STANDARD.encode(key.0))
     };
     PeerKeys {
-        backend: said.backend.name().to_owned(),
-        keys: said.keys.iter().map(key).collect::<BTreeMap<_, _>>(),
-        sends_with: said.sends_with,
-        udp_segmentation: said.udp_segmentation,
+        backend: output.backend.name().to_owned(),
+        keys: output.keys.iter().map(key).collect::<BTreeMap<_, _>>(),
+        sends_with: output.sends_with,
+        udp_segmentation: output.udp_segmentation,
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{Claims, Resources};
+use types::{ResourceClaims, Resources};
 
 use super::is_default;
 
@@ -44,7 +44,7 @@ pub struct DiscreteResource {
 
 impl NodeResources {
     #[must_use]
-    pub fn of(resources: &Resources, named: &Claims) -> Self {
+    pub fn new(resources: &Resources, named: &ResourceClaims) -> Self {
         Self {
             cpu_nanos: resources.cpu_nanos,
             memory_bytes: resources.memory_bytes,
@@ -55,7 +55,7 @@ impl NodeResources {
 
 /// Kinds with names one by one, the others by their number.
 #[must_use]
-pub fn generic(counts: &BTreeMap<String, u64>, named: &Claims) -> Vec<GenericResource> {
+pub fn generic(counts: &BTreeMap<String, u64>, named: &ResourceClaims) -> Vec<GenericResource> {
     let names = named.iter().flat_map(|(kind, names)| {
         names.iter().map(|name| GenericResource {
             named_resource_spec: Some(NamedResource { kind: kind.clone(), value: name.clone() }),

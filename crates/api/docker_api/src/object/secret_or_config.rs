@@ -4,27 +4,27 @@ use base::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use types::{DataContent, DataFile, DataKind, Fault, Labels};
+use types::{Fault, Labels, SecretOrConfig, SecretOrConfigKind, SensitiveBytes};
 
-use super::{Index, is_default, time};
+use super::{ObjectVersion, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Data {
+pub struct SecretOrConfigObject {
     #[serde(rename = "ID")]
     pub id: String,
-    pub version: Index,
+    pub version: ObjectVersion,
     #[serde(with = "time")]
     pub created_at: Timestamp,
     #[serde(with = "time")]
     pub updated_at: Timestamp,
-    pub spec: DataSpec,
+    pub spec: SecretOrConfigRequest,
 }
 
 /// Specification of a secret or config, as a user sends it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct DataSpec {
+pub struct SecretOrConfigRequest {
     pub name: String,
     pub labels: Labels,
     /// In base64; `None` in an update: as it was.
@@ -37,7 +37,7 @@ pub struct DataSpec {
     pub templating: Option<Driver>,
 }
 
-impl std::fmt::Debug for DataSpec {
+impl std::fmt::Debug for SecretOrConfigRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DataSpec").field("name", &self.name).finish_non_exhaustive()
     }
@@ -51,18 +51,18 @@ pub struct Driver {
     pub options: Labels,
 }
 
-impl Data {
+impl SecretOrConfigObject {
     #[must_use]
-    pub fn of(object: &DataFile) -> Self {
+    pub fn from_record(object: &SecretOrConfig) -> Self {
         let spec = &object.spec;
-        let shown = object.kind == DataKind::Config;
+        let shown = object.kind == SecretOrConfigKind::Config;
         let templating = Driver { name: spec.template.clone(), ..Driver::default() };
         Self {
             id: object.id.to_string(),
-            version: Index { index: object.meta.version },
+            version: ObjectVersion { index: object.meta.version },
             created_at: object.meta.created,
             updated_at: object.meta.updated,
-            spec: DataSpec {
+            spec: SecretOrConfigRequest {
                 name: spec.name.clone(),
                 labels: spec.labels.clone(),
                 data: shown.then(|| STANDARD.encode(&spec.content.0)),
@@ -73,13 +73,16 @@ impl Data {
     }
 }
 
-impl DataSpec {
+impl SecretOrConfigRequest {
     /// Converts the request to the specification that is stored; `known` is the content to keep
     /// where none is given.
     ///
     /// # Errors
     /// Names the field that makes no sense, or that this version does not support.
-    pub fn read(self, known: Option<&DataContent>) -> Result<types::DataSpec, Fault> {
+    pub fn into_spec(
+        self,
+        known: Option<&SensitiveBytes>,
+    ) -> Result<types::SecretOrConfigSpec, Fault> {
         if let Some(driver) = self.driver.filter(|driver| !driver.name.is_empty()) {
             let message =
                 format!("`{}`: drivers of secrets are plugins, which Shoal has not", driver.name);
@@ -91,42 +94,51 @@ impl DataSpec {
         let content = match (self.data, known) {
             (Some(data), _) => {
                 let bytes = STANDARD.decode(data);
-                DataContent(bytes.map_err(|_| Fault::invalid("Data", "is not base64"))?)
+                SensitiveBytes(bytes.map_err(|_| Fault::invalid("Data", "is not base64"))?)
             }
             (None, Some(known)) => known.clone(),
-            (None, None) => DataContent::default(),
+            (None, None) => SensitiveBytes::default(),
         };
         let template = self.templating.map(|driver| driver.name).unwrap_or_default();
-        Ok(types::DataSpec { name: self.name, labels: self.labels, content, template })
+        Ok(types::SecretOrConfigSpec { name: self.name, labels: self.labels, content, template })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{DataId, Meta};
+    use types::{ObjectMeta, SecretOrConfigId};
 
     use super::*;
 
     #[test]
     fn the_content_of_secrets_is_never_shown() {
         let shown = |kind| {
-            let content = DataContent(b"hidden".to_vec());
-            let spec = types::DataSpec { name: "a".into(), content, ..types::DataSpec::default() };
-            let object =
-                DataFile { id: DataId::MIN, kind, meta: Meta::default(), spec, content_version: 0 };
-            serde_json::to_value(Data::of(&object)).unwrap()["Spec"]["Data"].clone()
+            let content = SensitiveBytes(b"hidden".to_vec());
+            let spec = types::SecretOrConfigSpec {
+                name: "a".into(),
+                content,
+                ..types::SecretOrConfigSpec::default()
+            };
+            let object = SecretOrConfig {
+                id: SecretOrConfigId::MIN,
+                kind,
+                meta: ObjectMeta::default(),
+                spec,
+                content_version: 0,
+            };
+            serde_json::to_value(SecretOrConfigObject::from_record(&object)).unwrap()["Spec"]["Data"].clone()
         };
-        assert_eq!(shown(DataKind::Secret), serde_json::Value::Null);
-        assert_eq!(shown(DataKind::Config), "aGlkZGVu");
+        assert_eq!(shown(SecretOrConfigKind::Secret), serde_json::Value::Null);
+        assert_eq!(shown(SecretOrConfigKind::Config), "aGlkZGVu");
     }
 
     #[test]
     fn an_update_without_content_keeps_it() {
-        let known = DataContent(b"old".to_vec());
+        let known = SensitiveBytes(b"old".to_vec());
         let read = |data: Option<&str>| {
             let data = data.map(str::to_owned);
-            DataSpec { data, ..DataSpec::default() }
-                .read(Some(&known))
+            SecretOrConfigRequest { data, ..SecretOrConfigRequest::default() }
+                .into_spec(Some(&known))
                 .map(|spec| spec.content.0.clone())
         };
         assert_eq!(read(None).unwrap(), b"old");

@@ -11,14 +11,14 @@ use types::{
     DnsConfig, EndpointSpec, NetworkAttachment, PortSpec, ServiceSpec, UpdateConfig, limits,
 };
 
-use super::{Index, is_default, time};
+use super::{ObjectVersion, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Service {
     #[serde(rename = "ID")]
     pub id: String,
-    pub version: Index,
+    pub version: ObjectVersion,
     #[serde(with = "time")]
     pub created_at: Timestamp,
     #[serde(with = "time")]
@@ -49,7 +49,7 @@ pub struct Service {
 #[serde(rename_all = "PascalCase", default)]
 pub struct JobStatus {
     /// The run's tasks have the same value.
-    pub job_iteration: Index,
+    pub job_iteration: ObjectVersion,
     #[serde(with = "time", skip_serializing_if = "is_default")]
     pub last_execution: Timestamp,
     #[serde(with = "time", skip_serializing_if = "is_default")]
@@ -144,7 +144,7 @@ mod tests {
     fn spec() -> ServiceSpec {
         let container = ContainerSpec {
             image: "nginx:1".into(),
-            registry_auth: types::Secret("hidden".into()),
+            registry_auth: types::RedactedString("hidden".into()),
             ..ContainerSpec::default()
         };
         let mut task = TaskSpec { container, ..TaskSpec::default() };
@@ -162,7 +162,7 @@ mod tests {
     fn a_service_has_dockers_shape() {
         let service = Service {
             id: "x".into(),
-            version: Index { index: 7 },
+            version: ObjectVersion { index: 7 },
             spec: Arc::new(spec()),
             service_status: Some(ServiceStatus { desired_tasks: 3, ..ServiceStatus::default() }),
             ..Service::default()
@@ -196,13 +196,13 @@ mod tests {
         });
         assert_eq!(shown, expected);
         let text = shown.to_string();
-        let read: Service = crate::read(text.as_bytes()).unwrap();
+        let read: Service = crate::decode_json(text.as_bytes()).unwrap();
         assert_eq!(read.spec.task.placement, service.spec.task.placement);
         assert!(!text.contains("hidden"));
     }
 
     #[test]
-    fn defaults_are_filled_in_where_nothing_stands() {
+    fn defaults_fill_empty_fields() {
         let mut given = spec();
         given.task.container.stop_grace = Some(base::Millis(0));
         let shown = serde_json::to_value(with_defaults(&given)).unwrap();
@@ -229,7 +229,7 @@ mod tests {
 
     /// Tools compare the spec they sent with the one they read back.
     #[test]
-    fn what_was_left_out_is_left_out_again_and_what_was_written_is_not() {
+    fn only_omitted_fields_are_omitted_again() {
         for given in [
             json!({}),
             json!({ "Resources": {}, "Placement": {} }),
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn defaults_are_those_that_docker_has() {
         let given = r#"{ "Name": "a", "TaskTemplate": { "ContainerSpec": { "Image": "b" } } }"#;
-        let shown = with_defaults(&crate::read(given.as_bytes()).unwrap());
+        let shown = with_defaults(&crate::decode_json(given.as_bytes()).unwrap());
         let task = serde_json::to_value(shown.task).unwrap();
         assert_eq!((&task["Resources"], &task["Placement"]), (&json!({}), &json!({})));
         let restart = json!({ "Condition": "any", "Delay": 5_000_000_000_u64, "MaxAttempts": 0 });

@@ -123,7 +123,7 @@ impl ContainerStats {
     #[must_use]
     pub fn traffic(&self) -> (u64, u64) {
         let all = self.networks.values();
-        all.fold((0, 0), |(rx, tx), one| (rx + one.rx_bytes, tx + one.tx_bytes))
+        all.fold((0, 0), |(rx, tx), item| (rx + item.rx_bytes, tx + item.tx_bytes))
     }
 
     /// Bytes read from disks and written to them.

@@ -4,14 +4,14 @@ use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 use types::{Availability, ClusterSpec, ErrorCode, Fault, Labels};
 
-use super::{CertificateInfo, Index, is_default, time};
+use super::{CertificateInfo, ObjectVersion, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Swarm {
     #[serde(rename = "ID")]
     pub id: String,
-    pub version: Index,
+    pub version: ObjectVersion,
     #[serde(with = "time")]
     pub created_at: Timestamp,
     #[serde(with = "time")]
@@ -46,7 +46,7 @@ pub struct JoinTokens {
 /// The progress of a WireGuard key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct NetworkKeys {
+pub struct KeyRotationStatus {
     /// The key generation that nodes should have.
     pub generation: u32,
     /// Nodes that are ready, and nodes that are not: they change their keys when they are back.
@@ -173,7 +173,7 @@ impl From<&ClusterSpec> for SwarmSpec {
 
 impl SwarmSpec {
     /// Fails with an error that names any unsupported field.
-    pub fn refuse_absent(&self) -> Result<(), Fault> {
+    pub fn reject_unsupported(&self) -> Result<(), Fault> {
         let absent = |field: &str, message: &str| {
             let fault = Fault::invalid(field, format!("{message} not supported by this version"));
             Err(Fault { code: ErrorCode::Unimplemented, ..fault })
@@ -195,7 +195,7 @@ impl SwarmSpec {
 
     /// Applies the request to existing settings, keeping those that it omits.
     #[must_use]
-    pub fn over_known(mut self, known: &ClusterSpec) -> ClusterSpec {
+    pub fn merge_into(mut self, known: &ClusterSpec) -> ClusterSpec {
         let there = Self::from(known);
         let fill = |given: &mut u64, there: u64| {
             if *given == 0 {
@@ -214,14 +214,14 @@ impl SwarmSpec {
         *snapshots = snapshots.or(there.raft.keep_old_snapshots);
         self.encryption_config.auto_lock_managers |= known.autolock;
         self.ca_config.force_rotate = known.force_rotate;
-        let given = self.over(known);
+        let given = self.to_spec(known);
         ClusterSpec { entries_kept: given.entries_kept.or(known.entries_kept), ..given }
     }
 
     /// Converts the request, with defaults for omitted settings. Settings that Docker doesn't have
     /// are taken from `known`.
     #[must_use]
-    pub fn over(self, known: &ClusterSpec) -> ClusterSpec {
+    pub fn to_spec(self, known: &ClusterSpec) -> ClusterSpec {
         let defaults = ClusterSpec::default();
         let or = |given: u64, default: u64| if given == 0 { default } else { given };
         let length = |nanos: u64, default: Millis| match nanos {
@@ -254,7 +254,7 @@ impl SwarmSpec {
 /// The body of `POST /swarm/init`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Init {
+pub struct InitRequest {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
@@ -273,7 +273,7 @@ pub struct Init {
 /// The body of `POST /swarm/join`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Join {
+pub struct JoinRequest {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
@@ -294,12 +294,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_come_back_as_they_were() {
+    fn settings_round_trip() {
         let spec =
             ClusterSpec { task_history_limit: 0, snapshots_kept: 2, ..ClusterSpec::default() };
-        assert_eq!(SwarmSpec::from(&spec).over(&spec), spec);
+        assert_eq!(SwarmSpec::from(&spec).to_spec(&spec), spec);
         let text = serde_json::to_vec(&SwarmSpec::from(&spec)).unwrap();
-        assert_eq!(crate::read::<SwarmSpec>(&text).unwrap().over(&spec), spec);
+        assert_eq!(crate::decode_json::<SwarmSpec>(&text).unwrap().to_spec(&spec), spec);
     }
 
     #[test]
@@ -308,18 +308,18 @@ mod tests {
             "Raft":{"ElectionTick":0,"HeartbeatTick":0},"Dispatcher":{},"CAConfig":{},
             "TaskDefaults":{},"EncryptionConfig":{"AutoLockManagers":false}},"Availability":"",
             "DefaultAddrPool":[],"SubnetSize":24}"#;
-        let init: Init = crate::read(text).unwrap();
-        assert_eq!(init.spec.over(&ClusterSpec::default()), ClusterSpec::default());
+        let init: InitRequest = crate::decode_json(text).unwrap();
+        assert_eq!(init.spec.to_spec(&ClusterSpec::default()), ClusterSpec::default());
         assert_eq!(init.availability, Availability::Active);
     }
 
     #[test]
-    fn what_is_not_done_is_refused_by_its_name() {
+    fn unsupported_settings_are_named() {
         let field = |text: &str| {
-            let spec: SwarmSpec = crate::read(text.as_bytes()).unwrap();
-            let checked = spec.refuse_absent().and_then(|()| {
-                let spec = spec.over(&ClusterSpec::default());
-                types::check_cluster_spec(&spec, types::limits::FORMAT_LEVEL)
+            let spec: SwarmSpec = crate::decode_json(text.as_bytes()).unwrap();
+            let checked = spec.reject_unsupported().and_then(|()| {
+                let spec = spec.to_spec(&ClusterSpec::default());
+                types::validate_cluster_spec(&spec, types::limits::FORMAT_LEVEL)
             });
             checked.map_err(|fault| fault.field)
         };
@@ -336,12 +336,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_begins_anew_keeps_what_is_not_said() {
+    fn force_new_cluster_keeps_omitted_settings() {
         let known = ClusterSpec { task_history_limit: 9, autolock: true, ..ClusterSpec::default() };
-        assert_eq!(SwarmSpec::default().over_known(&known), known);
-        let said =
+        assert_eq!(SwarmSpec::default().merge_into(&known), known);
+        let output =
             br#"{"EncryptionConfig":{"AutoLockManagers":true},"Raft":{"SnapshotInterval":7}}"#;
-        let spec = crate::read::<SwarmSpec>(said).unwrap().over_known(&ClusterSpec::default());
+        let spec =
+            crate::decode_json::<SwarmSpec>(output).unwrap().merge_into(&ClusterSpec::default());
         assert!(spec.autolock && spec.snapshot_interval == 7);
     }
 }

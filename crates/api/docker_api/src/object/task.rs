@@ -6,14 +6,14 @@ use base::Timestamp;
 use serde::{Deserialize, Serialize};
 use types::{Labels, PortSpec, TaskSpec};
 
-use super::{GenericResource, Index, Network, is_default, time};
+use super::{GenericResource, Network, ObjectVersion, is_default, time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Task {
     #[serde(rename = "ID")]
     pub id: String,
-    pub version: Index,
+    pub version: ObjectVersion,
     #[serde(with = "time")]
     pub created_at: Timestamp,
     #[serde(with = "time")]
@@ -39,7 +39,7 @@ pub struct Task {
     pub node_name: String,
     /// For a job's task, the run that it belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub job_iteration: Option<Index>,
+    pub job_iteration: Option<ObjectVersion>,
     /// The generic resources that it was assigned.
     #[serde(skip_serializing_if = "is_default")]
     pub generic_resources: Vec<GenericResource>,

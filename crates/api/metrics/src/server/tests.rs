@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::facts::BuildFacts;
+use crate::snapshot::BuildMetrics;
 
 struct Running {
     address: SocketAddr,
@@ -13,11 +13,11 @@ struct Running {
     task: JoinHandle<()>,
 }
 
-async fn started(answer: Result<Facts, Unavailable>) -> Running {
-    let server = Server::new(TcpListener::bind("127.0.0.1:0").await.unwrap()).unwrap();
+async fn started(response: Result<MetricsSnapshot, Unavailable>) -> Running {
+    let server = MetricsServer::new(TcpListener::bind("127.0.0.1:0").await.unwrap()).unwrap();
     let address = server.address();
     let (stop, stopped) = oneshot::channel::<()>();
-    let facts = move || std::future::ready(answer.clone());
+    let facts = move || std::future::ready(response.clone());
     let task = tokio::spawn(server.run(facts, async move { drop(stopped.await) }));
     Running { address, stop, task }
 }
@@ -37,8 +37,11 @@ impl Running {
     }
 }
 
-fn some() -> Facts {
-    Facts { build: BuildFacts { version: "9.9", commit: "x" }, ..Facts::default() }
+fn some() -> MetricsSnapshot {
+    MetricsSnapshot {
+        build: BuildMetrics { version: "9.9", commit: "x" },
+        ..MetricsSnapshot::default()
+    }
 }
 
 #[tokio::test]
@@ -61,26 +64,29 @@ async fn one_page_is_served_and_nothing_else() {
         ("DELETE /metrics HTTP/1.1\r\nHost: x\r\n\r\n", "405"),
         ("nonsense\r\n\r\n", "400"),
     ] {
-        let answer = server.ask(request).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {answer}");
+        let response = server.ask(request).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {response}");
     }
     let many: String = (0..2 * HEADERS_MAX).map(|nth| format!("x-{nth}: 1\r\n")).collect();
-    let refused = server.ask(&format!("GET /metrics HTTP/1.1\r\n{many}\r\n")).await;
-    assert!(refused.starts_with("HTTP/1.1 431"), "{refused}");
+    let rejected = server.ask(&format!("GET /metrics HTTP/1.1\r\n{many}\r\n")).await;
+    assert!(rejected.starts_with("HTTP/1.1 431"), "{rejected}");
     server.end().await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_told_is_said_to_be_so() {
+async fn unavailable_metrics_are_reported_as_an_error() {
     let server = started(Err(Unavailable("it is busy".into()))).await;
-    let answer = server.ask("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("it is busy\n"), "{answer}");
+    let response = server.ask("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    assert!(
+        response.starts_with("HTTP/1.1 503") && response.ends_with("it is busy\n"),
+        "{response}"
+    );
     server.end().await;
 }
 
 /// Silent clients hold all the slots until they time out.
 #[tokio::test(start_paused = true)]
-async fn silent_readers_do_not_hold_their_places_for_ever() {
+async fn silent_clients_time_out() {
     let server = started(Ok(some())).await;
     let mut silent = Vec::new();
     for _ in 0..CONNECTIONS_MAX {

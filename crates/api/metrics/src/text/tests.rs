@@ -12,8 +12,8 @@ fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number).unwrap())
 }
 
-fn facts() -> Facts {
-    let peer = PeerFacts {
+fn facts() -> MetricsSnapshot {
+    let peer = PeerMetrics {
         node: id(7),
         hostname: "n\"7\\".into(),
         in_use: true,
@@ -22,23 +22,23 @@ fn facts() -> Facts {
         received_bytes: 99,
         drops: [("no-session".into(), 3)].into(),
     };
-    let never = PeerFacts { last_handshake: None, in_use: false, ..peer.clone() };
-    let tunnel = TunnelFacts {
+    let never = PeerMetrics { last_handshake: None, in_use: false, ..peer.clone() };
+    let tunnel = TunnelMetrics {
         generation: 1,
         works: true,
         peers: vec![peer],
         drops: [("garbage".into(), 5), ("no-session".into(), 4)].into(),
     };
-    let next = TunnelFacts { generation: 2, works: false, peers: vec![never], ..tunnel.clone() };
-    Facts {
-        build: BuildFacts { version: "1.2.3", commit: "abc" },
-        member: Some(MemberFacts {
+    let next = TunnelMetrics { generation: 2, works: false, peers: vec![never], ..tunnel.clone() };
+    MetricsSnapshot {
+        build: BuildMetrics { version: "1.2.3", commit: "abc" },
+        member: Some(MemberMetrics {
             cluster: id(1),
             node: id(2),
             manager: true,
             image_bytes: (7, 9),
         }),
-        manager: Some(ManagerFacts {
+        manager: Some(ManagerMetrics {
             leader: true,
             nodes: [(NodeState::Ready, 3)].into(),
             tasks: [(TaskState::Running, 12)].into(),
@@ -47,27 +47,27 @@ fn facts() -> Facts {
             secrets: 5,
             configs: 6,
             log_sync: Latency { buckets: vec![(0.5, 2), (f64::INFINITY, 1)], sum: 61.5 },
-            ..ManagerFacts::default()
+            ..ManagerMetrics::default()
         }),
-        encryption: Some(EncryptionFacts {
+        encryption: Some(EncryptionMetrics {
             backend: Some(EncryptionBackend::Kernel),
             generation: Some(1),
             tunnels: vec![tunnel, next],
             clear_received: 8,
             clear_sent: 0,
-            strange: 1,
+            wrong_vni: 1,
         }),
     }
 }
 
 /// Lines of the samples of a text.
 fn has(text: &str, line: &str) {
-    assert!(text.lines().any(|one| one == line), "{line}\n{text}");
+    assert!(text.lines().any(|item| item == line), "{line}\n{text}");
 }
 
 #[test]
-fn everything_is_told_in_the_words_of_open_metrics() {
-    let text = text(facts(), Format::OpenMetrics).unwrap();
+fn all_metrics_are_rendered_as_open_metrics() {
+    let text = render(facts(), MetricsFormat::OpenMetrics).unwrap();
     let (cluster, node): (ClusterId, NodeId) = (id(1), id(2));
     let (peer, host): (NodeId, &str) = (id(7), r#"n\"7\\"#);
     let of =
@@ -118,7 +118,7 @@ fn everything_is_told_in_the_words_of_open_metrics() {
 
 #[test]
 fn the_older_format_has_the_same_samples() {
-    let text = text(facts(), Format::Prometheus).unwrap();
+    let text = render(facts(), MetricsFormat::Prometheus).unwrap();
     for line in [
         "# TYPE shoal_build_info gauge",
         "# TYPE shoal_encryption_clear_text_packets_total counter",
@@ -131,14 +131,14 @@ fn the_older_format_has_the_same_samples() {
 }
 
 #[test]
-fn nothing_is_said_of_what_is_not_known() {
-    let nothing = text(Facts::default(), Format::OpenMetrics).unwrap();
+fn unknown_values_are_left_out() {
+    let nothing = render(MetricsSnapshot::default(), MetricsFormat::OpenMetrics).unwrap();
     let names: Vec<&str> =
         nothing.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     assert_eq!(names, ["shoal_build info"]);
     let mut without_networks = facts();
-    without_networks.encryption = Some(EncryptionFacts::default());
-    let text = text(without_networks, Format::OpenMetrics).unwrap();
+    without_networks.encryption = Some(EncryptionMetrics::default());
+    let text = render(without_networks, MetricsFormat::OpenMetrics).unwrap();
     assert!(!text.contains("shoal_tunnel") && !text.contains("backend"), "{text}");
     has(&text, r#"shoal_encryption_clear_text_packets_total{direction="in"} 0"#);
 }
@@ -147,8 +147,8 @@ fn nothing_is_said_of_what_is_not_known() {
 fn open_metrics_is_written_for_those_who_ask_for_it() {
     let prometheus = "application/openmetrics-text;version=1.0.0,application/openmetrics-text;\
                       version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
-    assert_eq!(Format::accepted(prometheus), Format::OpenMetrics);
+    assert_eq!(MetricsFormat::accepted(prometheus), MetricsFormat::OpenMetrics);
     for other in ["", "*/*", "text/plain"] {
-        assert_eq!(Format::accepted(other), Format::Prometheus, "{other}");
+        assert_eq!(MetricsFormat::accepted(other), MetricsFormat::Prometheus, "{other}");
     }
 }

@@ -8,8 +8,8 @@ pub(crate) mod task;
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    build, builder, compose, container, data, events, explain, image, inspect, login, network,
-    node, service, space, stack, swarm, system, ui, volume,
+    build, builder, compose, container, events, explain, image, inspect, login, network, node,
+    secret_and_config, service, stack, swarm, system, system_disk, ui, volume,
 };
 
 /// Runs containers on a cluster of hosts.
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 }
 
 /// The local daemon.
-pub(crate) const HOST: &str = "unix:///run/shoal/shoal.sock";
+pub(crate) const DEFAULT_HOST: &str = "unix:///run/shoal/shoal.sock";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Global {
@@ -38,7 +38,7 @@ pub(crate) struct Global {
     /// tcp:// takes ca.pem, cert.pem and key.pem from $DOCKER_CERT_PATH, or .docker of the home
     /// directory.
     #[arg(short = 'H', long, env = "SHOAL_HOST", value_name = "URL")]
-    #[arg(default_value = HOST, hide_env_values = true)]
+    #[arg(default_value = DEFAULT_HOST, hide_env_values = true)]
     pub(crate) host: String,
 }
 
@@ -65,10 +65,10 @@ pub(crate) enum Command {
     Network(network::Command),
     /// Manage secrets: files for services that are never on a disk
     #[command(subcommand)]
-    Secret(data::Command),
+    Secret(secret_and_config::Command),
     /// Manage configs: files for services
     #[command(subcommand)]
-    Config(data::Command),
+    Config(secret_and_config::Command),
     /// Manage the volumes of this node
     #[command(subcommand)]
     Volume(volume::Command),
@@ -115,7 +115,7 @@ pub(crate) enum Command {
     Completion(system::Completion),
     /// Manage the disk space of this node, and prepare its shutdown
     #[command(subcommand)]
-    System(space::System),
+    System(system_disk::System),
 }
 
 /// How a list is printed.
@@ -187,12 +187,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn definitions_hold_together() {
+    fn clap_definitions_are_consistent() {
         Args::command().debug_assert();
     }
 
     #[test]
-    fn the_short_option_of_prune_forces_as_dockers_and_filters_as_in_version_0_1() {
+    fn prune_short_f_means_force_or_the_legacy_filter() {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_the_image_is_the_command() {
+    fn arguments_after_the_image_are_the_command() {
         let line = "shoal service create --name a -d busybox sleep -x --name b";
         let args = Args::try_parse_from(line.split(' ')).unwrap();
         let Command::Service(service::Command::Create(create)) = args.command else {

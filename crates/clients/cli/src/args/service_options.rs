@@ -27,7 +27,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "N")]
     pub(crate) max_concurrent: Option<u64>,
     /// Resource that the node has so many of and a task needs: KIND=N
-    #[arg(long, value_name = "KIND=N", value_parser = parse_generic)]
+    #[arg(long, value_name = "KIND=N", value_parser = parse_generic_resource)]
     pub(crate) generic_resource: Vec<(String, u64)>,
     /// Label of the service
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_label)]
@@ -84,7 +84,7 @@ pub(crate) struct Update {
     /// What replaces the image's command, in one text
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true)]
     #[arg(value_parser = parse_words)]
-    pub(crate) args: Option<Words>,
+    pub(crate) args: Option<CommandWords>,
     /// Replace the tasks though nothing else changes
     #[arg(long)]
     pub(crate) force: bool,
@@ -92,7 +92,7 @@ pub(crate) struct Update {
     #[arg(long)]
     pub(crate) rollback: bool,
     /// Add or change a resource that the node has so many of
-    #[arg(long, value_name = "KIND=N", value_parser = parse_generic)]
+    #[arg(long, value_name = "KIND=N", value_parser = parse_generic_resource)]
     pub(crate) generic_resource_add: Vec<(String, u64)>,
     /// Need such a resource no more
     #[arg(long, value_name = "KIND")]
@@ -220,7 +220,7 @@ pub(crate) struct Common {
     pub(crate) restart_window: Option<Millis>,
     /// What replaces the image's entrypoint, in one text
     #[arg(long, value_name = "COMMAND", value_parser = parse_words)]
-    pub(crate) entrypoint: Option<Words>,
+    pub(crate) entrypoint: Option<CommandWords>,
     /// Host name of the containers
     #[arg(long, value_name = "NAME")]
     pub(crate) hostname: Option<String>,
@@ -323,7 +323,7 @@ fn parse_order(text: &str) -> Result<UpdateOrder, String> {
 }
 
 /// Uses Docker's error messages.
-fn parse_generic(text: &str) -> Result<(String, u64), String> {
+fn parse_generic_resource(text: &str) -> Result<(String, u64), String> {
     let wrong = || format!("invalid generic-resource format `{text}` expected `name=value`");
     let (kind, count) = text.split_once('=').ok_or_else(wrong)?;
     let count = count.parse().map_err(|_| wrong())?;
@@ -332,10 +332,10 @@ fn parse_generic(text: &str) -> Result<(String, u64), String> {
 
 /// A split command. It needs its own type, because clap treats a `Vec` as a repeated option.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Words(pub(crate) Vec<String>);
+pub(crate) struct CommandWords(pub(crate) Vec<String>);
 
-fn parse_words(text: &str) -> Result<Words, String> {
-    parse_command(text).map(Words)
+fn parse_words(text: &str) -> Result<CommandWords, String> {
+    parse_command(text).map(CommandWords)
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

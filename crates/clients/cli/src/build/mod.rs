@@ -8,25 +8,25 @@ mod values;
 use std::collections::BTreeMap;
 
 use buildkit::client::Logins;
-use buildkit::{Failure, proto};
+use buildkit::{BuildError, proto};
 
 use crate::client::Daemon;
 use crate::credentials::{self, Credentials};
 use crate::error::CliError;
 
-pub(crate) use progress::Display;
+pub(crate) use progress::BuildDisplay;
 pub(crate) use request::{Overrides, Request, is_remote};
 
 /// Runs the build and returns the daemon's response. `label` tells builds on one display apart.
-pub(crate) async fn perform(
+pub(crate) async fn run_build(
     daemon: &mut Daemon,
     request: &Request,
-    (display, label): (&Display, &str),
+    (display, label): (&BuildDisplay, &str),
 ) -> Result<BTreeMap<String, String>, CliError> {
     let (mut options, _scratch) = request.options()?;
     options.logins = Some(logins());
-    let (_, stream) = daemon.take_over("/grpc", None).await?;
-    let mut show = |event| display.take(label, event);
+    let (_, stream) = daemon.hijack("/grpc", None).await?;
+    let mut show = |event| display.handle_event(label, event);
     tokio::select! {
         biased;
         built = buildkit::client::build(Box::new(stream), options, &mut show) => {
@@ -37,7 +37,11 @@ pub(crate) async fn perform(
 }
 
 /// The display shows the error in buildx's format, which CI tools recognize.
-fn failed(Failure { message, place, .. }: Failure, display: &Display, label: &str) -> CliError {
+fn failed(
+    BuildError { message, place, .. }: BuildError,
+    display: &BuildDisplay,
+    label: &str,
+) -> CliError {
     let excerpt = place.map(|(source, lines)| source.excerpt(lines)).unwrap_or_default();
     display.end_with(format!("{excerpt}ERROR: failed to build: {message}\n"));
     CliError::failed(if label.is_empty() { String::new() } else { format!("{label} is not built") })
@@ -49,7 +53,7 @@ fn logins() -> Logins {
         let registry = if host == "registry-1.docker.io" { "docker.io" } else { host };
         let found = runtime.block_on(credentials::find(registry));
         let (username, secret) =
-            match found.inspect_err(|why| eprintln!("WARNING: {why}")).ok()?? {
+            match found.inspect_err(|reason| eprintln!("WARNING: {reason}")).ok()?? {
                 Credentials::Password { username, password } => (username, password),
                 Credentials::IdentityToken(token) => (String::new(), token),
                 Credentials::RegistryToken(_) => {

@@ -6,14 +6,14 @@ use std::io::Write;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use buildkit::Event;
+use buildkit::ProgressEvent;
 use console::{Term, truncate_str};
 
 use super::steps::Steps;
 use crate::output::board::Progress;
 
 /// Prints its summary when it is dropped.
-pub(crate) struct Display {
+pub(crate) struct BuildDisplay {
     mode: Progress,
     begun: Instant,
     error: OnceLock<String>,
@@ -21,7 +21,7 @@ pub(crate) struct Display {
     state: Mutex<(Steps, usize)>,
 }
 
-impl Display {
+impl BuildDisplay {
     pub(crate) fn new(mode: Progress) -> Self {
         let mode = match mode {
             Progress::Auto if Term::stderr().is_term() => Progress::Tty,
@@ -31,8 +31,8 @@ impl Display {
         Self { mode, begun: Instant::now(), error: OnceLock::new(), state: Mutex::default() }
     }
 
-    pub(super) fn take(&self, label: &str, event: Event) {
-        let text = self.state().0.take(label, event);
+    pub(super) fn handle_event(&self, label: &str, event: ProgressEvent) {
+        let text = self.state().0.handle_event(label, event);
         if self.mode == Progress::Plain {
             write(&text);
         }
@@ -71,7 +71,7 @@ impl Display {
     }
 }
 
-impl Drop for Display {
+impl Drop for BuildDisplay {
     fn drop(&mut self) {
         self.draw(usize::MAX);
         if self.mode != Progress::Quiet {

@@ -7,11 +7,11 @@ use std::io::{self, IsTerminal};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use buildkit::client::Options;
+use buildkit::client::BuildOptions;
 use buildkit::proto::Exporter;
 use dockerfile::GitSource;
 use tempfile::TempDir;
-use types::{DataContent, ImageName, Ulimit};
+use types::{ImageName, SensitiveBytes, Ulimit};
 
 use super::values::{self, STDOUT};
 use crate::error::CliError;
@@ -105,35 +105,35 @@ pub(crate) struct Request {
     #[arg(skip)]
     pub(crate) inline_dockerfile: Option<String>,
     #[arg(skip)]
-    pub(crate) secret_contents: Vec<(String, DataContent)>,
+    pub(crate) secret_contents: Vec<(String, SensitiveBytes)>,
 }
 
 /// Temporary files that must live as long as the build.
 #[derive(Default)]
-pub(super) struct Scratch {
+pub(super) struct TempFiles {
     upload: Option<File>,
     dockerfile: Option<TempDir>,
 }
 
 impl Request {
     /// The frontend method to call instead of building, if any.
-    pub(crate) fn question(&self) -> Option<&str> {
+    pub(crate) fn call_method(&self) -> Option<&str> {
         let call = self.call.as_deref().or(self.overrides.check.then_some("check"))?;
         Some(if call == "check" { "lint" } else { call })
     }
 
     pub(crate) fn writes_to_stdout(&self) -> bool {
-        self.output.iter().any(|one| one.attrs.get("dest").is_some_and(|dest| dest == STDOUT))
+        self.output.iter().any(|item| item.attrs.get("dest").is_some_and(|dest| dest == STDOUT))
     }
 
-    pub(super) fn options(&self) -> Result<(Options, Scratch), CliError> {
-        let mut options = Options {
+    pub(super) fn options(&self) -> Result<(BuildOptions, TempFiles), CliError> {
+        let mut options = BuildOptions {
             attrs: self.attrs(),
             secrets: parse_all("--secret", &self.secret, values::read_secret)?,
             agents: parse_all("--ssh", &self.overrides.ssh, values::find_agent)?,
             entitlements: self.allow.clone(),
             exporters: self.exporters()?,
-            ..Options::default()
+            ..BuildOptions::default()
         };
         options.cache.imports = parse_all("--cache-from", &self.cache_from, values::parse_cache)?;
         options.cache.exports = parse_all("--cache-to", &self.cache_to, values::parse_cache)?;
@@ -146,7 +146,7 @@ impl Request {
             let mut source = source.clone();
             if !is_remote(&source) {
                 let key = format!("context-{number}");
-                options.directories.insert(key.clone(), folder("--build-context", &source)?);
+                options.directories.insert(key.clone(), directory("--build-context", &source)?);
                 source = format!("local:{key}");
             }
             options.attrs.insert(format!("context:{}", name.trim_end_matches(":latest")), source);
@@ -157,7 +157,7 @@ impl Request {
 
     fn attrs(&self) -> BTreeMap<String, String> {
         let list = |all: &[String]| (!all.is_empty()).then(|| all.join(","));
-        let limit = |one: &Ulimit| format!("{}={}:{}", one.name, one.soft, one.hard);
+        let limit = |item: &Ulimit| format!("{}={}:{}", item.name, item.soft, item.hard);
         let Overrides { no_cache, pull, memory, build_arg, .. } = &self.overrides;
         let single = [
             ("target", self.target.clone()),
@@ -169,7 +169,7 @@ impl Request {
             ("shm-size", self.shm_size.map(|bytes| bytes.to_string())),
             ("memory", memory.map(|bytes| bytes.to_string())),
             ("ulimit", list(&self.ulimit.iter().map(limit).collect::<Vec<_>>())),
-            ("requestid", self.question().map(|name| format!("frontend.{name}"))),
+            ("requestid", self.call_method().map(|name| format!("frontend.{name}"))),
         ];
         let single = single.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
         let args = ["SOURCE_DATE_EPOCH"].into_iter().chain(build_arg.iter().map(String::as_str));
@@ -186,19 +186,19 @@ impl Request {
             return Err(CliError::usage("--output", "no archive goes to a terminal: name a file"));
         }
         let mut all = self.output.clone();
-        if all.is_empty() || self.load && all.iter().all(|one| one.kind != "moby") {
+        if all.is_empty() || self.load && all.iter().all(|item| item.kind != "moby") {
             all.push(Exporter { kind: "moby".into(), ..Exporter::default() });
         }
-        all.retain(|one| one.kind != "cacheonly" && self.question().is_none());
-        for image in all.iter_mut().filter(|one| !matches!(&*one.kind, "local" | "tar")) {
+        all.retain(|item| item.kind != "cacheonly" && self.call_method().is_none());
+        for image in all.iter_mut().filter(|item| !matches!(&*item.kind, "local" | "tar")) {
             image.attrs.extend((!self.tag.is_empty()).then(|| ("name".into(), self.tag.join(","))));
         }
         Ok(all)
     }
 
-    fn add_sources(&self, options: &mut Options) -> Result<Scratch, CliError> {
-        let (mut scratch, is_piped) = (Scratch::default(), self.file.as_deref() == Some("-"));
-        let unsaved = |why| CliError::failed(format!("cannot fill a temporary file: {why}"));
+    fn add_sources(&self, options: &mut BuildOptions) -> Result<TempFiles, CliError> {
+        let (mut scratch, is_piped) = (TempFiles::default(), self.file.as_deref() == Some("-"));
+        let unsaved = |reason| CliError::failed(format!("cannot fill a temporary file: {reason}"));
         // If the context is not a directory, `--file` is a path inside it.
         let mut local = None;
         match self.context.as_str() {
@@ -211,23 +211,22 @@ impl Request {
             }
             url if is_remote(url) => drop(options.attrs.insert("context".into(), url.into())),
             path => {
-                let context = folder("context", path)?;
+                let context = directory("context", path)?;
                 local = Some(self.file.as_ref().map_or(context.join("Dockerfile"), PathBuf::from));
                 options.directories.insert("context".into(), context);
             }
         }
         let ignore_file = self.ignore_file(local.as_deref());
         if let Some(text) = self.dockerfile_text(local.as_deref(), ignore_file.as_deref())? {
-            let folder = scratch.dockerfile.insert(TempDir::new().map_err(unsaved)?);
+            let dir = scratch.dockerfile.insert(TempDir::new().map_err(unsaved)?);
             if let Some(path) = ignore_file {
-                let patterns = crate::project::read_file(&path.to_string_lossy());
-                let unread = |why| CliError::failed(format!("{}: {why}", path.display()));
-                let copy = folder.path().join(format!("Dockerfile{IGNORE_FILE}"));
+                let patterns = crate::compose_files::read_file(&path.to_string_lossy());
+                let unread = |reason| CliError::failed(format!("{}: {reason}", path.display()));
+                let copy = dir.path().join(format!("Dockerfile{IGNORE_FILE}"));
                 std::fs::write(copy, patterns.map_err(unread)?.unwrap_or_default())
                     .map_err(unsaved)?;
             }
-            std::fs::write(local.insert(folder.path().join("Dockerfile")), text)
-                .map_err(unsaved)?;
+            std::fs::write(local.insert(dir.path().join("Dockerfile")), text).map_err(unsaved)?;
             options.attrs.insert("dockerfilekey".into(), "dockerfile".into());
         }
         let mut name = self.file.clone();
@@ -236,7 +235,7 @@ impl Request {
             path.pop();
             options
                 .directories
-                .insert("dockerfile".into(), folder("--file", &path.to_string_lossy())?);
+                .insert("dockerfile".into(), directory("--file", &path.to_string_lossy())?);
         }
         options.attrs.extend(name.map(|name| ("filename".into(), name)));
         Ok(scratch)
@@ -259,18 +258,18 @@ impl Request {
         ignore_file: Option<&Path>,
     ) -> Result<Option<Vec<u8>>, CliError> {
         let is_lost =
-            |path| is_outside_its_folder(path) || ignore_file.is_some_and(is_outside_its_folder);
+            |path| links_outside_its_dir(path) || ignore_file.is_some_and(links_outside_its_dir);
         let path = match (&self.inline_dockerfile, path) {
             (Some(text), _) => return Ok(Some(text.clone().into_bytes())),
             _ if self.file.as_deref() == Some("-") => "./-".into(),
             (_, Some(path)) if is_lost(path) => path.to_string_lossy(),
             _ => return Ok(None),
         };
-        crate::project::read_file(&path).map_err(|why| CliError::usage("--file", why))
+        crate::compose_files::read_file(&path).map_err(|reason| CliError::usage("--file", reason))
     }
 }
 
-fn is_outside_its_folder(path: &Path) -> bool {
+fn links_outside_its_dir(path: &Path) -> bool {
     // Any directory or further link on the way may lead outside.
     let is_plain_neighbor = |to: &Path| {
         let target = path.with_file_name(to).symlink_metadata();
@@ -284,7 +283,7 @@ pub(crate) fn is_remote(source: &str) -> bool {
     source.contains("://") || !Path::new(source).exists() && is_git()
 }
 
-fn folder(option: &str, path: &str) -> Result<PathBuf, CliError> {
+fn directory(option: &str, path: &str) -> Result<PathBuf, CliError> {
     let found = Path::new(path).canonicalize().ok().filter(|path| path.is_dir());
     found.ok_or_else(|| CliError::failed(format!("{option}: there is no folder {path}")))
 }
@@ -294,7 +293,7 @@ fn parse_all<T, C: FromIterator<T>>(
     texts: &[String],
     parse: fn(&str) -> Result<T, String>,
 ) -> Result<C, CliError> {
-    texts.iter().map(|text| parse(text).map_err(|why| CliError::usage(option, why))).collect()
+    texts.iter().map(|text| parse(text).map_err(|reason| CliError::usage(option, reason))).collect()
 }
 
 const IGNORE_FILE: &str = ".dockerignore";

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use buildkit::Event;
+use buildkit::ProgressEvent;
 use buildkit::proto::{Timestamp, Vertex, VertexStatus};
 use console::{Alignment, Style, pad_str, strip_ansi_codes};
 
@@ -15,7 +15,7 @@ pub(super) struct Steps {
     /// In the order of their start.
     started: Vec<Step>,
     /// Place in `started` by label and digest; `None`: only announced.
-    places: BTreeMap<(String, String), Option<usize>>,
+    positions: BTreeMap<(String, String), Option<usize>>,
     /// The step that plain output has named last.
     current: Option<usize>,
     warnings: Vec<String>,
@@ -33,19 +33,19 @@ struct Step {
 
 impl Steps {
     /// Takes an event, and returns its plain output.
-    pub(super) fn take(&mut self, label: &str, event: Event) -> String {
+    pub(super) fn handle_event(&mut self, label: &str, event: ProgressEvent) -> String {
         let digest = match &event {
-            Event::Vertex(one) => &one.digest,
-            Event::Status(one) => &one.vertex,
-            Event::Log(one) => &one.vertex,
-            Event::Warning(one) => {
-                self.warnings.push(labelled(label, &one.short));
+            ProgressEvent::Vertex(item) => &item.digest,
+            ProgressEvent::Status(item) => &item.vertex,
+            ProgressEvent::Log(item) => &item.vertex,
+            ProgressEvent::Warning(item) => {
+                self.warnings.push(labelled(label, &item.short));
                 return String::new();
             }
         };
-        let place = self.places.entry((label.to_owned(), digest.clone())).or_default();
+        let place = self.positions.entry((label.to_owned(), digest.clone())).or_default();
         let is_new = place.is_none();
-        if let Event::Vertex(vertex @ Vertex { started: Some(_), .. }) = &event
+        if let ProgressEvent::Vertex(vertex @ Vertex { started: Some(_), .. }) = &event
             && is_new
         {
             *place = Some(self.started.len());
@@ -53,7 +53,7 @@ impl Steps {
         }
         let Some(index) = *place else { return String::new() };
         let (step, mut text) = (&mut self.started[index], String::new());
-        let lines = step.take(event);
+        let lines = step.handle_event(event);
         if (is_new || !lines.is_empty()) && self.current != Some(index) {
             let gap = if self.current.replace(index).is_some() { "\n" } else { "" };
             text = format!("{gap}#{} {}\n", index + 1, step.name);
@@ -63,7 +63,7 @@ impl Steps {
 
     /// Steps that are done, and all.
     pub(super) fn counts(&self) -> (usize, usize) {
-        (self.started.iter().filter(|step| step.is_done()).count(), self.places.len())
+        (self.started.iter().filter(|step| step.is_done()).count(), self.positions.len())
     }
 
     /// At most `height` rows of a terminal; the oldest finished steps give way first.
@@ -125,22 +125,22 @@ impl Step {
         }
     }
 
-    fn take(&mut self, event: Event) -> Vec<String> {
+    fn handle_event(&mut self, event: ProgressEvent) -> Vec<String> {
         match event {
-            Event::Vertex(vertex) if vertex.started.is_some() => {
+            ProgressEvent::Vertex(vertex) if vertex.started.is_some() => {
                 self.vertex = vertex;
                 if self.is_done() { self.end() } else { Vec::new() }
             }
-            Event::Status(part) if part.completed.is_some() => {
+            ProgressEvent::Status(part) if part.completed.is_some() => {
                 self.parts.remove(&part.id);
                 vec![format!("{} done", part_text(&part))]
             }
-            Event::Status(part) => {
+            ProgressEvent::Status(part) => {
                 self.parts.insert(part.id.clone(), part_text(&part));
                 Vec::new()
             }
-            Event::Log(log) => self.output(&log.msg, log.timestamp),
-            Event::Vertex(_) | Event::Warning(_) => Vec::new(),
+            ProgressEvent::Log(log) => self.output(&log.msg, log.timestamp),
+            ProgressEvent::Vertex(_) | ProgressEvent::Warning(_) => Vec::new(),
         }
     }
 
@@ -222,12 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_side_by_side_keep_their_numbers_and_their_lines() {
+    fn concurrent_steps_keep_their_numbers_and_their_lines() {
         let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
         let vertex = |digest: &str, completed, error: &str| {
             let (name, digest, error) =
                 (format!("[1/1] RUN {digest}"), digest.into(), error.into());
-            Event::Vertex(Vertex {
+            ProgressEvent::Vertex(Vertex {
                 digest,
                 name,
                 started: at(1),
@@ -237,7 +237,7 @@ mod tests {
             })
         };
         let log = |text: &'static str| {
-            Event::Log(VertexLog {
+            ProgressEvent::Log(VertexLog {
                 vertex: "b".into(),
                 timestamp: at(2),
                 stream: 1,
@@ -252,14 +252,14 @@ mod tests {
             log("0%\r\nno end"),
             vertex("b", at(3), "exit code: 2"),
         ];
-        let text = events.map(|event| steps.take("web", event)).concat();
+        let text = events.map(|event| steps.handle_event("web", event)).concat();
         let expected = "#1 [web 1/1] RUN a\n\n#2 [web 1/1] RUN b\n#2 1.000 100%\n#2 2.000 no end\n";
         assert_eq!(text, format!("{expected}#2 ERROR: exit code: 2\n"));
         assert!(steps.failures().contains("RUN b:\n1.000 100%\n2.000 no end\n"));
         assert_eq!(strip_ansi_codes(&steps.rows(24, 9)[1]), " => ERROR [web 1/1] 2.0s");
         assert!(steps.rows(40, 1)[0].contains("RUN a"), "the running step stays in sight");
         assert_eq!(
-            steps.take("web", vertex("a", at(4), "")),
+            steps.handle_event("web", vertex("a", at(4), "")),
             "\n#1 [web 1/1] RUN a\n#1 DONE 3.0s\n"
         );
     }

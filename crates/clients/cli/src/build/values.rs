@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use buildkit::proto::Exporter;
 
-use crate::project::read_file;
+use crate::compose_files::read_file;
 
 pub(super) const STDOUT: &str = "/dev/stdout";
 
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_output_to_the_client_always_has_a_place(
+        fn a_client_side_output_always_has_a_destination(
             text in "(type=(local|tar|oci|docker|image|x),?)?(dest=|name=|[,\"=ä-]){0,5}",
         ) {
             if let Ok(output) = parse_output(&text) {

@@ -8,15 +8,15 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::task::{Context, Poll};
 
-use docker_api::{Body, Line};
+use docker_api::{Body, HttpConnection};
 use http::Method;
-use pki::ClientFiles;
+use pki::ClientTlsFiles;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::{CONNECT_TIMEOUT, PATIENCE, lost, request};
+use super::{CONNECT_TIMEOUT, PING_INTERVAL, lost, request};
 use crate::error::CliError;
 
 /// Where a daemon is, as `-H` says.
@@ -58,29 +58,31 @@ impl Host {
         }
     }
 
-    pub(crate) async fn open(&self) -> Result<Line, CliError> {
+    pub(crate) async fn open(&self) -> Result<HttpConnection, CliError> {
         let opened = match self {
-            Self::Unix(path) => Line::open(connect_unix(path).await?).await,
-            Self::Ssh { target, port } => Line::open(start_ssh(target, *port)?).await,
-            Self::Tcp { host, port } => Line::open(connect_tcp(host, *port).await?).await,
+            Self::Unix(path) => HttpConnection::open(connect_unix(path).await?).await,
+            Self::Ssh { target, port } => HttpConnection::open(start_ssh(target, *port)?).await,
+            Self::Tcp { host, port } => HttpConnection::open(connect_tcp(host, *port).await?).await,
         };
-        opened.map_err(|source| CliError::lost(format!("cannot talk to the daemon: {source}")))
+        opened.map_err(|source| {
+            CliError::disconnected(format!("cannot talk to the daemon: {source}"))
+        })
     }
 
     /// Checks that a daemon which is slow to respond still answers pings. ssh detects a dead peer
     /// itself, so this is skipped there.
-    pub(super) async fn check(&self) -> Result<(), CliError> {
+    pub(super) async fn ping(&self) -> Result<(), CliError> {
         let Self::Unix(path) = self else { return Ok(()) };
-        let asked = async {
+        let requested = async {
             let ping = request(Method::GET, "/_ping", Body::default())?;
             self.open().await?.send(ping).await.map_err(|unsent| lost(&unsent))
         };
         let silent = |_| {
-            let (path, waited) = (path.display(), PATIENCE.as_secs());
+            let (path, waited) = (path.display(), PING_INTERVAL.as_secs());
             let message = format!("the daemon at unix://{path} does not answer within {waited} s");
-            CliError::lost(message)
+            CliError::disconnected(message)
         };
-        timeout(PATIENCE, asked).await.map_err(silent)?.map(drop)
+        timeout(PING_INTERVAL, requested).await.map_err(silent)?.map(drop)
     }
 }
 
@@ -127,7 +129,7 @@ async fn connect_unix(path: &Path) -> Result<UnixStream, CliError> {
 }
 
 /// The directory in which Docker's clients keep their certificates.
-fn certificates() -> PathBuf {
+fn cert_dir() -> PathBuf {
     let given = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let home = || Path::new(&given("HOME").unwrap_or_default()).join(".docker");
     given("DOCKER_CERT_PATH").map_or_else(home, PathBuf::from)
@@ -137,9 +139,9 @@ async fn connect_tcp(
     host: &str,
     port: u16,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, CliError> {
-    let folder = certificates();
-    let file = |name: &str| folder.join(name);
-    let files = ClientFiles { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
+    let dir = cert_dir();
+    let file = |name: &str| dir.join(name);
+    let files = ClientTlsFiles { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
     let connector = files.connector().map_err(|error| {
         CliError::failed(base::chain(&error).to_string())
             .hint("name the folder of ca.pem, cert.pem and key.pem with DOCKER_CERT_PATH")
@@ -151,7 +153,9 @@ async fn connect_tcp(
     let late = || io::Error::from(io::ErrorKind::TimedOut);
     let opened = timeout(CONNECT_TIMEOUT, opened).await.unwrap_or_else(|_| Err(late()));
     opened.map_err(|source| {
-        CliError::lost(format!("cannot connect to the daemon at tcp://{host}:{port}: {source}"))
+        CliError::disconnected(format!(
+            "cannot connect to the daemon at tcp://{host}:{port}: {source}"
+        ))
     })
 }
 
@@ -254,7 +258,7 @@ mod tests {
         ] {
             let error = Host::parse(text).unwrap_err();
             assert!(error.message.starts_with("--host: "), "{text}: {error}");
-            assert_eq!(error.exit, crate::error::Exit::Usage);
+            assert_eq!(error.exit, crate::error::ExitKind::Usage);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every name is tried, and the errors are reported at the end.
 
-use docker_api::escaped;
+use docker_api::percent_encode;
 use serde_json::Value as Json;
 
 use super::{Failures, print_inspected, print_line};
@@ -22,7 +22,7 @@ pub(super) async fn fetch_all(
     let mut failures = Failures::default();
     let mut found = Vec::new();
     for name in names {
-        found.extend(failures.keep(daemon.show(&path(&escaped(name))).await));
+        found.extend(failures.collect(daemon.get_raw(&path(&percent_encode(name))).await));
     }
     (found, failures)
 }
@@ -55,7 +55,7 @@ pub(super) async fn remove_all(
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for name in names {
-        match daemon.delete::<()>(&path(&escaped(name))).await {
+        match daemon.delete::<()>(&path(&percent_encode(name))).await {
             Ok(()) => print_line(name)?,
             Err(error) if if_missing == IfMissing::Skip && error.is_not_found() => {}
             Err(error) => failures.0.push(error),

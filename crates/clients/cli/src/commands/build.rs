@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::image::registry;
-use super::{print, print_line, session};
-use crate::build::{self, Display, Request};
+use super::{print, print_line, terminal};
+use crate::build::{self, BuildDisplay, Request};
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::output::board::Progress;
@@ -49,16 +49,16 @@ pub(super) async fn run(daemon: &mut Daemon, mut args: Build) -> Result<(), CliE
     args.request.load |= args.push;
     let write = |option: &str, path: &Option<PathBuf>, text: &str| {
         let Some(path) = path else { return Ok(()) };
-        let failed = |why| CliError::failed(format!("{option}: {}: {why}", path.display()));
+        let failed = |reason| CliError::failed(format!("{option}: {}: {reason}", path.display()));
         std::fs::write(path, text).map_err(failed)
     };
     write("--iidfile", &args.iidfile, "")?;
     write("--metadata-file", &args.metadata_file, "")?;
-    let display = Display::new(if args.quiet { Progress::Quiet } else { args.progress });
-    let response = build::perform(daemon, &args.request, (&display, "")).await?;
+    let display = BuildDisplay::new(if args.quiet { Progress::Quiet } else { args.progress });
+    let response = build::run_build(daemon, &args.request, (&display, "")).await?;
     drop(display);
-    if args.request.question().is_some() {
-        return print_answer(&response);
+    if args.request.call_method().is_some() {
+        return print_call_result(&response);
     }
     let id = response.get("containerimage.config.digest");
     if id.is_none() && args.iidfile.is_some() {
@@ -70,16 +70,20 @@ pub(super) async fn run(daemon: &mut Daemon, mut args: Build) -> Result<(), CliE
         digests.iter().filter(|_| !is_quiet).try_for_each(print_line)?;
     }
     write("--iidfile", &args.iidfile, id.map_or("", String::as_str))?;
-    write("--metadata-file", &args.metadata_file, &super::indented(&serde_json::json!(response)))?;
+    write(
+        "--metadata-file",
+        &args.metadata_file,
+        &super::to_pretty_json(&serde_json::json!(response)),
+    )?;
     id.filter(|_| args.quiet && !args.request.writes_to_stdout()).map_or(Ok(()), print_line)
 }
 
 /// Prints the result of `--check` or `--call`, and exits with its code.
-pub(super) fn print_answer(response: &BTreeMap<String, String>) -> Result<(), CliError> {
+pub(super) fn print_call_result(response: &BTreeMap<String, String>) -> Result<(), CliError> {
     let code = response.get("result.statuscode").and_then(|code| code.parse().ok());
     match response.get("result.txt").map_or("", String::as_str) {
         "" if code == Some(0) => print_line("Check complete, no warnings found.")?,
         text => print(text)?,
     }
-    session::ended_with(code.unwrap_or(0))
+    terminal::exit_with(code.unwrap_or(0))
 }

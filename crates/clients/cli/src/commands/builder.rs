@@ -3,11 +3,11 @@
 use base::Timestamp;
 use serde_json::{Value as Json, json};
 
-use super::{confirmed, now, print_line};
+use super::{confirm, now, print_line};
 use crate::args::{ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -38,7 +38,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
 }
 
 async fn du(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
-    let usage = daemon.show("/system/df?type=build-cache").await?;
+    let usage = daemon.get_raw("/system/df?type=build-cache").await?;
     let mut records = usage["BuildCache"].as_array().cloned().unwrap_or_default();
     records.sort_by_key(|record| std::cmp::Reverse(size(record)));
     RECORDS.print(format, &records.iter().map(row).collect::<Vec<_>>())?;
@@ -60,27 +60,27 @@ fn row(record: &Json) -> Row {
         "ID": text("ID"), "Type": text("Type"), "Size": human::size(size(record)),
         "Shared": record["Shared"] == true, "InUse": record["InUse"] == true,
         "LastUsedAt": used.unwrap_or_default(),
-        "Description": human::cut(&text("Description").replace(char::is_control, " "), 50),
+        "Description": human::truncate(&text("Description").replace(char::is_control, " "), 50),
     }))
 }
 
 async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
-    if !args.pruning.is_forced() && !confirmed("WARNING! This will remove unused build cache.")? {
+    if !args.pruning.is_forced() && !confirm("WARNING! This will remove unused build cache.")? {
         return Ok(());
     }
     let mut wanted = ListFilters::default();
     args.pruning.filters().for_each(|(key, value)| wanted.add(key, value));
     let path = format!("/build/prune?all={}&reserved-space={}", args.all, args.reserved_space);
-    let report: Json = daemon.post(&wanted.of(&path), &json!({})).await?;
+    let report: Json = daemon.post(&wanted.append_to(&path), &json!({})).await?;
     let removed = report["CachesDeleted"].as_array().into_iter().flatten();
     removed.filter_map(Json::as_str).try_for_each(print_line)?;
     let bytes = report["SpaceReclaimed"].as_u64().unwrap_or_default();
     print_line(format!("Total reclaimed space: {}", human::size(bytes)))
 }
 
-const RECORDS: List = List {
+const RECORDS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Size}}\t{{.Shared}}\t{{.LastUsedAt}}\t{{.Description}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Type", "TYPE"),
         ("Size", "SIZE"),

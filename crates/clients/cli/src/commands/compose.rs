@@ -8,7 +8,7 @@ mod config;
 mod context;
 mod control;
 mod converge;
-mod enter;
+mod exec;
 mod logs;
 mod resources;
 mod show;
@@ -17,9 +17,9 @@ mod up;
 mod watch;
 
 use crate::client::Host;
+use crate::compose_files::ProjectOptions;
 use crate::error::CliError;
 use crate::output::board::Progress;
-use crate::project::ProjectOptions;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Compose {
@@ -97,11 +97,11 @@ enum Command {
     /// Follow the events of containers
     Events(show::Events),
     /// Run a program in a running container
-    Exec(enter::Exec),
+    Exec(exec::Exec),
     /// Run a program in a new container of a service
-    Run(enter::Run),
+    Run(exec::Run),
     /// Copy files between a service's containers and this host
-    Cp(enter::Copy),
+    Cp(exec::Copy),
     /// Copy changed files into containers or build anew, as `develop.watch` says
     Watch(watch::Watch),
     /// Check the files, and print them resolved
@@ -109,7 +109,7 @@ enum Command {
 }
 
 pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Result<(), CliError> {
-    let at = context::Opener { host, source: &source };
+    let at = context::ProjectLoader { host, source: &source };
     match command {
         Command::Up(args) => up::up(at, &args).await,
         Command::Down(args) => control::down(at, &args).await,
@@ -132,9 +132,9 @@ pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Re
         Command::Top(services) => show::top(at, &services).await,
         Command::Port(args) => show::port(at, &args).await,
         Command::Events(args) => show::events(at, &args).await,
-        Command::Exec(args) => enter::exec(at, args).await,
-        Command::Run(args) => enter::run(at, &args).await,
-        Command::Cp(args) => enter::copy(at, &args).await,
+        Command::Exec(args) => exec::exec(at, args).await,
+        Command::Run(args) => exec::run(at, &args).await,
+        Command::Cp(args) => exec::copy(at, &args).await,
         Command::Watch(args) => watch::run(at, &args).await,
         Command::Config(args) => config::run(at, &args),
     }

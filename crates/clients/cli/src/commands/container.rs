@@ -10,9 +10,9 @@ pub(super) mod prune;
 pub(crate) mod run;
 
 use clap::Subcommand;
-use docker_api::escaped;
+use docker_api::percent_encode;
 
-use super::{copy, exec, inside, inspect};
+use super::{copy, exec, inspect, top_and_stats};
 use crate::args::Pruning;
 use crate::client::{self, Daemon, Host};
 use crate::error::CliError;
@@ -65,9 +65,9 @@ pub(crate) enum Common {
     /// Join the streams of a container's own program
     Attach(attach::Attach),
     /// List the processes of a container
-    Top(inside::Top),
+    Top(top_and_stats::Top),
     /// Show what containers use of their nodes
-    Stats(inside::Stats),
+    Stats(top_and_stats::Stats),
     /// List the published ports of a container
     Port(port::Port),
     /// Copy files out of a container or into one
@@ -83,7 +83,8 @@ pub(crate) enum Common {
 pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
     let is_run = matches!(command, Command::Common(Common::Run(_)));
     let connected = client::connect(host).await;
-    let daemon = &mut connected.map_err(|error| if is_run { run::own(error) } else { error })?;
+    let daemon = &mut connected
+        .map_err(|error| if is_run { run::with_run_exit_code(error) } else { error })?;
     match command {
         Command::Ls(args) => list::ps(daemon, &args).await,
         Command::Inspect(args) => inspect::run(daemon, &args.into()).await,
@@ -100,8 +101,8 @@ async fn run_common(daemon: &mut Daemon, command: Common) -> Result<(), CliError
         Common::Stop(args) => control::stop(daemon, "stop", &args).await,
         Common::Restart(args) => control::stop(daemon, "restart", &args).await,
         Common::Kill(args) => control::kill(daemon, &args).await,
-        Common::Pause(args) => control::in_order(daemon, &args.containers, "pause").await,
-        Common::Unpause(args) => control::in_order(daemon, &args.containers, "unpause").await,
+        Common::Pause(args) => control::sequentially(daemon, &args.containers, "pause").await,
+        Common::Unpause(args) => control::sequentially(daemon, &args.containers, "unpause").await,
         Common::Wait(args) => control::wait(daemon, &args).await,
         Common::Rename(args) => control::rename(daemon, &args).await,
         Common::Update(args) => control::update(daemon, &args).await,
@@ -109,8 +110,8 @@ async fn run_common(daemon: &mut Daemon, command: Common) -> Result<(), CliError
         Common::Logs(args) => logs::logs(daemon, &args).await,
         Common::Exec(args) => exec::exec(daemon, &args).await,
         Common::Attach(args) => attach::attach(daemon, &args).await,
-        Common::Top(args) => inside::top(daemon, &args).await,
-        Common::Stats(args) => inside::stats(daemon, &args).await,
+        Common::Top(args) => top_and_stats::top(daemon, &args).await,
+        Common::Stats(args) => top_and_stats::stats(daemon, &args).await,
         Common::Port(args) => port::run(daemon, &args).await,
         Common::Cp(args) => copy::run(daemon, &args).await,
         Common::Diff(args) => files::diff(daemon, &args).await,
@@ -121,5 +122,5 @@ async fn run_common(daemon: &mut Daemon, command: Common) -> Result<(), CliError
 
 /// The container's path in the API. `inspect` shows names with a slash in front.
 fn path_of(name: &str) -> String {
-    format!("/containers/{}", escaped(name.trim_start_matches('/')))
+    format!("/containers/{}", percent_encode(name.trim_start_matches('/')))
 }

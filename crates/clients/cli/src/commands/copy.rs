@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use docker_api::{Body, escaped};
+use docker_api::{Body, percent_encode};
 use http::{Method, Response, header};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::print_line;
-use crate::client::{Daemon, piece, request};
+use crate::client::{Daemon, next_chunk, request};
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Copy {
 /// One side of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Side {
-    Here(String),
+    Local(String),
     /// Standard input or output, as an archive.
     Stream,
     Container {
@@ -55,41 +55,45 @@ impl Side {
             Some((name, path)) if !name.is_empty() && !name.starts_with(['/', '.']) => {
                 Self::Container { name: name.to_owned(), path: path.to_owned() }
             }
-            _ => Self::Here(text.to_owned()),
+            _ => Self::Local(text.to_owned()),
         }
     }
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Copy) -> Result<(), CliError> {
     match (Side::parse(&args.from), Side::parse(&args.to)) {
-        (Side::Container { name, path }, to @ (Side::Here(_) | Side::Stream)) => {
+        (Side::Container { name, path }, to @ (Side::Local(_) | Side::Stream)) => {
             let path = match args.follow_link {
-                true => followed(daemon, &name, path).await?,
+                true => resolve_link(daemon, &name, path).await?,
                 false => path,
             };
-            let query = format!("/containers/{}/archive?path={}", escaped(&name), escaped(&path));
-            let answer = daemon.send(request(Method::GET, &query, Body::default())?).await?;
+            let query = format!(
+                "/containers/{}/archive?path={}",
+                percent_encode(&name),
+                percent_encode(&path)
+            );
+            let response = daemon.send(request(Method::GET, &query, Body::default())?).await?;
             match to {
-                Side::Here(to) => {
-                    receive(answer, &path, &to).await?;
+                Side::Local(to) => {
+                    receive(response, &path, &to).await?;
                     print_line(format!("Successfully copied {name}:{path} to {to}"))
                 }
-                _ => pour(answer).await,
+                _ => write_to_stdout(response).await,
             }
         }
-        (from @ (Side::Here(_) | Side::Stream), Side::Container { name, path }) => {
-            let (folder, top) = match &from {
-                Side::Here(from) => arrival(daemon, &name, &path, Path::new(from)).await?,
+        (from @ (Side::Local(_) | Side::Stream), Side::Container { name, path }) => {
+            let (dir, top) = match &from {
+                Side::Local(from) => destination(daemon, &name, &path, Path::new(from)).await?,
                 _ => (path.clone(), None),
             };
             let owner = if args.archive { "&copyUIDGID=1" } else { "" };
             let query = format!(
                 "/containers/{}/archive?noOverwriteDirNonDir=1&path={}{owner}",
-                escaped(&name),
-                escaped(&folder)
+                percent_encode(&name),
+                percent_encode(&dir)
             );
             let body = match &from {
-                Side::Here(from) => packed(PathBuf::from(from), top, args.follow_link),
+                Side::Local(from) => packed(PathBuf::from(from), top, args.follow_link),
                 _ => from_thread(|out| io::copy(&mut io::stdin().lock(), out).map(drop)),
             };
             let mut request = request(Method::PUT, &query, body)?;
@@ -97,7 +101,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Copy) -> Result<(), CliError
             request.headers_mut().insert(header::CONTENT_TYPE, kind);
             daemon.send(request).await?;
             match from {
-                Side::Here(from) => {
+                Side::Local(from) => {
                     print_line(format!("Successfully copied {from} to {name}:{path}"))
                 }
                 _ => Ok(()),
@@ -124,23 +128,28 @@ impl PathStat {
     }
 }
 
-async fn look(daemon: &mut Daemon, name: &str, path: &str) -> Result<Option<PathStat>, CliError> {
-    let query = format!("/containers/{}/archive?path={}", escaped(name), escaped(path));
-    let answer = match daemon.send(request(Method::HEAD, &query, Body::default())?).await {
+async fn stat_path(
+    daemon: &mut Daemon,
+    name: &str,
+    path: &str,
+) -> Result<Option<PathStat>, CliError> {
+    let query =
+        format!("/containers/{}/archive?path={}", percent_encode(name), percent_encode(path));
+    let response = match daemon.send(request(Method::HEAD, &query, Body::default())?).await {
         Err(error) if error.is_not_found() => return Ok(None),
-        answer => answer?,
+        response => response?,
     };
-    let said = answer.headers().get("x-docker-container-path-stat");
-    let said = said.and_then(|said| STANDARD.decode(said.as_bytes()).ok());
-    let found = said.and_then(|said| serde_json::from_slice(&said).ok());
-    Ok(Some(found.ok_or_else(|| CliError::senseless(&"nothing is said of the path"))?))
+    let output = response.headers().get("x-docker-container-path-stat");
+    let output = output.and_then(|output| STANDARD.decode(output.as_bytes()).ok());
+    let found = output.and_then(|output| serde_json::from_slice(&output).ok());
+    Ok(Some(found.ok_or_else(|| CliError::invalid_response(&"nothing is said of the path"))?))
 }
 
 /// The path that a link leads to.
-async fn followed(daemon: &mut Daemon, name: &str, path: String) -> Result<String, CliError> {
+async fn resolve_link(daemon: &mut Daemon, name: &str, path: String) -> Result<String, CliError> {
     let mut path = path;
     for _ in 0..LINKS_MAX {
-        let target = look(daemon, name, &path).await?.unwrap_or_default().link_target;
+        let target = stat_path(daemon, name, &path).await?.unwrap_or_default().link_target;
         if target.is_empty() {
             return Ok(path);
         }
@@ -150,13 +159,13 @@ async fn followed(daemon: &mut Daemon, name: &str, path: String) -> Result<Strin
 }
 
 fn beside(path: &str, target: &str) -> String {
-    let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
-    folder.join(target).display().to_string()
+    let dir = Path::new(path).parent().unwrap_or(Path::new("/"));
+    dir.join(target).display().to_string()
 }
 
 /// The directory in the container that receives the copy, and its name there. The name is `None`
 /// when only a directory's contents are copied.
-async fn arrival(
+async fn destination(
     daemon: &mut Daemon,
     name: &str,
     path: &str,
@@ -165,9 +174,9 @@ async fn arrival(
     let meta = std::fs::metadata(from)
         .map_err(|error| CliError::usage("FROM", format!("{}: {error}", from.display())))?;
     let whole = from.file_name().map(PathBuf::from);
-    let whole = if only_inside(&from.to_string_lossy()) { None } else { whole };
-    let path = followed(daemon, name, path.to_owned()).await?;
-    match look(daemon, name, &path).await? {
+    let whole = if means_contents_only(&from.to_string_lossy()) { None } else { whole };
+    let path = resolve_link(daemon, name, path.to_owned()).await?;
+    match stat_path(daemon, name, &path).await? {
         Some(found) if found.is_dir() => Ok((path, whole)),
         Some(_) if meta.is_dir() => {
             Err(CliError::usage("TO", format!("cannot copy a directory to the file {path}")))
@@ -177,15 +186,15 @@ async fn arrival(
         }
         _ => {
             let to = Path::new(&path);
-            let folder = to.parent().map(|folder| folder.display().to_string());
-            let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or_else(|| "/".into());
-            Ok((folder, to.file_name().map(PathBuf::from)))
+            let dir = to.parent().map(|dir| dir.display().to_string());
+            let dir = dir.filter(|dir| !dir.is_empty()).unwrap_or_else(|| "/".into());
+            Ok((dir, to.file_name().map(PathBuf::from)))
         }
     }
 }
 
 /// `true` for `dir/.`, Docker's notation for a directory's contents.
-fn only_inside(path: &str) -> bool {
+fn means_contents_only(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
@@ -200,9 +209,9 @@ fn packed(from: PathBuf, top: Option<PathBuf>, follow: bool) -> Body {
 
 /// Runs `write` in a thread, and returns its output as a request body.
 fn from_thread(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) -> Body {
-    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
+    let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
     std::thread::spawn(move || {
-        let mut out = io::BufWriter::with_capacity(PIECE_BYTES, Sent(sender.clone()));
+        let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender.clone()));
         if let Err(error) = write(&mut out).and_then(|()| out.flush()) {
             // The daemon must not take half an archive for a whole one.
             let _ = sender.blocking_send(Err(error));
@@ -212,9 +221,9 @@ fn from_thread(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'st
     docker_api::stream("application/x-tar", pieces).into_body()
 }
 
-struct Sent(mpsc::Sender<io::Result<Bytes>>);
+struct ChannelWriter(mpsc::Sender<io::Result<Bytes>>);
 
-impl Write for Sent {
+impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -226,16 +235,16 @@ impl Write for Sent {
 }
 
 /// Writes an archive to the standard output as it comes.
-async fn pour(answer: Response<Body>) -> Result<(), CliError> {
-    let (mut body, mut out) = (answer.into_body(), io::stdout());
-    while let Some(piece) = piece(&mut body).await? {
+async fn write_to_stdout(response: Response<Body>) -> Result<(), CliError> {
+    let (mut body, mut out) = (response.into_body(), io::stdout());
+    while let Some(piece) = next_chunk(&mut body).await? {
         out.write_all(&piece)?;
     }
     Ok(out.flush()?)
 }
 
 /// Unpacks the archive of `path` at `to`.
-async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), CliError> {
+async fn receive(response: Response<Body>, path: &str, to: &str) -> Result<(), CliError> {
     let to = Path::new(to);
     let into_dir = to.is_dir();
     let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -245,18 +254,18 @@ async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), Cli
     }
     // In a directory the copy keeps its name; else it gets the one that was written.
     let (dir, top) = match into_dir {
-        true if only_inside(path) => (to, None),
+        true if means_contents_only(path) => (to, None),
         true => (to, Path::new(path).file_name()),
         false => (parent, to.file_name()),
     };
     let dir = dir.to_owned();
     let top = PathBuf::from(top.unwrap_or_default());
-    let (sender, receiver) = mpsc::channel(PIECES_MAX);
+    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let unpacked = tokio::task::spawn_blocking(move || {
-        archive::unpack(Came { receiver, piece: Bytes::new() }, &dir, &top)
+        archive::unpack(ChannelReader { receiver, piece: Bytes::new() }, &dir, &top)
     });
-    let mut body = answer.into_body();
-    while let Some(piece) = piece(&mut body).await? {
+    let mut body = response.into_body();
+    while let Some(piece) = next_chunk(&mut body).await? {
         if sender.send(piece).await.is_err() {
             break;
         }
@@ -267,12 +276,12 @@ async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), Cli
 }
 
 /// Lets a thread read a response body.
-struct Came {
+struct ChannelReader {
     receiver: mpsc::Receiver<Bytes>,
     piece: Bytes,
 }
 
-impl Read for Came {
+impl Read for ChannelReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
             match self.receiver.blocking_recv() {
@@ -286,8 +295,8 @@ impl Read for Came {
     }
 }
 
-const PIECES_MAX: usize = 8;
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNKS_MAX: usize = 8;
+const CHUNK_BYTES: usize = 64 * 1024;
 const LINKS_MAX: u32 = 40;
 
 #[cfg(test)]
@@ -299,9 +308,9 @@ mod tests {
         let container =
             |name: &str, path: &str| Side::Container { name: name.into(), path: path.into() };
         assert_eq!(Side::parse("web.1:/etc"), container("web.1", "/etc"));
-        assert_eq!(Side::parse("./a:b"), Side::Here("./a:b".into()));
-        assert_eq!(Side::parse("/a:b"), Side::Here("/a:b".into()));
-        assert_eq!(Side::parse("file"), Side::Here("file".into()));
+        assert_eq!(Side::parse("./a:b"), Side::Local("./a:b".into()));
+        assert_eq!(Side::parse("/a:b"), Side::Local("/a:b".into()));
+        assert_eq!(Side::parse("file"), Side::Local("file".into()));
         assert_eq!(Side::parse("-"), Side::Stream);
     }
 }

@@ -3,9 +3,9 @@
 use docker_api::object::Event;
 use http::Method;
 
-use super::logs::moment;
-use super::{print_line, wanted};
-use crate::client::{Daemon, Lines, request};
+use super::service_logs::time_param;
+use super::{list_filters, print_line};
+use crate::client::{Daemon, JsonLines, request};
 use crate::error::CliError;
 use crate::output::Template;
 
@@ -29,12 +29,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Events) -> Result<(), CliErr
         None | Some("json") => None,
         Some(template) => Some(Template::parse(template)?),
     };
-    let times = [moment("since", &args.since)?, moment("until", &args.until)?].concat();
-    let path = wanted(&args.filters).of(&format!("/events?{}", times.trim_start_matches('&')));
-    let answer = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
-    let mut lines = Lines::of(answer);
+    let times = [time_param("since", &args.since)?, time_param("until", &args.until)?].concat();
+    let path = list_filters(&args.filters)
+        .append_to(&format!("/events?{}", times.trim_start_matches('&')));
+    let response = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
+    let mut lines = JsonLines::new(response);
     while let Some(event) = lines.next::<Event>().await? {
-        let object = || serde_json::to_value(&event).map_err(|error| CliError::senseless(&error));
+        let object =
+            || serde_json::to_value(&event).map_err(|error| CliError::invalid_response(&error));
         match &template {
             Some(template) => print_line(template.render(&object()?)?)?,
             None if args.format.is_some() => print_line(object()?)?,
@@ -46,7 +48,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Events) -> Result<(), CliErr
 
 /// `2026-11-22T18:59:59.000000000Z service create ID (name=web)`.
 fn line(event: &Event) -> String {
-    let time = base::time::rfc3339_ns(event.time_nano);
+    let time = base::time::format_rfc3339_ns(event.time_nano);
     let attributes = event.actor.attributes.iter().map(|(key, value)| format!("{key}={value}"));
     let attributes = attributes.collect::<Vec<_>>().join(", ");
     let text = format!("{time} {} {} {}", event.kind, event.action, event.actor.id);

@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use docker_api::escaped;
 use docker_api::object::Created;
+use docker_api::percent_encode;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::session::{Session, ended_with, window};
+use super::terminal::{Session, exit_with, terminal_size};
 use crate::client::Daemon;
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
@@ -60,28 +60,28 @@ pub(super) async fn exec(daemon: &mut Daemon, args: &Exec) -> Result<(), CliErro
     for path in &args.env_file {
         environment::merge(&mut env, environment::read(path)?);
     }
-    environment::merge(&mut env, args.env.iter().filter_map(|one| environment::resolve(one)));
-    let window = args.tty.then(window).flatten().map(|(rows, columns)| [rows, columns]);
+    environment::merge(&mut env, args.env.iter().filter_map(|item| environment::resolve(item)));
+    let window = args.tty.then(terminal_size).flatten().map(|(rows, columns)| [rows, columns]);
     let wanted = json!({
         "AttachStdin": args.interactive && !args.detach, "AttachStdout": !args.detach,
         "AttachStderr": !args.detach, "Tty": args.tty, "Cmd": args.command, "Env": env,
         "User": args.user, "WorkingDir": args.workdir, "Privileged": args.privileged,
         "DetachKeys": args.detach_keys.text(), "ConsoleSize": window,
     });
-    let path = format!("/containers/{}/exec", escaped(&args.container));
-    let made: Created = daemon.post(&path, &wanted).await?;
-    let path = format!("/exec/{}", made.id);
+    let path = format!("/containers/{}/exec", percent_encode(&args.container));
+    let created: Created = daemon.post(&path, &wanted).await?;
+    let path = format!("/exec/{}", created.id);
     let start = json!({ "Detach": args.detach, "Tty": args.tty, "ConsoleSize": window });
     if args.detach {
         return daemon.post(&format!("{path}/start"), &start).await;
     }
-    let (_, taken) = daemon.take_over(&format!("{path}/start"), Some(&start)).await?;
+    let (_, taken) = daemon.hijack(&format!("{path}/start"), Some(&start)).await?;
     let streams = Streams { stdin: args.interactive, stdout: true, stderr: true, tty: args.tty };
     let session = Session::new(&path, streams, &args.detach_keys, &[]);
     session.run(daemon, taken, async { Ok(0) }).await?;
     let ended: ExecStatus = daemon.get(&format!("{path}/json")).await?;
     // Detaching leaves the command running.
-    ended_with(ended.exit_code.unwrap_or_default())
+    exit_with(ended.exit_code.unwrap_or_default())
 }
 
 #[derive(Default, Deserialize)]

@@ -1,8 +1,8 @@
 //! `shoal explain`: prints the managers' explanation of an object's state, and what would help.
 //! `self` means the node that the CLI is connected to.
 
-use docker_api::escaped;
 use docker_api::object::Info;
+use docker_api::percent_encode;
 use serde::Deserialize;
 
 use super::print_line;
@@ -40,7 +40,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Explain) -> Result<(), CliEr
         ExplainTarget::Service => ("service", args.name.clone()),
         ExplainTarget::Task => ("task", args.name.clone()),
     };
-    let path = format!("/shoal/explain/{kind}/{}", escaped(&name));
+    let path = format!("/shoal/explain/{kind}/{}", percent_encode(&name));
     let Explanation { lines } = daemon.get(&path).await?;
     lines.iter().try_for_each(print_line)
 }

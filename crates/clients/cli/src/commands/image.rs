@@ -14,8 +14,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use bytes::Bytes;
 use clap::Subcommand;
-use docker_api::escaped;
-use docker_api::object::{History as Step, ImageSummary, Progress};
+use docker_api::object::{History as Step, ImageSummary, ProgressLine};
+use docker_api::percent_encode;
 use http::{HeaderValue, Method, Response, header};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Deserialize;
@@ -25,14 +25,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
 use super::batch;
-use super::space::Prune;
-use super::{Failures, confirmed, now, print, print_line, unknown_filter};
+use super::system_disk::Prune;
+use super::{Failures, confirm, now, print, print_line, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat};
-use crate::client::{Daemon, Lines, ListFilters, query, request};
+use crate::client::{Daemon, JsonLines, ListFilters, query, request};
 use crate::credentials::{self, Credentials};
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -67,7 +67,7 @@ pub(crate) enum Command {
     /// Show everything about images
     Inspect(Inspect),
     /// Remove images that nothing uses
-    Prune(super::space::Prune),
+    Prune(super::system_disk::Prune),
 }
 
 #[derive(clap::Args, Debug)]
@@ -204,11 +204,11 @@ async fn upload(
     let kind = HeaderValue::from_static("application/x-tar");
     request.headers_mut().insert(header::CONTENT_TYPE, kind);
     let loaded = match daemon.send(request).await {
-        Ok(answer) => follow(answer, quiet).await,
+        Ok(response) => show_progress(response, quiet).await,
         Err(error) => Err(error),
     };
     // An unreadable archive aborts the request, and its own error is more useful.
-    if loaded.as_ref().err().is_none_or(|error| error.is_lost) {
+    if loaded.as_ref().err().is_none_or(|error| error.is_disconnected) {
         let read = reader.await.unwrap_or_else(|_| Err(io::Error::other("the reader ended")));
         read.map_err(|source| CliError::failed(format!("cannot read the archive: {source}")))?;
     }
@@ -239,19 +239,23 @@ fn send_chunks(
 }
 
 /// Shows progress until the stream ends, and returns the result lines.
-async fn follow(answer: Response<docker_api::Body>, quiet: bool) -> Result<Vec<String>, CliError> {
-    let (mut lines, mut bars, mut said) = (Lines::of(answer), Bars::new(quiet), Vec::new());
-    while let Some(line) = lines.next::<Progress>().await? {
+async fn show_progress(
+    response: Response<docker_api::Body>,
+    quiet: bool,
+) -> Result<Vec<String>, CliError> {
+    let (mut lines, mut bars, mut output) =
+        (JsonLines::new(response), Bars::new(quiet), Vec::new());
+    while let Some(line) = lines.next::<ProgressLine>().await? {
         match line {
-            Progress { error, .. } if !error.is_empty() => return Err(CliError::failed(error)),
-            Progress { stream, .. } if !stream.is_empty() => said.push(stream),
-            Progress { status, .. } if status.is_empty() => {}
-            Progress { detail: Some(_), .. } => bars.show(&line),
-            Progress { status, id, .. } if id.is_empty() => said.push(status),
-            Progress { status, id, .. } => said.push(format!("{id}: {status}")),
+            ProgressLine { error, .. } if !error.is_empty() => return Err(CliError::failed(error)),
+            ProgressLine { stream, .. } if !stream.is_empty() => output.push(stream),
+            ProgressLine { status, .. } if status.is_empty() => {}
+            ProgressLine { detail: Some(_), .. } => bars.show(&line),
+            ProgressLine { status, id, .. } if id.is_empty() => output.push(status),
+            ProgressLine { status, id, .. } => output.push(format!("{id}: {status}")),
         }
     }
-    Ok(said)
+    Ok(output)
 }
 
 /// One bar per layer on a terminal, otherwise one line per status change.
@@ -268,13 +272,13 @@ impl Bars {
         Self { bars, layers: BTreeMap::new(), quiet }
     }
 
-    fn show(&mut self, progress: &Progress) {
+    fn show(&mut self, progress: &ProgressLine) {
         let detail = progress.detail.unwrap_or_default();
         let is_new = !self.layers.contains_key(&progress.id);
         if self.quiet || (is_new && self.layers.len() >= LAYERS_MAX) {
             return;
         }
-        let short = human::short(progress.id.strip_prefix("sha256:").unwrap_or(&progress.id));
+        let short = human::short_id(progress.id.strip_prefix("sha256:").unwrap_or(&progress.id));
         let bars = &self.bars;
         let (bar, status) = self.layers.entry(progress.id.clone()).or_insert_with(|| {
             let bar = bars.as_ref().map_or_else(ProgressBar::hidden, |bars| {
@@ -329,7 +333,8 @@ pub(super) async fn fetch(
 ) -> Result<Vec<String>, CliError> {
     let query = query([("fromImage", Some(reference)), ("platform", platform)]);
     let path = format!("/images/create?{query}");
-    follow(registry::ask(daemon, Method::POST, &path, reference).await?, quiet).await
+    show_progress(registry::send_with_login(daemon, Method::POST, &path, reference).await?, quiet)
+        .await
 }
 
 /// Returns the user's login for the image's registry, in the form that Docker's API takes.
@@ -352,14 +357,14 @@ pub(super) async fn login(reference: &str) -> Result<Option<HeaderValue>, CliErr
     Ok(Some(login))
 }
 
-const IMAGES: List = List {
+const IMAGES: ListLayout = ListLayout {
     table: "{{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}",
-    heads: HEADS,
+    headers: HEADS,
     id: "ID",
 };
-const IMAGES_WITH_DIGESTS: List = List {
+const IMAGES_WITH_DIGESTS: ListLayout = ListLayout {
     table: "{{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}",
-    heads: HEADS,
+    headers: HEADS,
     id: "ID",
 };
 const HEADS: &[(&str, &str)] = &[
@@ -387,7 +392,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     if !reference.is_empty() {
         wanted.add("reference", reference);
     }
-    let images: Vec<ImageSummary> = daemon.get(&wanted.of("/images/json")).await?;
+    let images: Vec<ImageSummary> = daemon.get(&wanted.append_to("/images/json")).await?;
     let now = now();
     let rows: Vec<Row> = images.iter().flat_map(|image| rows(image, args.no_trunc, now)).collect();
     let list = if args.digests { &IMAGES_WITH_DIGESTS } else { &IMAGES };
@@ -414,7 +419,7 @@ fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<Row> {
             .or_else(|| digests.clone().next().and_then(|digest| digest.rsplit('@').next()));
         row_of(json!({
             "Repository": repository, "Tag": tag, "Digest": digest.unwrap_or("<none>"),
-            "ID": if in_full { image.id.clone() } else { human::short(bare) },
+            "ID": if in_full { image.id.clone() } else { human::short_id(bare) },
             "CreatedSince": human::ago(now, created), "CreatedAt": created.to_string(),
             "Size": human::size(image.size),
         }))
@@ -433,8 +438,8 @@ fn split_tag(reference: &str) -> (&str, &str) {
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for name in &args.images {
-        let path = format!("/images/{}?force={}", escaped(name), args.force);
-        if let Some(removed) = failures.keep(daemon.delete::<RemovedImages>(&path).await) {
+        let path = format!("/images/{}?force={}", percent_encode(name), args.force);
+        if let Some(removed) = failures.collect(daemon.delete::<RemovedImages>(&path).await) {
             print_removed(removed)?;
         }
     }
@@ -454,14 +459,18 @@ async fn tag(daemon: &mut Daemon, args: &Tag) -> Result<(), CliError> {
         (repository, "<none>") => (repository, "latest"),
         split => split,
     };
-    let image = escaped(&args.image);
-    let path = format!("/images/{image}/tag?repo={}&tag={}", escaped(repository), escaped(tag));
+    let image = percent_encode(&args.image);
+    let path = format!(
+        "/images/{image}/tag?repo={}&tag={}",
+        percent_encode(repository),
+        percent_encode(tag)
+    );
     daemon.post(&path, &()).await
 }
 
-const HISTORY: List = List {
+const HISTORY: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}",
-    heads: &[
+    headers: &[
         ("ID", "IMAGE"),
         ("CreatedSince", "CREATED"),
         ("CreatedAt", "CREATED AT"),
@@ -473,17 +482,17 @@ const HISTORY: List = List {
 };
 
 async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
-    let path = format!("/images/{}/history", escaped(&args.image));
+    let path = format!("/images/{}/history", percent_encode(&args.image));
     let (steps, now) = (daemon.get::<Vec<Step>>(&path).await?, now());
     let row = |step: &Step| {
         let bare = step.id.strip_prefix("sha256:").unwrap_or(&step.id);
         let by = step.created_by.replace('\t', " ");
         let created = Timestamp(step.created * 1_000);
         row_of(json!({
-            "ID": if args.no_trunc { step.id.clone() } else { human::short(bare) },
+            "ID": if args.no_trunc { step.id.clone() } else { human::short_id(bare) },
             "CreatedSince": if step.created == 0 { "N/A".into() } else { human::ago(now, created) },
             "CreatedAt": created.to_string(),
-            "CreatedBy": if args.no_trunc { by } else { human::cut(&by, CREATED_BY_CHARS_MAX) },
+            "CreatedBy": if args.no_trunc { by } else { human::truncate(&by, CREATED_BY_CHARS_MAX) },
             "Size": human::size(step.size), "Comment": step.comment,
         }))
     };
@@ -498,7 +507,7 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
 
 async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     let which = if args.all { "that no container uses" } else { "without a name" };
-    if !args.force && !confirmed(&format!("WARNING! This will remove all images {which}."))? {
+    if !args.force && !confirm(&format!("WARNING! This will remove all images {which}."))? {
         return Ok(());
     }
     let reclaimed = remove_unused(daemon, args.all, ListFilters::default()).await?;
@@ -519,7 +528,7 @@ pub(super) async fn remove_unused(
     mut wanted: ListFilters,
 ) -> Result<u64, CliError> {
     wanted.add("dangling", (!all).to_string());
-    let pruned: PruneReport = daemon.post(&wanted.of("/images/prune"), &()).await?;
+    let pruned: PruneReport = daemon.post(&wanted.append_to("/images/prune"), &()).await?;
     if !pruned.images_deleted.is_empty() {
         print_line("Deleted Images:")?;
         print_removed(pruned.images_deleted)?;

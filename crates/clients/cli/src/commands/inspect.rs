@@ -2,11 +2,11 @@
 //! found" ends the search.
 
 use clap::ValueEnum;
-use docker_api::escaped;
+use docker_api::percent_encode;
 use serde_json::Value as Json;
 use types::ErrorCode;
 
-use super::{Failures, print_inspected, released};
+use super::{Failures, legacy_output, print_inspected};
 use crate::args::InspectFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -70,7 +70,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliEr
     let mut failures = Failures::default();
     let mut found = Vec::new();
     for name in &args.names {
-        found.extend(failures.keep(find(daemon, name, args).await));
+        found.extend(failures.collect(find(daemon, name, args).await));
     }
     let format = InspectFormat { format: args.format.clone(), pretty: false };
     print_inspected(&format, &found)?;
@@ -96,19 +96,21 @@ async fn show(
     name: &str,
     args: &Inspect,
 ) -> Result<Json, CliError> {
-    let name = escaped(name);
+    let name = percent_encode(name);
     match kind {
         Kind::Container => {
-            daemon.show(&format!("/containers/{name}/json?size={}", args.size)).await
+            daemon.get_raw(&format!("/containers/{name}/json?size={}", args.size)).await
         }
-        Kind::Image => daemon.show(&format!("/images/{name}/json")).await,
-        Kind::Network => daemon.show(&format!("/networks/{name}")).await.map(released::network),
+        Kind::Image => daemon.get_raw(&format!("/images/{name}/json")).await,
+        Kind::Network => {
+            daemon.get_raw(&format!("/networks/{name}")).await.map(legacy_output::network)
+        }
         Kind::Service => {
             let path = format!("/services/{name}?status=true&insertDefaults=true");
-            daemon.show(&path).await.map(released::service)
+            daemon.get_raw(&path).await.map(legacy_output::service)
         }
-        Kind::Task => daemon.show(&format!("/tasks/{name}")).await,
-        Kind::Volume => daemon.show(&format!("/volumes/{name}")).await,
-        Kind::Node => daemon.show(&format!("/nodes/{name}")).await,
+        Kind::Task => daemon.get_raw(&format!("/tasks/{name}")).await,
+        Kind::Volume => daemon.get_raw(&format!("/volumes/{name}")).await,
+        Kind::Node => daemon.get_raw(&format!("/nodes/{name}")).await,
     }
 }

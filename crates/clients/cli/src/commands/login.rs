@@ -38,20 +38,20 @@ pub(super) async fn run(daemon: &mut Daemon, args: Login) -> Result<(), CliError
     let server = credentials::server_of(args.registry.as_deref().unwrap_or_default());
     let username = match args.username {
         Some(username) => username,
-        None => asked("Username: ", Term::read_line)?,
+        None => prompt("Username: ", Term::read_line)?,
     };
     let password = match args.password {
         Some(password) => password,
         None if args.password_stdin => from_stdin()?,
-        None => asked("Password: ", Term::read_secure_line)?,
+        None => prompt("Password: ", Term::read_secure_line)?,
     };
     if username.is_empty() || password.is_empty() {
         return Err(CliError::usage("--username", "name a user and a password"));
     }
     let login = json!({ "username": username, "password": password, "serveraddress": server });
-    let answer: Json = daemon.post("/auth", &login).await?;
-    credentials::keep(&server, &username, &password).await?;
-    print_line(answer["Status"].as_str().unwrap_or("Login Succeeded"))
+    let response: Json = daemon.post("/auth", &login).await?;
+    credentials::save(&server, &username, &password).await?;
+    print_line(response["Status"].as_str().unwrap_or("Login Succeeded"))
 }
 
 /// Strips the trailing newline that a file or `echo` adds.
@@ -60,19 +60,19 @@ fn from_stdin() -> Result<String, CliError> {
     let read = io::stdin().take(PASSWORD_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?;
     let password = base::decode_text(&bytes)
-        .map_err(|why| CliError::failed(format!("standard input {why}")))?;
+        .map_err(|reason| CliError::failed(format!("standard input {reason}")))?;
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Prompts on a terminal, or reads piped input.
-pub(super) fn secret(question: &str) -> Result<String, CliError> {
+pub(super) fn read_secret(question: &str) -> Result<String, CliError> {
     match io::stdin().is_terminal() {
-        true => asked(question, Term::read_secure_line),
+        true => prompt(question, Term::read_secure_line),
         false => from_stdin(),
     }
 }
 
-fn asked(question: &str, read: fn(&Term) -> io::Result<String>) -> Result<String, CliError> {
+fn prompt(question: &str, read: fn(&Term) -> io::Result<String>) -> Result<String, CliError> {
     if !io::stdin().is_terminal() {
         let hint = "write them as --username NAME --password-stdin";
         return Err(
@@ -85,9 +85,9 @@ fn asked(question: &str, read: fn(&Term) -> io::Result<String>) -> Result<String
     text.map_err(|error| CliError::failed(format!("cannot read the answer: {error}")))
 }
 
-pub(super) async fn forget(registry: Option<&str>) -> Result<(), CliError> {
+pub(super) async fn logout(registry: Option<&str>) -> Result<(), CliError> {
     let server = credentials::server_of(registry.unwrap_or_default());
-    match credentials::forget(&server).await? {
+    match credentials::remove_login(&server).await? {
         true => print_line(format!("Removed the login to {server}")),
         false => print_line(format!("Not logged in to {server}")),
     }

@@ -9,33 +9,33 @@ pub(crate) mod builder;
 pub(crate) mod compose;
 pub(crate) mod container;
 pub(crate) mod copy;
-pub(crate) mod data;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod explain;
-mod follow;
 pub(crate) mod image;
-pub(crate) mod inside;
 pub(crate) mod inspect;
+mod legacy_output;
 pub(crate) mod login;
-pub(crate) mod logs;
 pub(crate) mod network;
 mod network_check;
 pub(crate) mod node;
-mod pin;
-mod released;
+mod pin_image;
+pub(crate) mod secret_and_config;
 pub(crate) mod service;
+pub(crate) mod service_logs;
 mod service_stats;
-mod session;
-pub(crate) mod space;
 pub(crate) mod stack;
 pub(crate) mod swarm;
 pub(crate) mod system;
+pub(crate) mod system_disk;
 pub(crate) mod task;
+mod terminal;
 #[cfg(test)]
 mod tests;
+pub(crate) mod top_and_stats;
 pub(crate) mod ui;
 pub(crate) mod volume;
+mod wait_for_nodes;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -44,26 +44,32 @@ use base::Timestamp;
 use serde_json::Value as Json;
 
 use self::image::registry::{push, search};
-use crate::Build;
+use crate::BuildInfo;
 use crate::args::{Command, Filters, Global, InspectFormat};
 use crate::client::{self, Host, ListFilters};
-use crate::commands::space::System;
+use crate::commands::system_disk::System;
 use crate::error::CliError;
 use crate::output::Template;
 
-pub(crate) async fn run(build: Build, options: Global, command: Command) -> Result<(), CliError> {
+pub(crate) async fn run(
+    build: BuildInfo,
+    options: Global,
+    command: Command,
+) -> Result<(), CliError> {
     let host = Host::parse(&options.host)?;
     match command {
         Command::Daemon(_) => Err(CliError::failed("the daemon is not a client")),
         Command::Completion(args) => system::completion(args.shell),
         Command::System(System::DialStdio) => system::dial(&host),
         Command::System(System::Df(args)) => {
-            space::df(&mut client::connect(&host).await?, &args).await
+            system_disk::df(&mut client::connect(&host).await?, &args).await
         }
         Command::System(System::Prune(args)) => {
-            space::prune(&mut client::connect(&host).await?, &args).await
+            system_disk::prune(&mut client::connect(&host).await?, &args).await
         }
-        Command::System(System::Stop) => space::stop(&mut client::connect(&host).await?).await,
+        Command::System(System::Stop) => {
+            system_disk::stop(&mut client::connect(&host).await?).await
+        }
         Command::Build(args) => build::run(&mut client::connect(&host).await?, *args).await,
         Command::Builder(command) => {
             builder::run(&mut client::connect(&host).await?, command).await
@@ -85,7 +91,7 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
         Command::Login(args) => login::run(&mut client::connect(&host).await?, args).await,
         Command::Push(args) => push(&mut client::connect(&host).await?, &args).await,
         Command::Search(args) => search(&mut client::connect(&host).await?, &args).await,
-        Command::Logout(args) => login::forget(args.registry.as_deref()).await,
+        Command::Logout(args) => login::logout(args.registry.as_deref()).await,
         Command::Version(args) => system::version(build, &host, args.format.as_deref()).await,
         Command::Swarm(command) => swarm::run(&mut client::connect(&host).await?, command).await,
         Command::Node(command) => node::run(&mut client::connect(&host).await?, command).await,
@@ -93,10 +99,10 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
             service::run(&mut client::connect(&host).await?, command).await
         }
         Command::Secret(command) => {
-            data::run(&mut client::connect(&host).await?, "secret", command).await
+            secret_and_config::run(&mut client::connect(&host).await?, "secret", command).await
         }
         Command::Config(command) => {
-            data::run(&mut client::connect(&host).await?, "config", command).await
+            secret_and_config::run(&mut client::connect(&host).await?, "config", command).await
         }
         Command::Volume(command) => volume::run(&mut client::connect(&host).await?, command).await,
         Command::Image(command) => image::run(&mut client::connect(&host).await?, command).await,
@@ -126,14 +132,14 @@ pub(crate) fn print_line(text: impl std::fmt::Display) -> Result<(), CliError> {
     print(&format!("{text}\n"))
 }
 
-fn print_warnings(answer: &docker_api::object::Created) {
-    answer.warnings.iter().flatten().for_each(|warning| eprintln!("WARNING: {warning}"));
+fn print_warnings(response: &docker_api::object::Created) {
+    response.warnings.iter().flatten().for_each(|warning| eprintln!("WARNING: {warning}"));
 }
 
 /// `inspect`: a list of objects as JSON, or each through a template.
 fn print_inspected(format: &InspectFormat, objects: &[Json]) -> Result<(), CliError> {
     match format.format.as_deref() {
-        None => print_line(indented(&Json::Array(objects.to_vec()))),
+        None => print_line(to_pretty_json(&Json::Array(objects.to_vec()))),
         Some("json") => print_line(Json::Array(objects.to_vec())),
         Some(template) => {
             let template = Template::parse(template)?;
@@ -151,7 +157,7 @@ fn print_one(format: &str, object: &Json) -> Result<(), CliError> {
 }
 
 /// Formats JSON with four spaces per level, like Docker.
-fn indented(value: &Json) -> String {
+fn to_pretty_json(value: &Json) -> String {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, formatter);
@@ -167,7 +173,7 @@ struct Failures(Vec<CliError>);
 
 impl Failures {
     /// Stores an error for later, or returns the value.
-    fn keep<T>(&mut self, result: Result<T, CliError>) -> Option<T> {
+    fn collect<T>(&mut self, result: Result<T, CliError>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
             Err(error) => {
@@ -187,7 +193,7 @@ impl Failures {
 }
 
 /// Converts `--filter` flags. The daemon validates them.
-fn wanted(filters: &Filters) -> ListFilters {
+fn list_filters(filters: &Filters) -> ListFilters {
     let mut wanted = ListFilters::default();
     filters.filters.iter().for_each(|(key, value)| wanted.add(key, value));
     wanted
@@ -200,21 +206,21 @@ fn unknown_filter(key: &str, known: &str) -> CliError {
 }
 
 /// Asks for confirmation. Without a terminal, `--force` is required.
-fn confirmed(warning: &str) -> Result<bool, CliError> {
+fn confirm(warning: &str) -> Result<bool, CliError> {
     if !io::stdin().is_terminal() {
         return Err(CliError::usage("--force", "is needed where nobody can be asked"));
     }
-    asked(warning, &mut io::stdin().lock())
+    prompt(warning, &mut io::stdin().lock())
 }
 
 /// Prompts on standard error. End of input is an error rather than a no.
-fn asked(warning: &str, input: &mut impl BufRead) -> Result<bool, CliError> {
+fn prompt(warning: &str, input: &mut impl BufRead) -> Result<bool, CliError> {
     eprint!("{warning}\nAre you sure you want to continue? [y/N] ");
     let _ = io::stderr().flush();
-    let mut answer = String::new();
-    match input.read_line(&mut answer) {
+    let mut response = String::new();
+    match input.read_line(&mut response) {
         Ok(0) => Err(CliError::failed("nobody answered: write y to the standard input")),
-        Ok(_) => Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")),
+        Ok(_) => Ok(matches!(response.trim().to_ascii_lowercase().as_str(), "y" | "yes")),
         Err(error) => Err(CliError::failed(format!("cannot read the answer: {error}"))),
     }
 }
@@ -225,12 +231,12 @@ mod answers {
 
     #[test]
     fn only_a_yes_is_a_yes() {
-        for (said, expected) in
+        for (output, expected) in
             [("y\n", true), ("YES", true), ("\n", false), ("n\n", false), ("yes please\n", false)]
         {
-            assert_eq!(asked("WARNING!", &mut said.as_bytes()).unwrap(), expected, "{said}");
+            assert_eq!(prompt("WARNING!", &mut output.as_bytes()).unwrap(), expected, "{output}");
         }
-        let error = asked("WARNING!", &mut io::empty()).unwrap_err();
+        let error = prompt("WARNING!", &mut io::empty()).unwrap_err();
         assert!(error.message.starts_with("nobody answered"), "{error}");
     }
 }

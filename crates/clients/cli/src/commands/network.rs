@@ -6,22 +6,24 @@ use std::io;
 use std::net::IpAddr;
 
 use clap::Subcommand;
-use docker_api::escaped;
 use docker_api::object::{self, Created, Network, NetworkRequest};
+use docker_api::percent_encode;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::json;
 use types::ErrorCode;
 
 use super::batch;
-use super::{Failures, asked, confirmed, print_inspected, print_line, released, unknown_filter};
+use super::{
+    Failures, confirm, legacy_output, print_inspected, print_line, prompt, unknown_filter,
+};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::flags::create::network::Endpoint;
 use crate::flags::values::parse_label;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -190,10 +192,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
 }
 
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
-    let (spec, side) = spec::of(args)?;
+    let (spec, side) = spec::from_args(args)?;
     let scope = match side {
-        Side::Cluster => "swarm",
-        Side::Node => "local",
+        NetworkScope::Cluster => "swarm",
+        NetworkScope::Node => "local",
     };
     let request = NetworkRequest { scope: scope.into(), ..NetworkRequest::from(&spec) };
     print_line(daemon.post::<Created>("/networks/create", &request).await?.id)
@@ -201,20 +203,21 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
 
 /// Owner of a network: the cluster or a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
+enum NetworkScope {
     Cluster,
     Node,
 }
 
 async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
-    let networks: Vec<Network> = daemon.list("/networks", &wanted(&args.filters.filters)?).await?;
+    let networks: Vec<Network> =
+        daemon.list("/networks", &list_filters(&args.filters.filters)?).await?;
     let rows: Vec<Row> = networks.iter().map(|network| row(network, args.no_trunc)).collect();
     NETWORKS.print(&args.format, &rows)
 }
 
-const NETWORKS: List = List {
+const NETWORKS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}",
-    heads: &[
+    headers: &[
         ("ID", "NETWORK ID"),
         ("Name", "NAME"),
         ("Driver", "DRIVER"),
@@ -225,14 +228,14 @@ const NETWORKS: List = List {
 };
 
 fn row(network: &Network, full: bool) -> Row {
-    let id = if full { network.id.clone() } else { human::short(&network.id) };
+    let id = if full { network.id.clone() } else { human::short_id(&network.id) };
     row_of(json!({
         "ID": id, "Name": network.name, "Driver": network.driver, "Scope": network.scope,
         "Labels": human::labels(&network.labels),
     }))
 }
 
-fn wanted(filters: &[(String, String)]) -> Result<ListFilters, CliError> {
+fn list_filters(filters: &[(String, String)]) -> Result<ListFilters, CliError> {
     let mut wanted = ListFilters::default();
     for (key, value) in filters {
         match key.as_str() {
@@ -251,7 +254,7 @@ fn wanted(filters: &[(String, String)]) -> Result<ListFilters, CliError> {
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     let path = |name: &str| format!("/networks/{name}?verbose={}", args.verbose);
     let (found, failures) = batch::fetch_all(daemon, &args.networks, &path).await;
-    let found: Vec<_> = found.into_iter().map(released::network).collect();
+    let found: Vec<_> = found.into_iter().map(legacy_output::network).collect();
     print_inspected(&InspectFormat { format: args.format.clone(), pretty: false }, &found)?;
     failures.finish()
 }
@@ -264,7 +267,7 @@ async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
             Err(error) if args.force && error.code == Some(ErrorCode::NotFound) => Ok(false),
             Err(error) => Err(error),
         };
-        if failures.keep(result) == Some(true) {
+        if failures.collect(result) == Some(true) {
             print_line(name)?;
         }
     }
@@ -273,8 +276,8 @@ async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
 
 /// Returns `false` if the user declined.
 async fn remove(daemon: &mut Daemon, name: &str) -> Result<bool, CliError> {
-    let network: Network = daemon.get(&format!("/networks/{}", escaped(name))).await?;
-    if network.ingress && !asked(INGRESS_WARNING, &mut io::stdin().lock())? {
+    let network: Network = daemon.get(&format!("/networks/{}", percent_encode(name))).await?;
+    if network.ingress && !prompt(INGRESS_WARNING, &mut io::stdin().lock())? {
         return Ok(false);
     }
     daemon.delete::<()>(&format!("/networks/{}", network.id)).await?;
@@ -283,12 +286,12 @@ async fn remove(daemon: &mut Daemon, name: &str) -> Result<bool, CliError> {
 
 async fn connect(daemon: &mut Daemon, args: &Connect) -> Result<(), CliError> {
     let request = json!({ "Container": args.container, "EndpointConfig": args.endpoint.config() });
-    daemon.post(&format!("/networks/{}/connect", escaped(&args.network)), &request).await
+    daemon.post(&format!("/networks/{}/connect", percent_encode(&args.network)), &request).await
 }
 
 async fn disconnect(daemon: &mut Daemon, args: &Disconnect) -> Result<(), CliError> {
     let request = object::Disconnect { container: args.container.clone(), force: args.force };
-    daemon.post(&format!("/networks/{}/disconnect", escaped(&args.network)), &request).await
+    daemon.post(&format!("/networks/{}/disconnect", percent_encode(&args.network)), &request).await
 }
 
 #[derive(Default, Deserialize)]
@@ -306,7 +309,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
         }
     }
     let warning = "WARNING! This will remove all networks that no service or container uses.";
-    if !args.pruning.is_forced() && !confirmed(warning)? {
+    if !args.pruning.is_forced() && !confirm(warning)? {
         return Ok(());
     }
     remove_unused(daemon, &wanted).await
@@ -316,8 +319,10 @@ pub(super) async fn remove_unused(
     daemon: &mut Daemon,
     wanted: &ListFilters,
 ) -> Result<(), CliError> {
-    let names =
-        daemon.post::<PruneReport>(&wanted.of("/networks/prune"), &()).await?.networks_deleted;
+    let names = daemon
+        .post::<PruneReport>(&wanted.append_to("/networks/prune"), &())
+        .await?
+        .networks_deleted;
     if !names.is_empty() {
         print_line("Deleted Networks:")?;
     }

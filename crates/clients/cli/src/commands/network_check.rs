@@ -2,25 +2,25 @@
 //! whatever the format.
 
 use base::Millis;
-use docker_api::escaped;
 use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
+use docker_api::percent_encode;
 use http::Method;
 use serde_json::json;
 
 use crate::args::ListFormat;
-use crate::client::{Daemon, Lines, request};
+use crate::client::{Daemon, JsonLines, request};
 use crate::commands::network::Check;
 use crate::error::CliError;
-use crate::output::status::{Elsewhere, StatusLine};
-use crate::output::{List, Row, human, row_of};
+use crate::output::status::{StatusLine, WithoutTerminal};
+use crate::output::{ListLayout, Row, human, row_of};
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliError> {
-    let networks = args.networks.iter().map(|name| format!("&network={}", escaped(name)));
+    let networks = args.networks.iter().map(|name| format!("&network={}", percent_encode(name)));
     let path =
         format!("/shoal/networks/check?onlyBad={}{}", args.quiet, networks.collect::<String>());
-    let answer = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
-    let mut lines = Lines::of(answer);
-    let mut progress = StatusLine::new(Elsewhere::Nothing);
+    let response = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
+    let mut lines = JsonLines::new(response);
+    let mut progress = StatusLine::new(WithoutTerminal::Nothing);
     let (mut rows, mut bad) = (Vec::new(), 0);
     while let Some(line) = lines.next::<CheckLine>().await? {
         if !line.error.is_empty() {
@@ -44,9 +44,9 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     }
 }
 
-const PATHS: List = List {
+const PATHS: ListLayout = ListLayout {
     table: "{{.Network}}\t{{.Node}}\t{{.Peer}}\t{{.Loss}}\t{{.RoundTrip}}\t{{.MTU}}\t{{.State}}",
-    heads: &[
+    headers: &[
         ("Network", "NETWORK"),
         ("Node", "NODE"),
         ("Peer", "PEER"),
@@ -71,7 +71,7 @@ fn answered(now: CheckProgress) -> String {
 }
 
 fn row(path: &CheckedPath) -> Row {
-    let answered = path.mtu > 0;
+    let responded = path.mtu > 0;
     let of_path = |text: String| if path.peer.is_empty() { String::new() } else { text };
     let peer = of_path(format!(" -> {}", path.peer));
     let state = if path.problem.is_empty() { "ok" } else { path.problem.as_str() };
@@ -87,8 +87,8 @@ fn row(path: &CheckedPath) -> Row {
         "Node": path.node,
         "Peer": path.peer,
         "Address": path.address,
-        "Loss": if answered { of_path(format!("{}%", path.loss_percent)) } else { String::new() },
-        "RoundTrip": if answered { milliseconds(path.round_trip_us) } else { String::new() },
+        "Loss": if responded { of_path(format!("{}%", path.loss_percent)) } else { String::new() },
+        "RoundTrip": if responded { milliseconds(path.round_trip_us) } else { String::new() },
         "MTU": mtu,
         "State": state,
         "Encryption": of_tunnel(&|tunnel| tunnel.encryption.clone()),

@@ -1,8 +1,8 @@
 //! `shoal node`. Wherever a node is named, `self` means the node that the CLI is connected to.
 
 use clap::Subcommand;
-use docker_api::escaped;
 use docker_api::object::{Info, Node};
+use docker_api::percent_encode;
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, NodeRole, NodeSpec};
 
@@ -14,7 +14,7 @@ use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::flags::values::parse_label;
-use crate::output::{List, Row, human, pretty, row_of};
+use crate::output::{ListLayout, Row, human, pretty, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -115,10 +115,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     }
 }
 
-const NODES: List = List {
+const NODES: ListLayout = ListLayout {
     table: "{{.ID}}{{if .Self}} *{{else}}  {{end}}\t{{.Hostname}}\t{{.Status}}\t\
             {{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Self", ""),
         ("Hostname", "HOSTNAME"),
@@ -153,7 +153,7 @@ fn row(node: &Node, own: &str) -> Row {
 }
 
 /// The filters of `node ls`.
-fn wanted(args: &Ls) -> Result<ListFilters, CliError> {
+fn list_filters(args: &Ls) -> Result<ListFilters, CliError> {
     let mut wanted = ListFilters::default();
     for (key, value) in &args.filters.filters {
         match (key.as_str(), value.as_str()) {
@@ -178,10 +178,10 @@ fn wanted(args: &Ls) -> Result<ListFilters, CliError> {
 }
 
 async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
-    let wanted = wanted(args)?;
+    let wanted = list_filters(args)?;
     let own = own_id(daemon).await?;
     let mut nodes: Vec<Node> = daemon.list("/nodes", &wanted).await?;
-    nodes.sort_by(|a, b| human::natural(&a.description.hostname, &b.description.hostname));
+    nodes.sort_by(|a, b| human::natural_cmp(&a.description.hostname, &b.description.hostname));
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &own)).collect();
     NODES.print(&args.format, &rows)
 }
@@ -193,7 +193,7 @@ async fn own_id(daemon: &mut Daemon) -> Result<String, CliError> {
 /// The API path of the named node.
 async fn path(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
     let reference = if name == "self" { own_id(daemon).await? } else { name.to_owned() };
-    Ok(format!("/nodes/{}", escaped(&reference)))
+    Ok(format!("/nodes/{}", percent_encode(&reference)))
 }
 
 async fn find(daemon: &mut Daemon, name: &str) -> Result<Node, CliError> {
@@ -206,16 +206,16 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     let mut found: Vec<Json> = Vec::new();
     for name in &args.nodes {
         if args.format.pretty {
-            if let Some(node) = failures.keep(find(daemon, name).await) {
+            if let Some(node) = failures.collect(find(daemon, name).await) {
                 print(&pretty::node(&node))?;
             }
             continue;
         }
         let shown = match path(daemon, name).await {
-            Ok(path) => daemon.show(&path).await,
+            Ok(path) => daemon.get_raw(&path).await,
             Err(error) => Err(error),
         };
-        found.extend(failures.keep(shown));
+        found.extend(failures.collect(shown));
     }
     if !args.format.pretty {
         print_inspected(&args.format, &found)?;
@@ -227,10 +227,10 @@ async fn ps(daemon: &mut Daemon, args: Ps) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut nodes = Vec::new();
     for name in &args.nodes {
-        nodes.extend(failures.keep(find(daemon, name).await).map(|node| node.id));
+        nodes.extend(failures.collect(find(daemon, name).await).map(|node| node.id));
     }
     if !nodes.is_empty() {
-        let wanted = task::wanted("node", nodes, &args.filters)?;
+        let wanted = task::list_filters("node", nodes, &args.filters)?;
         let options = PsOptions { no_resolve: args.no_resolve, no_trunc: args.no_trunc };
         task::ps(daemon, &wanted, &args.format, options).await?;
     }
@@ -289,7 +289,7 @@ async fn change_roles(daemon: &mut Daemon, args: &Names, role: NodeRole) -> Resu
             Ok(differs)
         })
         .await;
-        let text = match (failures.keep(changed), role) {
+        let text = match (failures.collect(changed), role) {
             (None, _) => continue,
             (Some(true), NodeRole::Manager) => {
                 format!("Node {name} promoted to a manager in the swarm.")

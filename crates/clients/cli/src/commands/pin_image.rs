@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use docker_api::escaped;
-use docker_api::object::{Distribution, Image, familiar};
+use docker_api::object::{Distribution, Image, familiar_name};
+use docker_api::percent_encode;
 use http::{HeaderValue, Method};
 use types::ImageName;
 
@@ -44,8 +44,9 @@ pub(super) async fn resolve(
     if name.digest.is_some() {
         return None;
     }
-    let shared =
-        daemon.get::<serde_json::Value>(&format!("/shoal/images/{}/json", escaped(image))).await;
+    let shared = daemon
+        .get::<serde_json::Value>(&format!("/shoal/images/{}/json", percent_encode(image)))
+        .await;
     let is_built = shared.as_ref().is_ok_and(|shared| shared["Origin"] == "Built");
     if !is_built && is_loaded(daemon, image).await {
         return None;
@@ -58,31 +59,31 @@ pub(super) async fn resolve(
              different\nversions of the image.\n"
         );
     }
-    Some(format!("{}@{}", familiar(&name.to_string()), digest?))
+    Some(format!("{}@{}", familiar_name(&name.to_string()), digest?))
 }
 
 /// `true` if the node has the image from an archive: then it was meant to need no registry.
 async fn is_loaded(daemon: &mut Daemon, image: &str) -> bool {
-    let known = daemon.get::<Image>(&format!("/images/{}/json", escaped(image))).await;
+    let known = daemon.get::<Image>(&format!("/images/{}/json", percent_encode(image))).await;
     known.is_ok_and(|known| known.repo_digests.is_empty())
 }
 
 async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) -> Option<String> {
-    let path = format!("/distribution/{}/json", escaped(image));
-    let mut asked = request(Method::GET, &path, docker_api::Body::default()).ok()?;
+    let path = format!("/distribution/{}/json", percent_encode(image));
+    let mut requested = request(Method::GET, &path, docker_api::Body::default()).ok()?;
     if let Some(login) = login {
-        asked.headers_mut().insert(REGISTRY_LOGIN, login.clone());
+        requested.headers_mut().insert(REGISTRY_LOGIN, login.clone());
     }
     // On a connection of its own, which is given up with the question.
-    let mut beside = daemon.beside().await;
+    let mut beside = daemon.parallel().await;
     let daemon = beside.as_mut().unwrap_or(daemon);
-    let answered = async {
-        let found: Distribution = crate::client::read(daemon.send(asked).await?).await?;
+    let responded = async {
+        let found: Distribution = crate::client::read_json(daemon.send(requested).await?).await?;
         Ok::<_, CliError>(found.descriptor.digest)
     };
-    let answered = tokio::time::timeout(ANSWER_MAX, answered).await.ok()?.ok();
-    answered.filter(|digest| !digest.is_empty())
+    let responded = tokio::time::timeout(REGISTRY_TIMEOUT, responded).await.ok()?.ok();
+    responded.filter(|digest| !digest.is_empty())
 }
 
 /// Allows for a slow link and a login.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);

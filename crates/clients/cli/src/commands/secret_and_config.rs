@@ -5,17 +5,17 @@ use std::io::{Read, Write};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use docker_api::escaped;
-use docker_api::object::{Created, Data, DataSpec, Driver};
+use docker_api::object::{Created, Driver, SecretOrConfigObject, SecretOrConfigRequest};
+use docker_api::percent_encode;
 use serde_json::json;
 
 use super::batch::{self, IfMissing};
-use super::{now, print_inspected, print_line, wanted};
+use super::{list_filters, now, print_inspected, print_line};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::flags::values::parse_label;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -113,7 +113,7 @@ fn content(file: &str) -> Result<String, CliError> {
 async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), CliError> {
     let driver = |name: &String| Driver { name: name.clone(), ..Driver::default() };
     let file = args.file.as_deref();
-    let spec = DataSpec {
+    let spec = SecretOrConfigRequest {
         name: args.name.clone(),
         labels: args.label.iter().cloned().collect(),
         data: file.map(content).transpose()?,
@@ -130,16 +130,17 @@ async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), Cl
 }
 
 async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), CliError> {
-    let known: Data = daemon.get(&format!("/{kind}s/{}", escaped(&args.name))).await?;
-    let spec = DataSpec { data: Some(content(&args.file)?), ..known.spec };
+    let known: SecretOrConfigObject =
+        daemon.get(&format!("/{kind}s/{}", percent_encode(&args.name))).await?;
+    let spec = SecretOrConfigRequest { data: Some(content(&args.file)?), ..known.spec };
     let path = format!("/{kind}s/{}/update?version={}", known.id, known.version.index);
     daemon.post::<()>(&path, &spec).await?;
     print_line(&args.name)
 }
 
-const ALL: List = List {
+const ALL: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Name}}\t{{.CreatedAt}}\t{{.UpdatedAt}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Driver", "DRIVER"),
@@ -151,14 +152,15 @@ const ALL: List = List {
 };
 
 async fn ls(daemon: &mut Daemon, kind: &str, args: &Ls) -> Result<(), CliError> {
-    let mut all: Vec<Data> = daemon.list(&format!("/{kind}s"), &wanted(&args.filters)).await?;
-    all.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
-    let row = |one: &Data| -> Row {
+    let mut all: Vec<SecretOrConfigObject> =
+        daemon.list(&format!("/{kind}s"), &list_filters(&args.filters)).await?;
+    all.sort_by(|a, b| human::natural_cmp(&a.spec.name, &b.spec.name));
+    let row = |item: &SecretOrConfigObject| -> Row {
         row_of(json!({
-            "ID": one.id, "Name": one.spec.name, "Driver": "",
-            "CreatedAt": human::ago(now(), one.created_at),
-            "UpdatedAt": human::ago(now(), one.updated_at),
-            "Labels": human::labels(&one.spec.labels),
+            "ID": item.id, "Name": item.spec.name, "Driver": "",
+            "CreatedAt": human::ago(now(), item.created_at),
+            "UpdatedAt": human::ago(now(), item.updated_at),
+            "Labels": human::labels(&item.spec.labels),
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();
@@ -169,10 +171,10 @@ async fn inspect(daemon: &mut Daemon, kind: &str, args: &Inspect) -> Result<(), 
     let path = |name: &str| format!("/{kind}s/{name}");
     let (found, failures) = batch::fetch_all(daemon, &args.names, &path).await;
     if args.format.pretty && kind == "config" {
-        for one in &found {
-            let text = one["Spec"]["Data"].as_str().and_then(|data| STANDARD.decode(data).ok());
+        for item in &found {
+            let text = item["Spec"]["Data"].as_str().and_then(|data| STANDARD.decode(data).ok());
             let mut out = std::io::stdout().lock();
-            writeln!(out, "ID:\t{}\nName:\t{}\nData:", one["ID"], one["Spec"]["Name"])?;
+            writeln!(out, "ID:\t{}\nName:\t{}\nData:", item["ID"], item["Spec"]["Name"])?;
             out.write_all(&text.unwrap_or_default())?;
             writeln!(out)?;
         }

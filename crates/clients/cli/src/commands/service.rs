@@ -5,28 +5,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clap::Subcommand;
-use docker_api::escaped;
-use docker_api::object::{self, Created, Data, Network, ServiceStatus};
+use docker_api::object::{self, Created, Network, SecretOrConfigObject, ServiceStatus};
+use docker_api::percent_encode;
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, Service, ServiceMode, ServiceSpec};
 
 use super::batch::{self, IfMissing};
 use super::image::login;
-use super::pin::pin;
+use super::pin_image::pin;
 use super::swarm::ATTEMPTS_MAX;
-use super::task::{self, PsOptions, undigested};
-use super::{Failures, logs, print, print_inspected, print_line, released, unknown_filter};
+use super::task::{self, PsOptions, without_digest};
+use super::{
+    Failures, legacy_output, print, print_inspected, print_line, service_logs, unknown_filter,
+};
 use crate::args::service_options::{Create, Update, Waiting};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::flags::mounts::UNKNOWN;
+use crate::flags::mounts::PLACEHOLDER_ID;
 use crate::flags::spec;
 use crate::flags::values::parse_scale;
 use crate::output::ports::published_ports;
-use crate::output::{List, Row, human, pretty, row_of};
-use crate::{progress, records};
+use crate::output::{ListLayout, Row, human, pretty, row_of};
+use crate::{records, service_progress};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -59,7 +61,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "remove")]
     Rm(Rm),
     /// Show what the tasks of services, or single tasks, have written
-    Logs(logs::Logs),
+    Logs(service_logs::Logs),
     /// Show a day of processor, memory, new connections and traffic
     Stats(super::service_stats::Stats),
 }
@@ -153,13 +155,13 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
-        Command::Logs(args) => logs::run(daemon, &args).await,
+        Command::Logs(args) => service_logs::run(daemon, &args).await,
     }
 }
 
-const SERVICES: List = List {
+const SERVICES: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Mode", "MODE"),
@@ -178,7 +180,7 @@ struct ServiceRow {
 }
 
 impl ServiceRow {
-    fn of(shown: object::Service) -> Result<Self, CliError> {
+    fn new(shown: object::Service) -> Result<Self, CliError> {
         let status = shown.service_status.unwrap_or_default();
         Ok(Self { service: records::service(shown)?, status })
     }
@@ -190,11 +192,11 @@ impl ServiceRow {
         let reasons: Vec<&str> =
             self.service.reasons.iter().map(|reason| reason.message.as_str()).collect();
         row_of(json!({
-            "ID": if in_full { id } else { human::short(&id) },
+            "ID": if in_full { id } else { human::short_id(&id) },
             "Name": spec.name,
             "Mode": spec.mode.name().replace('-', " "),
             "Replicas": self.replicas(),
-            "Image": if in_full { image.clone() } else { undigested(image) },
+            "Image": if in_full { image.clone() } else { without_digest(image) },
             "Ports": published_ports(&self.service),
             "Reason": reasons.join("; "),
         }))
@@ -220,24 +222,24 @@ impl ServiceRow {
 
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     let mut spec = spec::create(args)?;
-    identify(daemon, &mut spec).await?;
+    resolve_secret_ids(daemon, &mut spec).await?;
     // Before a registry is asked, which may take a while.
-    spec.check(types::limits::FORMAT_LEVEL).map_err(CliError::refused)?;
+    spec.validate(types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
     let login = pin(daemon, &mut spec.task.container.image, &args.common).await?;
-    let made = daemon.post_with("/services/create", &spec, login.as_ref()).await;
-    let Created { id, warnings } = made?;
+    let created = daemon.post_with_login("/services/create", &spec, login.as_ref()).await;
+    let Created { id, warnings } = created?;
     warn(&warnings.unwrap_or_default());
     print_line(&id)?;
     wait(daemon, &id, &id, &args.waiting).await
 }
 
 /// Users name secrets and configs, but a spec needs their IDs.
-async fn identify(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Result<(), CliError> {
+async fn resolve_secret_ids(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let container = &mut spec.task.container;
     for (kind, files) in [("secret", &mut container.secrets), ("config", &mut container.configs)] {
-        for file in files.iter_mut().filter(|file| file.id == UNKNOWN) {
-            let path = format!("/{kind}s/{}", escaped(&file.name));
-            let known: Data =
+        for file in files.iter_mut().filter(|file| file.id == PLACEHOLDER_ID) {
+            let path = format!("/{kind}s/{}", percent_encode(&file.name));
+            let known: SecretOrConfigObject =
                 daemon.get(&path).await.map_err(|error| match error.is_not_found() {
                     true => {
                         CliError { message: format!("{kind} not found: {}", file.name), ..error }
@@ -269,7 +271,7 @@ async fn wait(
     if waiting.detach {
         return Ok(());
     }
-    progress::wait(daemon, id, shown, waiting).await
+    service_progress::wait(daemon, id, shown, waiting).await
 }
 
 async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
@@ -290,14 +292,14 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
         }
     }
     let services: Vec<object::Service> = daemon.list("/services?status=true", &wanted).await?;
-    let mut shown = services.into_iter().map(ServiceRow::of).collect::<Result<Vec<_>, _>>()?;
-    shown.sort_by(|a, b| human::natural(&a.service.spec.name, &b.service.spec.name));
+    let mut shown = services.into_iter().map(ServiceRow::new).collect::<Result<Vec<_>, _>>()?;
+    shown.sort_by(|a, b| human::natural_cmp(&a.service.spec.name, &b.service.spec.name));
     let rows: Vec<Row> = shown.iter().map(|service| service.row(args.no_trunc)).collect();
     SERVICES.print(&args.format, &rows)
 }
 
 fn path(name: &str) -> String {
-    format!("/services/{}", escaped(name))
+    format!("/services/{}", percent_encode(name))
 }
 
 /// Names the missing service, as the Docker CLI does.
@@ -316,10 +318,10 @@ async fn ps(daemon: &mut Daemon, args: Ps) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut services = Vec::new();
     for name in &args.services {
-        services.extend(failures.keep(find(daemon, name).await).map(|found| found.id));
+        services.extend(failures.collect(find(daemon, name).await).map(|found| found.id));
     }
     if !services.is_empty() {
-        let wanted = task::wanted("service", services, &args.filters)?;
+        let wanted = task::list_filters("service", services, &args.filters)?;
         let options = PsOptions { no_resolve: args.no_resolve, no_trunc: args.no_trunc };
         task::ps(daemon, &wanted, &args.format, options).await?;
     }
@@ -331,21 +333,22 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     if args.format.pretty {
         let mut found = Vec::new();
         for name in &args.services {
-            found.extend(failures.keep(find(daemon, name).await));
+            found.extend(failures.collect(find(daemon, name).await));
         }
         let names = network_names(daemon, &found).await?;
         for service in found {
             let attached = service.spec.task.networks.iter();
             let shown = |target: &String| names.get(target).unwrap_or(target).clone();
-            let networks: Vec<String> = attached.map(|one| shown(&one.target)).collect();
+            let networks: Vec<String> = attached.map(|item| shown(&item.target)).collect();
             print(&pretty::service(&records::service(service)?, &networks))?;
         }
         return failures.finish();
     }
     let mut found: Vec<Json> = Vec::new();
     for name in &args.services {
-        let shown = daemon.show(&format!("{}?status=true&insertDefaults=true", path(name))).await;
-        found.extend(failures.keep(shown.map_err(missing(name))).map(released::service));
+        let shown =
+            daemon.get_raw(&format!("{}?status=true&insertDefaults=true", path(name))).await;
+        found.extend(failures.collect(shown.map_err(missing(name))).map(legacy_output::service));
     }
     print_inspected(&args.format, &found)?;
     failures.finish()
@@ -362,7 +365,7 @@ async fn network_names(
     if wanted.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let networks: Vec<Network> = daemon.get(&wanted.of("/networks")).await?;
+    let networks: Vec<Network> = daemon.get(&wanted.append_to("/networks")).await?;
     Ok(networks.into_iter().map(|network| (network.id, network.name)).collect())
 }
 
@@ -378,11 +381,11 @@ async fn change(
         let service = find(daemon, name).await?;
         let mut spec = ServiceSpec::clone(&service.spec);
         edit(&mut spec)?;
-        identify(daemon, &mut spec).await?;
+        resolve_secret_ids(daemon, &mut spec).await?;
         let path = format!("/services/{}/update?version={}", service.id, service.version.index);
-        match daemon.post_with::<Created>(&path, &spec, login).await {
-            Ok(answer) => {
-                warn(&answer.warnings.unwrap_or_default());
+        match daemon.post_with_login::<Created>(&path, &spec, login).await {
+            Ok(response) => {
+                warn(&response.warnings.unwrap_or_default());
                 return Ok(service.id);
             }
             Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < ATTEMPTS_MAX => {
@@ -407,7 +410,7 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     // A spec names networks by id.
     for name in &mut args.network_rm {
         if types::NetworkId::from_predefined_name(name).is_none() {
-            let path = format!("/networks/{}?scope=swarm", escaped(name));
+            let path = format!("/networks/{}?scope=swarm", percent_encode(name));
             *name = daemon.get::<Network>(&path).await?.id;
         }
     }
@@ -431,15 +434,15 @@ async fn roll_back(daemon: &mut Daemon, name: &str, waiting: &Waiting) -> Result
     let service = find(daemon, name).await?;
     let (id, version) = (&service.id, service.version.index);
     let path = format!("/services/{id}/update?version={version}&rollback=previous");
-    let answer: Created = daemon.post(&path, &*service.spec).await?;
-    warn(&answer.warnings.unwrap_or_default());
+    let response: Created = daemon.post(&path, &*service.spec).await?;
+    warn(&response.warnings.unwrap_or_default());
     print_line(name)?;
     wait(daemon, id, name, waiting).await
 }
 
 fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {
     let value = if stopped { "true" } else { "" }.to_owned();
-    spec::set_label(&mut spec.labels, types::wishes::STOPPED, Some(&value));
+    spec::set_label(&mut spec.labels, types::labels::STOPPED, Some(&value));
 }
 
 /// Changes each service, then waits for all.
@@ -455,13 +458,13 @@ async fn switch(
             edit(spec);
             Ok(())
         };
-        if let Some(id) = failures.keep(change(daemon, name, edit, None).await) {
+        if let Some(id) = failures.collect(change(daemon, name, edit, None).await) {
             print_line(name)?;
             changed.push((id, name));
         }
     }
     for (id, name) in changed {
-        failures.keep(wait(daemon, &id, name, &args.waiting).await);
+        failures.collect(wait(daemon, &id, name, &args.waiting).await);
     }
     failures.finish()
 }
@@ -474,15 +477,15 @@ async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
     }
     let mut failures = Failures::default();
     for name in &args.services {
-        let path = format!("/shoal/services/{}/rebalance", escaped(name));
-        let asked = daemon.post::<Answer>(&path, &json!({})).await;
-        match failures.keep(asked) {
+        let path = format!("/shoal/services/{}/rebalance", percent_encode(name));
+        let requested = daemon.post::<Answer>(&path, &json!({})).await;
+        match failures.collect(requested) {
             None => {}
             Some(Answer { moves: 0 }) => print_line(format!("{name} is spread evenly already"))?,
             Some(Answer { moves }) => {
                 print_line(format!("{name}: {moves} tasks move"))?;
                 let id = find(daemon, name).await?.id;
-                failures.keep(wait(daemon, &id, name, &args.waiting).await);
+                failures.collect(wait(daemon, &id, name, &args.waiting).await);
             }
         }
     }
@@ -505,13 +508,13 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
             Ok(())
         };
         let changed = change(daemon, name, edit, None).await;
-        if let Some(id) = failures.keep(changed) {
+        if let Some(id) = failures.collect(changed) {
             print_line(format!("{name} scaled to {replicas}"))?;
             scaled.push((id, name));
         }
     }
     for (id, name) in scaled {
-        failures.keep(wait(daemon, &id, name, &args.waiting).await);
+        failures.collect(wait(daemon, &id, name, &args.waiting).await);
     }
     failures.finish()
 }

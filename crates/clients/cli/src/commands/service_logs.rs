@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use base::{Millis, Timestamp};
 use bytes::Bytes;
-use docker_api::{Frames, LogPosition, Query, Stream, escaped};
+use docker_api::{LogPosition, Query, StdStream, StreamDemuxer, percent_encode};
 use http::{Method, Response};
 use jiff::civil::DateTime;
 use types::ErrorCode;
 
 use super::now;
-use crate::client::{Daemon, piece, request};
+use crate::client::{Daemon, next_chunk, request};
 use crate::error::CliError;
 use crate::flags::values::parse_duration;
 use crate::output::human;
@@ -50,43 +50,43 @@ pub(crate) struct Logs {
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError> {
     let mut tail = tail(&args.tail)?;
-    let begun = now();
-    let mut since = time("since", &args.since, begun)?;
-    let mut printer = Printer { args, widest: 0, places: BTreeMap::new(), asked: 0 };
+    let started = now();
+    let mut since = parse_time("since", &args.since, started)?;
+    let mut printer = Printer { args, widest: 0, positions: BTreeMap::new(), attempt: 0 };
     let mut lost: Option<Instant> = None;
     let mut was_answered = false;
     loop {
         let path = path(args, tail, since);
         let ended =
             match daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await {
-                Ok(answer) => {
+                Ok(response) => {
                     was_answered = true;
-                    printer.print_all(answer, &mut lost).await
+                    printer.print_all(response, &mut lost).await
                 }
                 Err(error) => Err(error),
             };
         let Err(error) = ended else { return Ok(()) };
         // The lines pass through the leader, so resume with the next one.
-        let is_passing = error.is_lost
+        let is_passing = error.is_disconnected
             || !matches!(error.code, None | Some(ErrorCode::Invalid | ErrorCode::NotFound));
         let waited = lost.get_or_insert_with(Instant::now).elapsed();
         if !args.follow || !was_answered || !is_passing || waited > LEADER_WAIT_MAX {
             return Err(error);
         }
         tokio::time::sleep(LEADER_POLL).await;
-        printer.asked += 1;
+        printer.attempt += 1;
         // `--tail` only applies to the first request. After that, every new line is wanted.
         if tail.take().is_some() {
-            since = since.max(begun);
+            since = since.max(started);
         }
-        if let Some(newest) = printer.places.values().map(LogPosition::at_ns).max() {
+        if let Some(newest) = printer.positions.values().map(LogPosition::at_ns).max() {
             since = since.max(Timestamp((newest / 1_000_000).saturating_sub(OVERLAP.0)));
         }
     }
 }
 
 fn path(args: &Logs, tail: Option<u64>, since: Timestamp) -> String {
-    let targets = args.targets.iter().map(|target| format!("&target={}", escaped(target)));
+    let targets = args.targets.iter().map(|target| format!("&target={}", percent_encode(target)));
     let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
     format!(
         "/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&follow={}&tail={tail}\
@@ -111,7 +111,7 @@ struct LogLine {
 
 impl LogLine {
     /// Parses `TIME DETAILS TEXT`. The details are pairs such as `shoal.task.name=web.1`.
-    fn read(frame: &Bytes) -> Option<Self> {
+    fn parse(frame: &Bytes) -> Option<Self> {
         let space = |from: usize| Some(from + frame[from..].iter().position(|byte| *byte == b' ')?);
         let time = space(0)?;
         let details = space(time + 1)?;
@@ -135,25 +135,25 @@ struct Printer<'a> {
     args: &'a Logs,
     widest: usize,
     /// By task.
-    places: BTreeMap<String, LogPosition>,
+    positions: BTreeMap<String, LogPosition>,
     /// How often the logs have been requested again.
-    asked: u32,
+    attempt: u32,
 }
 
 impl Printer<'_> {
     async fn print_all(
         &mut self,
-        answer: Response<docker_api::Body>,
+        response: Response<docker_api::Body>,
         lost: &mut Option<Instant>,
     ) -> Result<(), CliError> {
-        let (mut body, mut frames) = (answer.into_body(), Frames::default());
-        while let Some(bytes) = piece(&mut body).await? {
-            frames.add(&bytes);
-            let broken = |_| CliError::senseless(&"these are no lines of a log");
-            while let Some((stream, frame)) = frames.take().map_err(broken)? {
-                if stream == Stream::System {
+        let (mut body, mut frames) = (response.into_body(), StreamDemuxer::default());
+        while let Some(bytes) = next_chunk(&mut body).await? {
+            frames.push(&bytes);
+            let broken = |_| CliError::invalid_response(&"these are no lines of a log");
+            while let Some((stream, frame)) = frames.next_frame().map_err(broken)? {
+                if stream == StdStream::System {
                     eprintln!("WARNING: {}", String::from_utf8_lossy(&frame));
-                } else if let Some(line) = LogLine::read(&frame) {
+                } else if let Some(line) = LogLine::parse(&frame) {
                     *lost = None;
                     self.print(&line, stream)?;
                 }
@@ -162,18 +162,18 @@ impl Printer<'_> {
         Ok(())
     }
 
-    fn print(&mut self, line: &LogLine, stream: Stream) -> Result<(), CliError> {
-        let place = self.places.entry(line.task.clone()).or_default();
-        if !place.passes(self.asked, line.at_ns) {
+    fn print(&mut self, line: &LogLine, stream: StdStream) -> Result<(), CliError> {
+        let place = self.positions.entry(line.task.clone()).or_default();
+        if !place.is_new(self.attempt, line.at_ns) {
             return Ok(());
         }
-        let mut bytes = head(line, self.args, &mut self.widest).into_bytes();
+        let mut bytes = line_prefix(line, self.args, &mut self.widest).into_bytes();
         bytes.extend_from_slice(&line.text);
         if bytes.last() != Some(&b'\n') {
             bytes.push(b'\n');
         }
         let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
-        let stream: &mut dyn Write = if stream == Stream::Stderr { &mut err } else { &mut out };
+        let stream: &mut dyn Write = if stream == StdStream::Stderr { &mut err } else { &mut out };
         stream.write_all(&bytes)?;
         stream.flush()?;
         Ok(())
@@ -181,10 +181,10 @@ impl Printer<'_> {
 }
 
 /// `web.1.hgh62r83yrec@node1    | `, and the time before it when asked for.
-fn head(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
+fn line_prefix(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
     let mut text = String::new();
     if args.timestamps {
-        text.push_str(&base::time::rfc3339_ns(line.at_ns));
+        text.push_str(&base::time::format_rfc3339_ns(line.at_ns));
         text.push(' ');
     }
     if args.raw {
@@ -197,7 +197,7 @@ fn head(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
         line.task_name.clone()
     };
     if !args.no_task_ids {
-        let task = if args.no_trunc { line.task.clone() } else { human::short(&line.task) };
+        let task = if args.no_trunc { line.task.clone() } else { human::short_id(&line.task) };
         name = format!("{name}.{task}");
     }
     let is_unnamed = args.no_resolve || line.node_name.is_empty();
@@ -215,8 +215,8 @@ const LEADER_POLL: Duration = Duration::from_millis(500);
 const OVERLAP: Millis = Millis::from_secs(120);
 
 /// Returns `&NAME=…` for a query, or nothing for an empty text.
-pub(super) fn moment(name: &str, text: &str) -> Result<String, CliError> {
-    let Timestamp(at) = time(name, text, now())?;
+pub(super) fn time_param(name: &str, text: &str) -> Result<String, CliError> {
+    let Timestamp(at) = parse_time(name, text, now())?;
     Ok(if text.is_empty() { String::new() } else { format!("&{name}={}", seconds(at)) })
 }
 
@@ -234,7 +234,7 @@ pub(super) fn tail(text: &str) -> Result<Option<u64>, CliError> {
 }
 
 /// Parses a duration before now, Unix seconds, or a date.
-pub(super) fn time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
+pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
     if text.is_empty() {
         return Ok(Timestamp::ZERO);
     }
@@ -308,12 +308,12 @@ mod tests {
     fn a_frame_is_a_line_with_its_writer() {
         let frame = "2026-11-22T18:59:59.123456789Z com.docker.swarm.task.id=t,\
                      shoal.task.name=web.1,shoal.node.name=a%2Cb two words \n";
-        let line = LogLine::read(&Bytes::from(frame)).unwrap();
+        let line = LogLine::parse(&Bytes::from(frame)).unwrap();
         assert_eq!((line.at_ns, line.task.as_str()), (1_795_373_999_123_456_789, "t"));
         assert_eq!((line.task_name.as_str(), line.node_name.as_str()), ("web.1", "a,b"));
         assert_eq!(line.text, "two words \n");
         for broken in ["", "x", "x y", "no-time a=b text"] {
-            assert_eq!(LogLine::read(&Bytes::from(broken)), None, "{broken}");
+            assert_eq!(LogLine::parse(&Bytes::from(broken)), None, "{broken}");
         }
     }
 
@@ -327,7 +327,7 @@ mod tests {
             ("--no-task-ids -t", "2026-11-22T18:59:59.123456789Z web.1@node1    | "),
             ("--no-trunc", "web.1.f5lxx1zz5pnorynqglhzmsp33@node1    | "),
         ] {
-            assert_eq!(head(&line(), &args(flags), &mut 0), expected, "{flags}");
+            assert_eq!(line_prefix(&line(), &args(flags), &mut 0), expected, "{flags}");
         }
     }
 
@@ -346,12 +346,12 @@ mod tests {
             ("1970-1-2T0:0:1", 86_401_000),
             ("9999-12-31", 253_402_214_400_000),
         ] {
-            assert_eq!(time("since", text, now), Ok(Timestamp(millis)), "{text}");
+            assert_eq!(parse_time("since", text, now), Ok(Timestamp(millis)), "{text}");
         }
         for text in
             ["yesterday", "2026-13-01", "2026-02-31", "1969-12-31", "2026-01-01T25:00:00", "-5s"]
         {
-            assert!(time("since", text, now).is_err(), "{text}");
+            assert!(parse_time("since", text, now).is_err(), "{text}");
         }
         assert_eq!((tail("all"), tail("3")), (Ok(None), Ok(Some(3))));
         assert!(tail("-1").is_err());

@@ -1,8 +1,8 @@
 //! `shoal service stats`: a table and charts of service usage across all nodes. Nodes that are
 //! missing from the totals are named.
 
-use docker_api::{escaped, object};
-use usage::{ClusterReport, Load, Report};
+use docker_api::{object, percent_encode};
+use usage::{ClusterReport, Load, UsageReport};
 
 use super::{print, print_line};
 use crate::client::Daemon;
@@ -22,20 +22,21 @@ pub(crate) struct Stats {
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Stats) -> Result<(), CliError> {
-    let service = escaped(args.service.as_deref().unwrap_or_default());
-    let answer = daemon.show(&format!("/shoal/usage?span={}&service={service}", args.span)).await?;
+    let service = percent_encode(args.service.as_deref().unwrap_or_default());
+    let response =
+        daemon.get_raw(&format!("/shoal/usage?span={}&service={service}", args.span)).await?;
     if args.format.is_some() {
-        return print_line(answer);
+        return print_line(response);
     }
     let report: ClusterReport =
-        serde_json::from_value(answer).map_err(|error| CliError::senseless(&error))?;
-    report.missing.iter().for_each(|why| eprintln!("WARNING: without node {why}"));
+        serde_json::from_value(response).map_err(|error| CliError::invalid_response(&error))?;
+    report.missing.iter().for_each(|reason| eprintln!("WARNING: without node {reason}"));
     print(&align(&charts(&report.usage, &args.span)))?;
     if args.service.is_some() {
         return Ok(());
     }
     let mut services: Vec<object::Service> = daemon.get("/services").await?;
-    services.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
+    services.sort_by(|a, b| human::natural_cmp(&a.spec.name, &b.spec.name));
     let mut lines = vec![format!("SERVICE\t{}", FIGURES.join("\t").to_uppercase())];
     for service in services {
         let load = report.usage.services.get(&service.id).copied().unwrap_or_default();
@@ -55,7 +56,7 @@ fn cells(load: Load) -> [String; 4] {
     ]
 }
 
-fn charts(report: &Report, span: &str) -> Vec<String> {
+fn charts(report: &UsageReport, span: &str) -> Vec<String> {
     let mut now = Load::default();
     report.services.values().for_each(|load| now += *load);
     let top = peak(&report.points).unwrap_or_default();
@@ -86,10 +87,12 @@ mod tests {
     fn a_gap_differs_from_no_load() {
         let load = |cores| Load { cores, ..Load::default() };
         let points =
-            [None, Some(0.), Some(1.), Some(7.)].map(|one| [one.map(load); POINTS_PER_BAR]);
+            [None, Some(0.), Some(1.), Some(7.)].map(|item| [item.map(load); POINTS_PER_BAR]);
         let services = [("web".to_owned(), load(2.))].into();
-        let lines =
-            charts(&Report { points: points.concat(), services, ..Report::default() }, "day");
+        let lines = charts(
+            &UsageReport { points: points.concat(), services, ..UsageReport::default() },
+            "day",
+        );
         assert_eq!(lines[1], "Processor\t2.000 cores\t7.000 cores\t·▁▂█");
         assert_eq!(lines[3], "New connections\t0.0/s\t0.0/s\t·▁▁▁");
     }

@@ -17,10 +17,10 @@ pub(super) use self::plan::compare;
 use super::{Failures, print, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};
+use crate::compose_files::{self, ProjectOptions};
 use crate::error::CliError;
-use crate::output::board::{Board, Progress};
-use crate::output::{List, row_of};
-use crate::project::{self, ProjectOptions};
+use crate::output::board::{Progress, ProgressBoard};
+use crate::output::{ListLayout, row_of};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -75,7 +75,7 @@ pub(crate) struct Listing {
 impl Files {
     fn load(&self) -> Result<Project, CliError> {
         let name = self.stack.as_deref().or(self.project_name.as_deref());
-        let mut project = project::load(&self.options.find(&self.compose_file, name)?)?;
+        let mut project = compose_files::load(&self.options.find(&self.compose_file, name)?)?;
         project.drop_unused();
         Ok(project)
     }
@@ -93,10 +93,15 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::Ls(format) => ls(&mut connect(host).await?, &format).await,
         Command::Ps(args) => {
             let daemon = &mut connect(host).await?;
-            let ids = services(daemon, &args.stack).await?.into_iter().map(|one| one.id);
+            let ids = services(daemon, &args.stack).await?.into_iter().map(|item| item.id);
             let options = task::PsOptions { no_trunc: args.no_trunc, no_resolve: false };
-            task::ps(daemon, &task::wanted("service", ids, &args.filters)?, &args.format, options)
-                .await
+            task::ps(
+                daemon,
+                &task::list_filters("service", ids, &args.filters)?,
+                &args.format,
+                options,
+            )
+            .await
         }
         Command::Services(Listing { mut filters, format, no_trunc, stack }) => {
             let daemon = &mut connect(host).await?;
@@ -108,14 +113,14 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::Rm { stacks } => {
             let (daemon, mut failures) = (&mut connect(host).await?, Failures::default());
             for stack in &stacks {
-                failures.keep(remove(daemon, stack).await);
+                failures.collect(remove(daemon, stack).await);
             }
             failures.finish()
         }
     }
 }
 
-fn of_stack(stack: &str) -> ListFilters {
+fn stack_filter(stack: &str) -> ListFilters {
     ListFilters::labelled(format!("{NAMESPACE}={stack}"))
 }
 
@@ -124,7 +129,7 @@ fn nothing_in(stack: &str) -> CliError {
 }
 
 async fn services(daemon: &mut Daemon, stack: &str) -> Result<Vec<object::Service>, CliError> {
-    let all: Vec<object::Service> = daemon.list("/services", &of_stack(stack)).await?;
+    let all: Vec<object::Service> = daemon.list("/services", &stack_filter(stack)).await?;
     if all.is_empty() { Err(nothing_in(stack)) } else { Ok(all) }
 }
 
@@ -132,28 +137,30 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     let all: Vec<object::Service> =
         daemon.list("/services", &ListFilters::labelled(NAMESPACE)).await?;
     let mut counts = BTreeMap::<&str, u64>::new();
-    for name in all.iter().filter_map(|one| one.spec.labels.get(NAMESPACE)) {
+    for name in all.iter().filter_map(|item| item.spec.labels.get(NAMESPACE)) {
         *counts.entry(name).or_default() += 1;
     }
     let row =
         |(name, count): (&str, u64)| row_of(json!({ "Name": name, "Services": count.to_string() }));
-    let heads = &[("Name", "NAME"), ("Services", "SERVICES")];
-    let list = List { table: "{{.Name}}\t{{.Services}}", heads, id: "Name" };
+    let headers = &[("Name", "NAME"), ("Services", "SERVICES")];
+    let list = ListLayout { table: "{{.Name}}\t{{.Services}}", headers, id: "Name" };
     list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
 
 async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
-    let (board, mut count) = (Board::new(Progress::Auto), 0);
+    let (board, mut count) = (ProgressBoard::new(Progress::Auto), 0);
     for kind in ["service", "secret", "config", "network"] {
-        let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &of_stack(stack)).await?;
-        for one in &all {
-            let (line, id) = (format!("{kind} {}", plan::name_of(one)), plan::id_of(one));
+        let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
+        for item in &all {
+            let (line, id) = (format!("{kind} {}", plan::name_of(item)), plan::id_of(item));
             let path = format!("/{kind}s/{id}");
-            board.step(&line, ("Removing", "Removed"), daemon.act(Method::DELETE, &path)).await?;
+            board
+                .step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path))
+                .await?;
         }
         count += all.len();
         if kind == "service" {
-            until_tasks_end(daemon, &board, &all).await?;
+            wait_for_tasks(daemon, &board, &all).await?;
         }
     }
     if count == 0 { Err(nothing_in(stack)) } else { Ok(()) }
@@ -161,19 +168,21 @@ async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
 
 /// Tasks hold their networks and ports until they have stopped. The wait is limited, since a node
 /// may be down.
-async fn until_tasks_end(
+async fn wait_for_tasks(
     daemon: &mut Daemon,
-    board: &Board,
+    board: &ProgressBoard,
     services: &[Json],
 ) -> Result<(), CliError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     for service in services {
         let line = format!("service {}", plan::name_of(service));
         loop {
             let tasks: Vec<Json> = daemon.get("/tasks").await?;
             match tasks.iter().filter(|task| task["ServiceID"] == service["ID"]).count() {
                 0 => break board.done(&line, "Removed"),
-                _ if begun.elapsed() > STOP_LIMIT => break board.failed(&line, "Tasks are left"),
+                _ if started.elapsed() > STOP_TIMEOUT => {
+                    break board.failed(&line, "Tasks are left");
+                }
                 left => board.working(&line, &format!("Waiting for {left} tasks to stop")),
             }
             tokio::time::sleep(POLL_PERIOD).await;
@@ -183,4 +192,4 @@ async fn until_tasks_end(
 }
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-const STOP_LIMIT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use base::Millis;
 use clap::{Subcommand, ValueEnum};
-use docker_api::escaped;
 use docker_api::object::{self, Info};
+use docker_api::percent_encode;
 use types::{ClusterSpec, ErrorCode};
 
 use super::{print, print_line};
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::flags::values::parse_duration;
-use crate::output::status::{Elsewhere, StatusLine};
+use crate::output::status::{StatusLine, WithoutTerminal};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -60,7 +60,7 @@ pub(crate) enum Command {
 }
 
 /// Flags for settings that an existing cluster already has.
-const OF_A_NEW_CLUSTER: [&str; 10] = [
+const NEW_CLUSTER_FLAGS: [&str; 10] = [
     "autolock",
     "data_path_port",
     "encryption_ports",
@@ -76,7 +76,7 @@ const OF_A_NEW_CLUSTER: [&str; 10] = [
 #[derive(clap::Args, Debug)]
 pub(crate) struct Init {
     /// Go on with the cluster of this manager, with no other manager: the others are lost
-    #[arg(long, conflicts_with_all = OF_A_NEW_CLUSTER)]
+    #[arg(long, conflicts_with_all = NEW_CLUSTER_FLAGS)]
     pub(crate) force_new_cluster: bool,
     #[command(flatten)]
     pub(crate) addresses: Addresses,
@@ -275,11 +275,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
 }
 
 async fn init(daemon: &mut Daemon, args: Init) -> Result<(), CliError> {
-    types::check_udp_ports(args.data_path_port, &args.encryption_ports)
+    types::validate_udp_ports(args.data_path_port, &args.encryption_ports)
         .map_err(|fault| CliError::usage(&fault.field, &fault.message))?;
     let mut spec = ClusterSpec::default();
     apply(&mut spec, &args.settings);
-    let request = object::Init {
+    let request = object::InitRequest {
         listen_addr: args.addresses.listen_addr,
         advertise_addr: args.addresses.advertise_addr,
         data_path_addr: args.addresses.data_path_addr,
@@ -339,7 +339,7 @@ async fn unlock(daemon: &mut Daemon) -> Result<(), CliError> {
         "inactive" => return Err(CliError::failed("this node is not part of a swarm")),
         _ => return Err(CliError::failed("swarm is not locked")),
     }
-    let unlock_key = super::login::secret("Enter unlock key: ")?;
+    let unlock_key = super::login::read_secret("Enter unlock key: ")?;
     daemon.post("/swarm/unlock", &object::UnlockKey { unlock_key }).await
 }
 
@@ -352,7 +352,7 @@ fn join_text(role: Role, token: &str, address: &str) -> String {
 }
 
 async fn join(daemon: &mut Daemon, args: Join) -> Result<(), CliError> {
-    let request = object::Join {
+    let request = object::JoinRequest {
         join_token: args.token,
         remote_addrs: vec![args.remote],
         listen_addr: args.addresses.listen_addr,
@@ -368,20 +368,20 @@ async fn join(daemon: &mut Daemon, args: Join) -> Result<(), CliError> {
 
 /// Tasks get their grace period to stop. Meanwhile a terminal shows how many are left.
 async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
-    let mut beside = daemon.beside().await;
+    let mut beside = daemon.parallel().await;
     let path = format!("/swarm/leave?force={force}");
     let mut left = std::pin::pin!(daemon.post::<()>(&path, &()));
-    let mut status = StatusLine::new(Elsewhere::Nothing);
-    let answer = loop {
+    let mut status = StatusLine::new(WithoutTerminal::Nothing);
+    let response = loop {
         tokio::select! {
             biased;
-            answer = &mut left => break answer,
-            () = tokio::time::sleep(LOOK_PERIOD) => {}
+            response = &mut left => break response,
+            () = tokio::time::sleep(POLL_PERIOD) => {}
         }
         let Some(beside) = &mut beside else { continue };
         let info = tokio::select! {
             biased;
-            answer = &mut left => break answer,
+            response = &mut left => break response,
             info = beside.get::<Info>("/info") => info,
         };
         if let Ok(info) = info {
@@ -390,7 +390,7 @@ async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
         }
     };
     status.end();
-    answer?;
+    response?;
     print_line("Node left the swarm.")
 }
 
@@ -411,11 +411,11 @@ pub(super) async fn change(
     edit: impl Fn(&mut ClusterSpec),
 ) -> Result<(), CliError> {
     let pools: String =
-        pools.iter().map(|pool| format!("&addAddrPool={}", escaped(pool))).collect();
+        pools.iter().map(|pool| format!("&addAddrPool={}", percent_encode(pool))).collect();
     let mut attempt = 1;
     loop {
         let swarm: object::Swarm = daemon.get("/swarm").await?;
-        let mut spec = swarm.spec.over(&ClusterSpec::default());
+        let mut spec = swarm.spec.to_spec(&ClusterSpec::default());
         edit(&mut spec);
         let path = format!("/swarm/update?version={}{pools}{more}", swarm.version.index);
         match daemon.post::<()>(&path, &object::SwarmSpec::from(&spec)).await {
@@ -458,7 +458,7 @@ fn apply(spec: &mut ClusterSpec, settings: &Settings) {
     spec.snapshot_interval = settings.snapshot_interval.unwrap_or(spec.snapshot_interval);
     spec.snapshots_kept = settings.max_snapshots.unwrap_or(spec.snapshots_kept);
     if let Some(mode) = &settings.worker_images {
-        spec.labels.insert(types::wishes::WORKER_IMAGES.to_owned(), mode.clone());
+        spec.labels.insert(types::labels::WORKER_IMAGES.to_owned(), mode.clone());
     }
 }
 
@@ -471,6 +471,6 @@ pub(super) fn availability(argument: Availability) -> types::Availability {
 }
 
 /// How often to poll a node that is leaving.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// How often an update is retried after a concurrent change.
 pub(super) const ATTEMPTS_MAX: u32 = 5;

@@ -15,7 +15,7 @@ use super::{print, print_one};
 use crate::client::{self, Daemon, Host};
 use crate::error::CliError;
 use crate::output::human;
-use crate::{Build, COMPLETE_VAR};
+use crate::{BuildInfo, COMPLETE_VAR};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct InfoArgs {
@@ -87,7 +87,7 @@ fn copy(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<()> {
 }
 
 pub(super) async fn version(
-    build: Build,
+    build: BuildInfo,
     host: &Host,
     format: Option<&str>,
 ) -> Result<(), CliError> {
@@ -95,7 +95,7 @@ pub(super) async fn version(
     let mut failure = None;
     match client::connect(host).await {
         Ok(mut daemon) => match daemon.get::<Version>("/version").await {
-            Ok(answer) => server = Some(Server::of(answer)),
+            Ok(response) => server = Some(DaemonVersion::of(response)),
             Err(error) => failure = Some(error),
         },
         Err(error) => failure = Some(error),
@@ -112,7 +112,7 @@ pub(super) async fn version(
 }
 
 /// Shoal's part of the daemon's version response.
-struct Server {
+struct DaemonVersion {
     version: String,
     commit: String,
     protocol: u64,
@@ -121,23 +121,23 @@ struct Server {
     kernel: String,
 }
 
-impl Server {
-    fn of(mut said: Version) -> Self {
-        let own = said.components.iter().position(|component| component.name == "Shoal");
-        let mut own = own.map(|at| said.components.swap_remove(at)).unwrap_or_default();
+impl DaemonVersion {
+    fn of(mut output: Version) -> Self {
+        let own = output.components.iter().position(|component| component.name == "Shoal");
+        let mut own = own.map(|at| output.components.swap_remove(at)).unwrap_or_default();
         let mut detail = |name: &str| own.details.remove(name).unwrap_or_default();
         Self {
             commit: detail("GitCommit"),
             protocol: detail("Protocol").parse().unwrap_or(0),
             architecture: detail("Architecture"),
             version: own.version,
-            os: said.os,
-            kernel: said.kernel_version,
+            os: output.os,
+            kernel: output.kernel_version,
         }
     }
 }
 
-fn version_json(build: Build, server: Option<&Server>) -> Json {
+fn version_json(build: BuildInfo, server: Option<&DaemonVersion>) -> Json {
     let server = server.map(|server| {
         json!({
             "Version": server.version, "GitCommit": server.commit, "Os": server.os,
@@ -154,7 +154,7 @@ fn version_json(build: Build, server: Option<&Server>) -> Json {
     })
 }
 
-fn version_text(build: Build, server: Option<&Server>) -> String {
+fn version_text(build: BuildInfo, server: Option<&DaemonVersion>) -> String {
     let mut lines = vec![
         "Client: Shoal".to_owned(),
         format!(" Version:           {}", build.version),
@@ -177,7 +177,7 @@ fn version_text(build: Build, server: Option<&Server>) -> String {
 
 pub(super) async fn info(
     daemon: &mut Daemon,
-    build: Build,
+    build: BuildInfo,
     format: Option<&str>,
 ) -> Result<(), CliError> {
     let info: Info = daemon.get("/info").await?;
@@ -228,7 +228,7 @@ fn info_json(info: &Info) -> Json {
     })
 }
 
-fn info_text(info: &Info, build: Build) -> String {
+fn info_text(info: &Info, build: BuildInfo) -> String {
     let mut lines = vec![
         "Client: Shoal".to_owned(),
         format!(" Version:    {}", build.version),
@@ -267,7 +267,7 @@ fn swarm_lines(info: &Info) -> Vec<String> {
     }
     lines.push(format!("  Is Manager: {}", swarm.control_available));
     if let (true, Some(cluster)) = (swarm.control_available, &swarm.cluster) {
-        let spec = cluster.spec.clone().over(&ClusterSpec::default());
+        let spec = cluster.spec.clone().to_spec(&ClusterSpec::default());
         let ports: Vec<String> = cluster.encryption_ports.iter().map(u16::to_string).collect();
         lines.extend([
             format!("  ClusterID: {}", cluster.id),
@@ -282,9 +282,12 @@ fn swarm_lines(info: &Info) -> Vec<String> {
             format!("   Snapshot Interval: {}", spec.snapshot_interval),
             format!("   Number of Old Snapshots to Retain: {}", spec.snapshots_kept),
             "  Dispatcher:".to_owned(),
-            format!("   Heartbeat Period: {}", human::go_duration(spec.dispatcher_heartbeat)),
+            format!(
+                "   Heartbeat Period: {}",
+                human::format_go_duration(spec.dispatcher_heartbeat)
+            ),
             "  CA Configuration:".to_owned(),
-            format!("   Expiry Duration: {}", human::go_duration(spec.certificate_expiry)),
+            format!("   Expiry Duration: {}", human::format_go_duration(spec.certificate_expiry)),
             format!("  Autolock Managers: {}", spec.autolock),
         ]);
     }
@@ -301,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    const BUILD: Build = Build { version: "1", commit: "c" };
+    const BUILD: BuildInfo = BuildInfo { version: "1", commit: "c" };
 
     fn info(swarm: LocalSwarm) -> Info {
         Info { name: "h".into(), swarm, ..Info::default() }

@@ -9,11 +9,11 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{confirmed, container, image, network, print_line, volume};
+use super::{confirm, container, image, network, print_line, volume};
 use crate::args::ListFormat;
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Df {
@@ -60,9 +60,9 @@ pub(crate) enum System {
     DialStdio,
 }
 
-const SPACE: List = List {
+const SPACE: ListLayout = ListLayout {
     table: "{{.Type}}\t{{.TotalCount}}\t{{.Active}}\t{{.Size}}\t{{.Reclaimable}}",
-    heads: &[
+    headers: &[
         ("Type", "TYPE"),
         ("TotalCount", "TOTAL"),
         ("Active", "ACTIVE"),
@@ -113,13 +113,13 @@ pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
 }
 
 fn images(usage: &Usage) -> Row {
-    let used: BTreeSet<&str> = usage.containers.iter().map(|one| one.image_id.as_str()).collect();
+    let used: BTreeSet<&str> = usage.containers.iter().map(|item| item.image_id.as_str()).collect();
     let size = |images: &mut dyn Iterator<Item = &ImageSummary>| -> u64 {
         images.map(|image| image.size).sum()
     };
     let is_used = |image: &&ImageSummary| used.contains(image.id.as_str());
     let (all, free) = match &usage.image_usage {
-        Some(said) => (said.total_size, said.reclaimable),
+        Some(output) => (output.total_size, output.reclaimable),
         None => {
             let unused = &mut usage.images.iter().filter(|image| !is_used(image));
             (size(&mut usage.images.iter()), size(unused))
@@ -134,7 +134,7 @@ fn images(usage: &Usage) -> Row {
 }
 
 pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
-    daemon.act(Method::POST, "/shoal/containers/stop").await
+    daemon.execute(Method::POST, "/shoal/containers/stop").await
 }
 
 pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(), CliError> {
@@ -151,7 +151,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
         "WARNING! This will remove all stopped containers, all networks{volumes} that no service \
          or container uses, all images {images}, and unused build cache."
     );
-    if !args.common.force && !confirmed(&warning)? {
+    if !args.common.force && !confirm(&warning)? {
         return Ok(());
     }
     // Containers go first, since they keep the other objects in use.
@@ -164,7 +164,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
     if args.volumes {
         reclaimed += volume::remove_unused(daemon, &wanted).await?;
     }
-    let cache = wanted.of(&format!("/build/prune?all={}", args.common.all));
+    let cache = wanted.append_to(&format!("/build/prune?all={}", args.common.all));
     reclaimed += image::remove_unused(daemon, args.common.all, wanted).await?;
     let pruned: serde_json::Value = daemon.post(&cache, &()).await?;
     reclaimed += pruned["SpaceReclaimed"].as_u64().unwrap_or(0);
@@ -187,8 +187,8 @@ mod tests {
         let row = images(&usage);
         assert_eq!((&row["Active"], &row["Size"]), (&json!(1), &json!("4kB")));
         assert_eq!(row["Reclaimable"], "1kB (25%)");
-        let said = ImageUsage { total_size: 3_500, reclaimable: 500 };
-        let row = images(&Usage { image_usage: Some(said), ..usage });
+        let output = ImageUsage { total_size: 3_500, reclaimable: 500 };
+        let row = images(&Usage { image_usage: Some(output), ..usage });
         assert_eq!((&row["Size"], &row["Reclaimable"]), (&json!("3.5kB"), &json!("500B (14%)")));
         assert_eq!(images(&Usage::default())["Reclaimable"], "0B (0%)");
     }

@@ -14,13 +14,13 @@ use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::output::ports::task_ports;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 use crate::records;
 
-const TASKS: List = List {
+const TASKS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Name}}\t{{.Image}}\t{{.Node}}\t{{.DesiredState}}\t{{.CurrentState}}\t\
             {{.Error}}\t{{.Ports}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Image", "IMAGE"),
@@ -49,7 +49,7 @@ pub(crate) struct TaskRow {
 }
 
 impl TaskRow {
-    pub(crate) fn of(mut shown: object::Task) -> Result<Self, CliError> {
+    pub(crate) fn new(mut shown: object::Task) -> Result<Self, CliError> {
         let service_name = std::mem::take(&mut shown.service_name);
         let node_name = std::mem::take(&mut shown.node_name);
         let (task, spec) = records::task(shown)?;
@@ -86,9 +86,9 @@ impl TaskRow {
         let state = human::title(status.state.name());
         let since = human::ago(now, status.at).to_lowercase();
         row_of(json!({
-            "ID": if options.no_trunc { id } else { human::short(&id) },
+            "ID": if options.no_trunc { id } else { human::short_id(&id) },
             "Name": name,
-            "Image": if options.no_trunc { image.clone() } else { undigested(image) },
+            "Image": if options.no_trunc { image.clone() } else { without_digest(image) },
             "Node": node,
             "DesiredState": human::title(self.task.desired.name()),
             "CurrentState": format!("{state} {since}"),
@@ -99,7 +99,7 @@ impl TaskRow {
 }
 
 /// The reference without `@sha256:…`.
-pub(super) fn undigested(image: &str) -> String {
+pub(super) fn without_digest(image: &str) -> String {
     image.split('@').next().unwrap_or(image).to_owned()
 }
 
@@ -116,7 +116,7 @@ fn quoted(error: &str, in_full: bool) -> String {
 }
 
 /// The filters of a list of tasks, of which `key` has these `values`.
-pub(super) fn wanted(
+pub(super) fn list_filters(
     key: &str,
     values: impl IntoIterator<Item = String>,
     filters: &Filters,
@@ -148,7 +148,7 @@ pub(super) async fn ps(
     options: PsOptions,
 ) -> Result<(), CliError> {
     let tasks: Vec<object::Task> = daemon.list("/tasks", wanted).await?;
-    let shown = tasks.into_iter().map(TaskRow::of).collect::<Result<Vec<_>, _>>()?;
+    let shown = tasks.into_iter().map(TaskRow::new).collect::<Result<Vec<_>, _>>()?;
     TASKS.print(format, &rows(shown, options, format.quiet, now()))
 }
 
@@ -167,7 +167,7 @@ fn rows(mut tasks: Vec<TaskRow>, options: PsOptions, quiet: bool, now: Timestamp
 }
 
 fn order(a: &TaskRow, b: &TaskRow, options: PsOptions) -> Ordering {
-    human::natural(&a.name(options), &b.name(options))
+    human::natural_cmp(&a.name(options), &b.name(options))
         .then(b.task.meta.created.cmp(&a.task.meta.created))
         .then(b.task.meta.version.cmp(&a.task.meta.version))
         .then(a.task.id.cmp(&b.task.id))
@@ -178,7 +178,7 @@ const ERROR_CHARS_MAX: usize = 30;
 #[cfg(test)]
 pub(crate) mod tests {
     use base::Id;
-    use types::{ContainerSpec, Meta, NodeId, ServiceId, TaskId, TaskState, TaskStatus};
+    use types::{ContainerSpec, NodeId, ObjectMeta, ServiceId, TaskId, TaskState, TaskStatus};
 
     use super::*;
 
@@ -195,7 +195,7 @@ pub(crate) mod tests {
         TaskRow {
             task: Task {
                 id: TaskId(id),
-                meta: Meta { created: Timestamp(created), ..Meta::default() },
+                meta: ObjectMeta { created: Timestamp(created), ..ObjectMeta::default() },
                 service: ServiceId(id),
                 revision: 1,
                 slot: Slot::Replica(slot),
@@ -217,7 +217,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn older_attempts_stand_below_the_newest() {
+    fn older_attempts_are_listed_below_the_newest() {
         let long = "a text that is longer than thirty characters";
         let tasks = vec![
             shown(1, 10, 1, TaskState::Running, ""),
@@ -239,7 +239,7 @@ pub(crate) mod tests {
     fn filters_are_checked() {
         let filter = |key: &str, value: &str| Filters { filters: vec![(key.into(), value.into())] };
         let query = |key, value| {
-            let wanted = wanted("service", ["web".to_owned()], &filter(key, value))?;
+            let wanted = list_filters("service", ["web".to_owned()], &filter(key, value))?;
             Ok::<_, CliError>(serde_json::to_value(wanted).unwrap())
         };
         let expected = json!({ "service": ["web"], "desired-state": ["running"] });

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::io::{IsTerminal, Read, Write};
 
-use docker_api::{Frames, HijackedStream, Stream};
+use docker_api::{HijackedStream, StdStream, StreamDemuxer};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll, poll_fn};
 use http::Method;
@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Daemon;
 use crate::detach_keys::DetachKeys;
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, ExitKind};
 use crate::flags::create::Streams;
 
 /// The signals forwarded to a task, which must survive its viewer's terminal closing.
@@ -61,7 +61,7 @@ impl<'a> Session<'a> {
         exit: impl Future<Output = Result<i32, CliError>>,
     ) -> Result<i32, CliError> {
         let (Streams { stdin, tty, .. }, mut keys) = (self.streams, self.keys.clone());
-        let raw = (tty && stdin).then(Raw::begin).flatten();
+        let raw = (tty && stdin).then(RawMode::enable).flatten();
         // Keep the input open even if there is none, because some commands exit at end of file.
         let (from, mut into) = tokio::io::split(taken);
         let has_left = Cell::new(false);
@@ -69,7 +69,7 @@ impl<'a> Session<'a> {
             if stdin {
                 let watch =
                     |typed: &[u8]| has_left.set(has_left.get() || tty && keys.observe(typed));
-                type_in(&mut into, watch).await;
+                forward_stdin(&mut into, watch).await;
             }
             std::future::pending().await
         };
@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
         let program = async {
             tokio::select! {
                 biased;
-                shown = show(from, tty) => shown?,
+                shown = copy_output(from, tty) => shown?,
                 () = typing => {}
             }
             drop(raw);
@@ -85,11 +85,11 @@ impl<'a> Session<'a> {
             drop(running);
             Ok(code)
         };
-        tokio::try_join!(program, self.pass_signals(daemon, ended)).map(|(code, ())| code)
+        tokio::try_join!(program, self.forward_signals(daemon, ended)).map(|(code, ())| code)
     }
 
     /// Ends between two requests, so that the connection can be used again.
-    async fn pass_signals(
+    async fn forward_signals(
         mut self,
         daemon: &mut Daemon,
         mut ended: oneshot::Receiver<()>,
@@ -98,14 +98,14 @@ impl<'a> Session<'a> {
         loop {
             let action = match caught {
                 SIGWINCH => {
-                    let window = self.streams.tty.then(window).flatten();
+                    let window = self.streams.tty.then(terminal_size).flatten();
                     window.map(|(rows, columns)| format!("resize?h={rows}&w={columns}"))
                 }
                 other => Some(format!("kill?signal={}", other.as_str().trim_start_matches("SIG"))),
             };
             if let Some(action) = action {
                 // The process may have exited meanwhile, which is detected elsewhere.
-                drop(daemon.act(Method::POST, &format!("{}/{action}", self.path)).await);
+                drop(daemon.execute(Method::POST, &format!("{}/{action}", self.path)).await);
             }
             interrupts += usize::from(ENDING_SIGNALS.contains(&caught));
             if interrupts == INTERRUPTS_MAX {
@@ -132,21 +132,23 @@ pub(super) fn check_terminal(streams: Streams) -> Result<(), CliError> {
 }
 
 /// Exits with the process's own code, without a message.
-pub(super) fn ended_with(code: i32) -> Result<(), CliError> {
+pub(super) fn exit_with(code: i32) -> Result<(), CliError> {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
-        code => Err(CliError { exit: Exit::Program(code.unwrap_or(1)), ..CliError::failed("") }),
+        code => {
+            Err(CliError { exit: ExitKind::Program(code.unwrap_or(1)), ..CliError::failed("") })
+        }
     }
 }
 
 /// Rows and columns of the terminal, when there is one.
-pub(super) fn window() -> Option<(u16, u16)> {
+pub(super) fn terminal_size() -> Option<(u16, u16)> {
     console::Term::stdout().size_checked()
 }
 
 /// Copies the process's output to standard output and standard error.
-async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
-    let (mut buffer, mut frames) = (vec![0; BUFFER_BYTES], Frames::default());
+async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
+    let (mut buffer, mut frames) = (vec![0; BUFFER_BYTES], StreamDemuxer::default());
     loop {
         let Ok(count) = from.read(&mut buffer).await else { return Ok(()) };
         if count == 0 {
@@ -158,11 +160,11 @@ async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliEr
             out.flush()?;
             continue;
         }
-        frames.add(&buffer[..count]);
-        let wrong = |_| CliError::senseless(&"a frame that is none");
-        while let Some((stream, bytes)) = frames.take().map_err(wrong)? {
+        frames.push(&buffer[..count]);
+        let wrong = |_| CliError::invalid_response(&"a frame that is none");
+        while let Some((stream, bytes)) = frames.next_frame().map_err(wrong)? {
             match stream {
-                Stream::Stderr => std::io::stderr().write_all(&bytes)?,
+                StdStream::Stderr => std::io::stderr().write_all(&bytes)?,
                 _ => {
                     let mut out = std::io::stdout().lock();
                     out.write_all(&bytes)?;
@@ -174,7 +176,7 @@ async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliEr
 }
 
 /// Forwards standard input and its end. It is read on a detached thread.
-async fn type_in(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u8])) {
+async fn forward_stdin(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u8])) {
     let (sender, mut typed) = mpsc::channel::<Vec<u8>>(4);
     std::thread::spawn(move || {
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -194,10 +196,10 @@ async fn type_in(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u
 }
 
 /// Puts the terminal in raw mode until it is dropped.
-struct Raw(Termios);
+struct RawMode(Termios);
 
-impl Raw {
-    fn begin() -> Option<Self> {
+impl RawMode {
+    fn enable() -> Option<Self> {
         let stdin = std::io::stdin();
         let before = tcgetattr(&stdin).ok()?;
         let mut raw = before.clone();
@@ -207,7 +209,7 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         let _ = tcsetattr(std::io::stdin(), SetArg::TCSANOW, &self.0);
     }

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
-use docker_api::{Body, Origin, refused};
+use docker_api::{Body, ErrorOrigin, error_response};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use serde_json::{Value as Json, json};
@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use types::{ErrorCode, Fault, ServiceMode, ServiceSpec};
 
 use crate::args::Args;
-use crate::{Build, CliError, Exit};
+use crate::{BuildInfo, CliError, ExitKind};
 
 #[derive(Default)]
 struct ReceivedRequests {
@@ -30,14 +30,14 @@ struct ReceivedRequests {
 struct Fake(Arc<Mutex<ReceivedRequests>>);
 
 impl Fake {
-    async fn answer(self, request: Request<Body>) -> Response<Body> {
+    async fn handle(self, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
         let path = head.uri.path().to_owned();
         let body = serde_json::from_slice(&bytes).unwrap_or_default();
-        let asked = format!("{} {}", head.method, head.uri);
+        let requested = format!("{} {}", head.method, head.uri);
         let mut seen = self.0.lock().unwrap();
-        let answered = match (head.method.as_str(), path.as_str()) {
+        let responded = match (head.method.as_str(), path.as_str()) {
             ("POST", "/images/load") => {
                 seen.archive_bytes = bytes.len();
                 Ok(docker_api::json(&json!({ "stream": "Loaded image: a:1\n" })))
@@ -52,16 +52,16 @@ impl Fake {
                 Ok(docker_api::json(&keys(seen.asked_keys < 2)))
             }
             ("GET", "/shoal/networks/check") => {
-                let problem = if asked.contains("network=") { "no answer" } else { "" };
+                let problem = if requested.contains("network=") { "no answer" } else { "" };
                 let lines = [
                     json!({ "Progress": { "Asked": 1, "Answered": 1 } }),
                     json!({ "Path": { "Network": "back", "Problem": problem } }),
                 ];
-                Ok(docker_api::lines(tokio_stream::iter(lines)))
+                Ok(docker_api::json_lines(tokio_stream::iter(lines)))
             }
             (_, path) if path.starts_with("/services") => seen.services(path, body),
             (_, path) if path.starts_with("/networks") => {
-                seen.asked.push(asked);
+                seen.asked.push(requested);
                 seen.updates.extend(path.ends_with("/connect").then_some(body));
                 networks(head.method.as_str(), path)
             }
@@ -71,18 +71,19 @@ impl Fake {
             }
             ("GET", "/tasks") => Ok(docker_api::json(&json!([]))),
             ("GET", "/shoal/logs") => {
-                seen.asked.push(asked);
-                let warning = docker_api::frame(docker_api::Stream::System, &[b"node h2 is away"]);
+                seen.asked.push(requested);
+                let warning =
+                    docker_api::frame(docker_api::StdStream::System, &[b"node h2 is away"]);
                 Ok(docker_api::text(warning))
             }
-            _ => Err(Fault::new(ErrorCode::Unimplemented, asked)),
+            _ => Err(Fault::new(ErrorCode::Unimplemented, requested)),
         };
-        answered.unwrap_or_else(|fault| refused(&fault, Origin::Cluster))
+        responded.unwrap_or_else(|fault| error_response(&fault, ErrorOrigin::Cluster))
     }
 }
 
 impl ReceivedRequests {
-    fn services(&mut self, path: &str, body: Json) -> docker_api::Answer {
+    fn services(&mut self, path: &str, body: Json) -> docker_api::ApiResult {
         match path.strip_prefix("/services/") {
             Some("create") => {
                 self.created = body;
@@ -106,7 +107,7 @@ impl ReceivedRequests {
 
 const ID: &str = "0000000000000000000000001";
 
-fn networks(method: &str, path: &str) -> docker_api::Answer {
+fn networks(method: &str, path: &str) -> docker_api::ApiResult {
     match (method, path) {
         ("GET", "/networks") => Ok(docker_api::json(&json!([{ "Name": "back", "Id": ID }]))),
         ("POST", "/networks/create") => Ok(docker_api::created(&json!({ "Id": ID }))),
@@ -123,50 +124,50 @@ fn keys(waits: bool) -> Json {
 }
 
 /// The fake daemon, on a socket in a temporary directory.
-struct Stage {
+struct Fixture {
     fake: Fake,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Stage {
-    fn set() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
         let fake = Fake::default();
-        let listener = UnixListener::bind(folder.path().join("shoal.sock")).unwrap();
+        let listener = UnixListener::bind(dir.path().join("shoal.sock")).unwrap();
         let served = fake.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let fake = served.clone();
                 tokio::spawn(docker_api::serve(stream, move |request| {
-                    fake.clone().answer(request)
+                    fake.clone().handle(request)
                 }));
             }
         });
-        Self { fake, folder }
+        Self { fake, dir }
     }
 
     async fn run(&self, line: &str) -> Result<(), CliError> {
-        let url = format!("unix://{}/shoal.sock", self.folder.path().display());
+        let url = format!("unix://{}/shoal.sock", self.dir.path().display());
         let words = ["shoal", "-H", &url].into_iter().chain(line.split(' '));
         let args = Args::try_parse_from(words).unwrap();
-        super::run(Build { version: "1", commit: "c" }, args.options, args.command).await
+        super::run(BuildInfo { version: "1", commit: "c" }, args.options, args.command).await
     }
 
-    fn asked(&self) -> Vec<String> {
+    fn requests(&self) -> Vec<String> {
         std::mem::take(&mut self.fake.0.lock().unwrap().asked)
     }
 }
 
 #[tokio::test]
 async fn attach_has_no_body_that_the_program_could_take_for_input() {
-    let error = Stage::set().run("start -i box").await.unwrap_err();
+    let error = Fixture::new().run("start -i box").await.unwrap_err();
     assert_eq!(error.message, "a body of 0 bytes");
 }
 
 #[tokio::test]
 async fn an_archive_arrives_whole() {
-    let stage = Stage::set();
-    let path = stage.folder.path().join("image.tar");
+    let stage = Fixture::new();
+    let path = stage.dir.path().join("image.tar");
     std::fs::write(&path, vec![7; 1_000_001]).unwrap();
     stage.run(&format!("image load -i {}", path.display())).await.unwrap();
     assert_eq!(stage.fake.0.lock().unwrap().archive_bytes, 1_000_001);
@@ -176,7 +177,7 @@ async fn an_archive_arrives_whole() {
 
 #[tokio::test]
 async fn keys_are_waited_for_unless_detached() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("swarm rotate-network-key --detach").await.unwrap();
     assert_eq!(stage.fake.0.lock().unwrap().asked_keys, 0);
     stage.run("swarm rotate-network-key -q").await.unwrap();
@@ -184,20 +185,20 @@ async fn keys_are_waited_for_unless_detached() {
 }
 
 #[tokio::test]
-async fn a_refusal_carries_field_and_hint() {
-    let stage = Stage::set();
+async fn an_error_carries_field_and_hint() {
+    let stage = Fixture::new();
     let error = stage.run("swarm join --token x 10.0.0.1:2377").await.unwrap_err();
     assert_eq!(error.message, "--token: A valid join token is necessary");
-    assert_eq!((error.hint.as_str(), error.exit), ("ask a manager for one", Exit::Failed));
+    assert_eq!((error.hint.as_str(), error.exit), ("ask a manager for one", ExitKind::Failed));
 }
 
 #[tokio::test]
 async fn a_service_is_created_as_asked_and_scaled_again_when_it_changed_meanwhile() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("service create -d --name web --replicas 3 nginx:1").await.unwrap();
     stage.run("service scale -d web=5").await.unwrap();
     let seen = stage.fake.0.lock().unwrap();
-    let read = |spec: &Json| docker_api::of_value::<ServiceSpec>(spec.clone()).unwrap();
+    let read = |spec: &Json| docker_api::decode_value::<ServiceSpec>(spec.clone()).unwrap();
     let spec = read(&seen.created);
     assert_eq!((spec.name.as_str(), spec.mode), ("web", ServiceMode::Replicated(3)));
     assert_eq!(seen.updates.len(), 2);
@@ -206,16 +207,16 @@ async fn a_service_is_created_as_asked_and_scaled_again_when_it_changed_meanwhil
 
 #[tokio::test]
 async fn waiting_ends_when_its_time_is_up_with_the_reason() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     let line = "service create -q --wait-timeout 300ms --name web nginx:1";
     let error = stage.run(line).await.unwrap_err();
-    assert_eq!(error.exit, Exit::WaitTimedOut);
+    assert_eq!(error.exit, ExitKind::WaitTimedOut);
     assert!(error.message.ends_with("is not as wanted after 300ms: no node"), "{error}");
 }
 
 #[tokio::test]
 async fn names_that_do_not_exist_are_errors_after_the_others() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("service create -d --name web nginx:1").await.unwrap();
     for line in ["service inspect web nosuch", "service ps nosuch web"] {
         let error = stage.run(line).await.unwrap_err();
@@ -225,11 +226,11 @@ async fn names_that_do_not_exist_are_errors_after_the_others() {
 
 #[tokio::test]
 async fn logs_ask_for_what_the_flags_say() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("service logs --tail 5 --since 60 web a/b").await.unwrap();
-    let asked = stage.asked().remove(0);
+    let requested = stage.requests().remove(0);
     for part in ["tail=5", "follow=false", "since=60.000", "target=web&target=a%2Fb"] {
-        assert!(asked.contains(part), "{part}: {asked}");
+        assert!(requested.contains(part), "{part}: {requested}");
     }
 }
 
@@ -237,27 +238,27 @@ async fn logs_ask_for_what_the_flags_say() {
 async fn without_a_daemon_the_socket_is_named() {
     let host = "unix:///nonexistent/shoal.sock";
     let args = Args::try_parse_from(["shoal", "-H", host, "node", "ls"]).unwrap();
-    let build = Build { version: "1", commit: "c" };
+    let build = BuildInfo { version: "1", commit: "c" };
     let error = super::run(build, args.options, args.command).await.unwrap_err();
     assert!(error.message.contains(host) && !error.hint.is_empty(), "{error}");
 }
 
 #[tokio::test]
 async fn networks_are_found_and_then_removed_by_their_id() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("network create lan").await.unwrap();
     stage.run("network rm back").await.unwrap();
     let error = stage.run("network rm nosuch").await.unwrap_err();
     assert_eq!(error.message, "network nosuch not found");
     stage.run("network rm --force nosuch").await.unwrap();
-    let asked = stage.asked();
+    let requested = stage.requests();
     let expected = ["POST /networks/create", "GET /networks/back", "DELETE /networks/id-of14"];
-    assert_eq!(asked[..3], expected);
+    assert_eq!(requested[..3], expected);
 }
 
 #[tokio::test]
 async fn containers_are_connected_and_disconnected_as_the_flags_say() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     let line = "network connect --ip 10.0.0.7 --alias db --alias store --link a:b lan web.1.x";
     stage.run(line).await.unwrap();
     stage.run("network disconnect -f lan web.1.x").await.unwrap();
@@ -265,17 +266,17 @@ async fn containers_are_connected_and_disconnected_as_the_flags_say() {
         "IPAMConfig": { "IPv4Address": "10.0.0.7" }, "Aliases": ["db", "store"], "Links": ["a:b"],
     });
     assert_eq!(stage.fake.0.lock().unwrap().updates[0]["EndpointConfig"], endpoint);
-    assert_eq!(stage.asked(), ["POST /networks/lan/connect", "POST /networks/lan/disconnect"]);
+    assert_eq!(stage.requests(), ["POST /networks/lan/connect", "POST /networks/lan/disconnect"]);
 }
 
 #[tokio::test]
 async fn lists_of_networks_take_filters() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("network ls -q --filter name=a").await.unwrap();
     stage.run("network prune --force --filter label=a=b").await.unwrap();
-    let filters = |text: &str| docker_api::escaped(text);
+    let filters = |text: &str| docker_api::percent_encode(text);
     assert_eq!(
-        stage.asked(),
+        stage.requests(),
         [
             format!("GET /networks?filters={}", filters(r#"{"name":["a"]}"#)),
             format!("POST /networks/prune?filters={}", filters(r#"{"label":["a=b"]}"#)),
@@ -288,8 +289,8 @@ async fn lists_of_networks_take_filters() {
 }
 
 #[tokio::test]
-async fn a_check_fails_when_a_path_is_not_as_it_should_be() {
-    let stage = Stage::set();
+async fn a_check_fails_when_a_path_is_broken() {
+    let stage = Fixture::new();
     stage.run("network check").await.unwrap();
     let error = stage.run("network check back").await.unwrap_err();
     assert_eq!(error.message, "one thing is not as it should be");
@@ -297,12 +298,12 @@ async fn a_check_fails_when_a_path_is_not_as_it_should_be() {
 
 #[tokio::test]
 async fn a_services_networks_are_shown_by_name() {
-    let stage = Stage::set();
+    let stage = Fixture::new();
     stage.run("service create -d --name web nginx:1").await.unwrap();
     stage.run("service inspect --pretty web").await.unwrap();
-    assert_eq!(stage.asked(), Vec::<String>::new(), "it has none");
+    assert_eq!(stage.requests(), Vec::<String>::new(), "it has none");
     stage.run("service create -d --name web --network back nginx:1").await.unwrap();
     stage.run("service inspect --pretty web").await.unwrap();
-    let filters = docker_api::escaped(r#"{"id":["back"]}"#);
-    assert_eq!(stage.asked(), [format!("GET /networks?filters={filters}")]);
+    let filters = docker_api::percent_encode(r#"{"id":["back"]}"#);
+    assert_eq!(stage.requests(), [format!("GET /networks?filters={filters}")]);
 }

@@ -3,9 +3,9 @@
 
 use std::io::{IsTerminal, Write};
 
-use docker_api::escaped;
 use docker_api::object::ContainerSummary;
 use docker_api::object::stats::ContainerStats;
+use docker_api::percent_encode;
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
@@ -14,7 +14,7 @@ use super::{Failures, print};
 use crate::args::ListFormat;
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::output::{List, Row, align, human, row_of};
+use crate::output::{ListLayout, Row, align, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Top {
@@ -47,18 +47,18 @@ struct ProcessList {
 }
 
 pub(super) async fn top(daemon: &mut Daemon, args: &Top) -> Result<(), CliError> {
-    let options = escaped(&args.options.join(" "));
-    let path = format!("/containers/{}/top?ps_args={options}", escaped(&args.container));
+    let options = percent_encode(&args.options.join(" "));
+    let path = format!("/containers/{}/top?ps_args={options}", percent_encode(&args.container));
     let listed: ProcessList = daemon.get(&path).await?;
     let lines = std::iter::once(&listed.titles).chain(&listed.processes);
     let lines: Vec<String> = lines.map(|row| row.join("\t")).collect();
     print(&align(&lines))
 }
 
-const STATS: List = List {
+const STATS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Name}}\t{{.CPUPerc}}\t{{.MemUsage}}\t{{.MemPerc}}\t{{.NetIO}}\t\
             {{.BlockIO}}\t{{.PIDs}}",
-    heads: &[
+    headers: &[
         ("Container", "CONTAINER"),
         ("ID", "CONTAINER ID"),
         ("Name", "NAME"),
@@ -73,7 +73,7 @@ const STATS: List = List {
 };
 
 /// Moves the cursor above the previous output.
-const HOME: &str = "\x1b[H\x1b[J";
+const CURSOR_HOME: &str = "\x1b[H\x1b[J";
 
 pub(super) async fn stats(daemon: &mut Daemon, args: &Stats) -> Result<(), CliError> {
     let format = ListFormat { format: args.format.clone(), quiet: false };
@@ -82,7 +82,7 @@ pub(super) async fn stats(daemon: &mut Daemon, args: &Stats) -> Result<(), CliEr
         let (read, failures) = read_all(daemon, &args.containers).await?;
         let rows: Vec<Row> = read.iter().map(|(name, stats)| row(name, stats)).collect();
         if over {
-            print(HOME)?;
+            print(CURSOR_HOME)?;
         }
         STATS.print(&format, &rows)?;
         std::io::stdout().flush()?;
@@ -103,32 +103,32 @@ async fn read_all(
             daemon.list("/containers/json", &ListFilters::default()).await?;
         names.extend(all.into_iter().map(|container| container.id));
     }
-    let path = |name: &str| format!("/containers/{}/stats?stream=false", escaped(name));
+    let path = |name: &str| format!("/containers/{}/stats?stream=false", percent_encode(name));
     let (mut read, mut failures) = (Vec::new(), Failures::default());
-    for names in names.chunks(AT_ONCE_MAX) {
+    for names in names.chunks(CONCURRENCY_MAX) {
         let ask = names.iter().map(async |name| {
-            let mut beside = daemon.beside().await?;
+            let mut beside = daemon.parallel().await?;
             Some(beside.get::<ContainerStats>(&path(name)).await)
         });
-        for (name, answer) in names.iter().zip(join_all(ask).await) {
-            let answer = match answer {
-                Some(answer) => answer,
+        for (name, response) in names.iter().zip(join_all(ask).await) {
+            let response = match response {
+                Some(response) => response,
                 None => daemon.get(&path(name)).await,
             };
-            read.extend(failures.keep(answer).map(|stats| (name.clone(), stats)));
+            read.extend(failures.collect(response).map(|stats| (name.clone(), stats)));
         }
     }
     Ok((read, failures))
 }
 
-const AT_ONCE_MAX: usize = 64;
+const CONCURRENCY_MAX: usize = 64;
 
-fn row(asked: &str, stats: &ContainerStats) -> Row {
+fn row(requested: &str, stats: &ContainerStats) -> Row {
     let (used, limit) = (stats.memory_used(), stats.memory_stats.limit);
     let share = if limit == 0 { 0.0 } else { 100.0 * used as f64 / limit as f64 };
     let both = |(a, b): (u64, u64)| format!("{} / {}", human::size(a), human::size(b));
     row_of(json!({
-        "Container": asked, "ID": human::short(&stats.id),
+        "Container": requested, "ID": human::short_id(&stats.id),
         "Name": stats.name.trim_start_matches('/'),
         "CPUPerc": format!("{:.2}%", stats.cpu_percent()),
         "MemUsage": format!("{} / {}", human::memory(used), human::memory(limit)),

@@ -7,7 +7,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::print_line;
-use crate::args::HOST;
+use crate::args::DEFAULT_HOST;
 use crate::client::{Host, connect};
 use crate::error::CliError;
 
@@ -23,18 +23,18 @@ pub(crate) struct Ui {
 
 /// `url` is the host as the user has written it.
 pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliError> {
-    let options = dashboard::Options {
+    let options = dashboard::DashboardOptions {
         port: args.port,
         title: manager_name(&host).await?,
-        prefix: if url == HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
+        prefix: if url == DEFAULT_HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
         // This very executable, even after an upgrade has replaced its file.
-        program: dashboard::Program { path: "/proc/self/exe".into(), host: url },
+        program: dashboard::CliProgram { path: "/proc/self/exe".into(), host: url },
     };
     let dialer: dashboard::Dialer = Box::new(move || {
         let host = host.clone();
         Box::pin(async move { host.open().await.map_err(|error| error.message) })
     });
-    let server = dashboard::Server::bind(options, dialer).await.map_err(|error| {
+    let server = dashboard::DashboardServer::bind(options, dialer).await.map_err(|error| {
         CliError::failed(format!("--port: cannot listen on 127.0.0.1:{}: {error}", args.port))
     })?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -61,13 +61,13 @@ pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliErr
 
 async fn manager_name(host: &Host) -> Result<String, CliError> {
     let mut daemon = connect(host).await?;
-    daemon.show("/shoal/overview").await.map_err(|error| match error.is_not_found() {
+    daemon.get_raw("/shoal/overview").await.map_err(|error| match error.is_not_found() {
         true => {
             CliError::failed("the managers run a release without the page").hint("upgrade them")
         }
         false => error,
     })?;
-    Ok(daemon.show("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned())
+    Ok(daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned())
 }
 
 async fn open_browser(link: &str) {

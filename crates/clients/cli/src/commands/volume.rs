@@ -10,12 +10,12 @@ use serde_json::json;
 use types::Labels;
 
 use super::batch::{self, IfMissing};
-use super::{confirmed, print_line, unknown_filter, wanted};
+use super::{confirm, list_filters, print_line, unknown_filter};
 use crate::args::{Filters, InspectFormat, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::flags::values::parse_label;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -125,9 +125,9 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     print_line(daemon.post::<Volume>("/volumes/create", &request).await?.name)
 }
 
-const VOLUMES: List = List {
+const VOLUMES: ListLayout = ListLayout {
     table: "{{.Driver}}\t{{.Name}}",
-    heads: &[
+    headers: &[
         ("Driver", "DRIVER"),
         ("Name", "VOLUME NAME"),
         ("Mountpoint", "MOUNTPOINT"),
@@ -138,9 +138,9 @@ const VOLUMES: List = List {
 };
 
 async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
-    let path = wanted(&args.filters).of("/volumes");
+    let path = list_filters(&args.filters).append_to("/volumes");
     let mut all = daemon.get::<Volumes>(&path).await?.volumes;
-    all.sort_by(|a, b| human::natural(&a.name, &b.name));
+    all.sort_by(|a, b| human::natural_cmp(&a.name, &b.name));
     let row = |volume: &Volume| -> Row {
         row_of(json!({
             "Driver": volume.driver, "Name": volume.name, "Mountpoint": volume.mountpoint,
@@ -178,7 +178,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     }
     let which = if args.all { "local volumes" } else { "anonymous local volumes" };
     let warning = format!("WARNING! This will remove {which} not used by at least one container.");
-    if !args.pruning.is_forced() && !confirmed(&warning)? {
+    if !args.pruning.is_forced() && !confirm(&warning)? {
         return Ok(());
     }
     if args.all {
@@ -193,7 +193,7 @@ pub(super) async fn remove_unused(
     daemon: &mut Daemon,
     wanted: &ListFilters,
 ) -> Result<u64, CliError> {
-    let pruned = daemon.post::<PruneReport>(&wanted.of("/volumes/prune"), &()).await?;
+    let pruned = daemon.post::<PruneReport>(&wanted.append_to("/volumes/prune"), &()).await?;
     if !pruned.volumes_deleted.is_empty() {
         print_line("Deleted Volumes:")?;
     }

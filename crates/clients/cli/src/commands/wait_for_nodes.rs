@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 
 use super::print_line;
 use crate::error::CliError;
-use crate::output::status::{Elsewhere, StatusLine};
+use crate::output::status::{StatusLine, WithoutTerminal};
 
 /// How far the nodes are.
-pub(super) struct Waiting {
+pub(super) struct NodeProgress {
     pub(super) progress: String,
     /// Said when they are not done in time.
     pub(super) late: String,
 }
 
 /// Polls until no node is left to wait for. Returns `false` if the user interrupts.
-pub(super) async fn follow(
+pub(super) async fn wait_for_nodes(
     quiet: bool,
     hint: &str,
-    mut look: impl AsyncFnMut() -> Result<Option<Waiting>, CliError>,
+    mut look: impl AsyncFnMut() -> Result<Option<NodeProgress>, CliError>,
 ) -> Result<bool, CliError> {
-    let (begun, mut screen) = (Instant::now(), StatusLine::new(Elsewhere::Lines));
+    let (started, mut screen) = (Instant::now(), StatusLine::new(WithoutTerminal::Lines));
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     while let Some(waiting) = look().await? {
         if !quiet {
             screen.show(&waiting.progress);
         }
-        if begun.elapsed() >= WAIT_MAX {
+        if started.elapsed() >= WAIT_MAX {
             screen.end();
             let (waited, late) = (WAIT_MAX.as_secs(), waiting.late);
             return Err(

@@ -10,7 +10,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value as Json, json};
 
-use super::{Config, DOCKER_HUB, DOCKER_HUB_KEY, HELPER_LIMIT, config_path, host_of, run_helper};
+use super::{
+    DOCKER_HUB, DOCKER_HUB_KEY, DockerConfig, HELPER_TIMEOUT, config_path, host_of, run_helper,
+};
 use crate::error::CliError;
 
 /// The key under which Docker stores a registry's credentials.
@@ -22,10 +24,10 @@ pub(crate) fn server_of(registry: &str) -> String {
 }
 
 /// Stores credentials with the configured helper, or else in the file.
-pub(crate) async fn keep(server: &str, username: &str, password: &str) -> Result<(), CliError> {
+pub(crate) async fn save(server: &str, username: &str, password: &str) -> Result<(), CliError> {
     if let Some(helper) = helper_of(server)? {
         let login = json!({ "ServerURL": server, "Username": username, "Secret": password });
-        return tell(&helper, "store", &login.to_string()).await;
+        return call_helper(&helper, "store", &login.to_string()).await;
     }
     let auth = STANDARD.encode(format!("{username}:{password}"));
     let path = path()?;
@@ -38,9 +40,9 @@ pub(crate) async fn keep(server: &str, username: &str, password: &str) -> Result
 }
 
 /// Returns `false` if there were none.
-pub(crate) async fn forget(server: &str) -> Result<bool, CliError> {
+pub(crate) async fn remove_login(server: &str) -> Result<bool, CliError> {
     if let Some(helper) = helper_of(server)? {
-        tell(&helper, "erase", server).await?;
+        call_helper(&helper, "erase", server).await?;
         return Ok(true);
     }
     change(&path()?, |auths| auths.shift_remove(server).is_some())
@@ -53,20 +55,20 @@ fn path() -> Result<std::path::PathBuf, CliError> {
 }
 
 fn helper_of(server: &str) -> Result<Option<String>, CliError> {
-    let config = Config::read(&path()?)?.unwrap_or_default();
+    let config = DockerConfig::read(&path()?)?.unwrap_or_default();
     Ok(config.helper(server, server).map(str::to_owned))
 }
 
-async fn tell(name: &str, action: &str, input: &str) -> Result<(), CliError> {
+async fn call_helper(name: &str, action: &str, input: &str) -> Result<(), CliError> {
     let program = format!("docker-credential-{name}");
     let failed =
         |problem: &dyn std::fmt::Display| CliError::failed(format!("{program}: {problem}"));
     if name.contains('/') {
         return Err(failed(&"a helper is named without its directory"));
     }
-    let told = tokio::time::timeout(HELPER_LIMIT, run_helper(&program, action, input)).await;
-    let told = told.map_err(|_| failed(&format!("no answer within {HELPER_LIMIT:?}")))?;
-    match told.map_err(|error| failed(&error))? {
+    let reported = tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, action, input)).await;
+    let reported = reported.map_err(|_| failed(&format!("no answer within {HELPER_TIMEOUT:?}")))?;
+    match reported.map_err(|error| failed(&error))? {
         (true, _) => Ok(()),
         (false, _) => Err(failed(&"ended with an error")),
     }
@@ -98,8 +100,8 @@ fn change(
 fn write(path: &Path, config: &Json) -> std::io::Result<()> {
     // Behind a link the file itself is changed.
     let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     let new = path.with_extension(format!("json.{}", std::process::id()));
     let mut options = std::fs::OpenOptions::new();
@@ -133,8 +135,8 @@ mod tests {
 
     #[test]
     fn only_the_login_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/config.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new/config.json");
         let read = || -> Json { serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap() };
         let add = |auths: &mut Map<String, Json>| auths.insert("r".into(), json!({})).is_none();
         assert!(change(&path, add).unwrap());

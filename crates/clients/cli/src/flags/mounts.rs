@@ -2,8 +2,8 @@
 //! key is an error.
 
 use types::{
-    BindOptions, DataId, DeviceMapping, DeviceRequest, FileReference, ImageOptions, Mount,
-    MountKind, TmpfsOptions, Ulimit,
+    BindOptions, DeviceMapping, DeviceRequest, FileReference, ImageOptions, Mount, MountKind,
+    SecretOrConfigId, TmpfsOptions, Ulimit,
 };
 
 use crate::flags::values::parse_bytes;
@@ -132,7 +132,7 @@ fn recursive(bind: &mut BindOptions, value: &str) -> Result<(), String> {
 /// Parses a secret or config reference. Its ID is looked up later.
 pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
     let mut file = FileReference {
-        id: UNKNOWN,
+        id: PLACEHOLDER_ID,
         name: String::new(),
         target: String::new(),
         uid: "0".into(),
@@ -168,7 +168,7 @@ pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
 }
 
 /// Stands in for an ID that has yet to be looked up.
-pub(crate) const UNKNOWN: DataId = DataId::MIN;
+pub(crate) const PLACEHOLDER_ID: SecretOrConfigId = SecretOrConfigId::MIN;
 
 /// `nofile=1024:2048`.
 pub(crate) fn parse_ulimit(text: &str) -> Result<Ulimit, String> {

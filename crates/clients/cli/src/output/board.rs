@@ -19,14 +19,14 @@ pub(crate) enum Progress {
     Quiet,
 }
 
-pub(crate) struct Board {
+pub(crate) struct ProgressBoard {
     /// `None`: no terminal.
     screen: Option<MultiProgress>,
     is_quiet: bool,
     lines: RefCell<BTreeMap<String, ProgressBar>>,
 }
 
-impl Board {
+impl ProgressBoard {
     pub(crate) fn new(progress: Progress) -> Self {
         let draws = matches!(progress, Progress::Auto | Progress::Tty);
         let screen = (draws && std::io::stderr().is_terminal()).then(MultiProgress::new);
@@ -62,7 +62,7 @@ impl Board {
 
     /// Leaves the current lines in place so that other progress can follow, and returns the
     /// progress mode.
-    pub(crate) fn make_way(&self) -> Progress {
+    pub(crate) fn finish_lines(&self) -> Progress {
         let lines = self.lines.take();
         lines.values().for_each(ProgressBar::abandon);
         if self.screen.is_some() && !lines.is_empty() {
@@ -107,8 +107,8 @@ impl Board {
     }
 }
 
-impl Drop for Board {
+impl Drop for ProgressBoard {
     fn drop(&mut self) {
-        self.make_way();
+        self.finish_lines();
     }
 }

@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 pub(crate) use docker_api::human_duration as duration;
-pub(crate) use types::go_duration;
+pub(crate) use types::format_go_duration;
 
 /// `About a minute`, `3 weeks`: how long ago `then` was.
 pub(crate) fn ago(now: Timestamp, then: Timestamp) -> String {
@@ -46,12 +46,12 @@ pub(crate) fn cpus(nanos: u64) -> String {
 }
 
 /// The first twelve characters of an id.
-pub(crate) fn short(id: &str) -> String {
+pub(crate) fn short_id(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
 /// At most `width` characters, of which the last shows a cut.
-pub(crate) fn cut(text: &str, width: usize) -> String {
+pub(crate) fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
@@ -70,7 +70,7 @@ pub(crate) fn title(word: &str) -> String {
 }
 
 /// Orders `web.2` before `web.10`.
-pub(crate) fn natural(a: &str, b: &str) -> std::cmp::Ordering {
+pub(crate) fn natural_cmp(a: &str, b: &str) -> std::cmp::Ordering {
     let (mut left, mut right) = (a.as_bytes(), b.as_bytes());
     loop {
         let (Some(&x), Some(&y)) = (left.first(), right.first()) else {
@@ -119,7 +119,7 @@ mod tests {
             (90_000, "1m30s"),
             (7_776_000_000, "2160h0m0s"),
         ] {
-            assert_eq!(go_duration(Millis(millis)), text);
+            assert_eq!(format_go_duration(Millis(millis)), text);
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_in_names_count() {
+    fn numbers_in_names_sort_numerically() {
         for (a, b, order) in [
             ("web.2", "web.10", Ordering::Less),
             ("web.10", "web.10", Ordering::Equal),
@@ -145,7 +145,7 @@ mod tests {
             ("web", "web.1", Ordering::Less),
             ("x02", "x1", Ordering::Greater),
         ] {
-            assert_eq!(natural(a, b), order, "{a} {b}");
+            assert_eq!(natural_cmp(a, b), order, "{a} {b}");
         }
     }
 }

@@ -22,16 +22,16 @@ pub(crate) fn row_of(object: Json) -> Row {
 }
 
 /// How one kind of object is listed.
-pub(crate) struct List {
+pub(crate) struct ListLayout {
     /// The default format, after the word `table`.
     pub(crate) table: &'static str,
     /// Field and head of each column that can be named.
-    pub(crate) heads: &'static [(&'static str, &'static str)],
+    pub(crate) headers: &'static [(&'static str, &'static str)],
     /// The field that `--quiet` prints.
     pub(crate) id: &'static str,
 }
 
-impl List {
+impl ListLayout {
     /// Prints `rows` to standard output. Nothing is printed if the template is invalid.
     pub(crate) fn print(&self, format: &ListFormat, rows: &[Row]) -> Result<(), CliError> {
         let text = self.text(format, rows, &Row::new())?;
@@ -48,17 +48,17 @@ impl List {
         if format.quiet && format.format.is_none() {
             return Ok(rows.iter().map(|row| format!("{}\n", plain(row.get(self.id)))).collect());
         }
-        let asked = format.format.as_deref().unwrap_or("table").trim();
-        if asked == "json" {
+        let requested = format.format.as_deref().unwrap_or("table").trim();
+        if requested == "json" {
             return Ok(rows.iter().map(|row| format!("{}\n", sorted(row))).collect());
         }
-        match asked.strip_prefix("table") {
+        match requested.strip_prefix("table") {
             Some("") => self.table_text(self.table, rows, heads),
             Some(rest) if rest.starts_with([' ', '\t']) => {
                 self.table_text(rest.trim(), rows, heads)
             }
             _ => {
-                let template = Template::parse(asked)?;
+                let template = Template::parse(requested)?;
                 let lines: Result<Vec<String>, CliError> =
                     rows.iter().map(|row| template.render(&Json::Object(row.clone()))).collect();
                 Ok(lines?.iter().map(|line| format!("{line}\n")).collect())
@@ -77,7 +77,7 @@ impl List {
     }
 
     fn head(&self) -> Row {
-        self.heads.iter().map(|(field, head)| ((*field).into(), Json::from(*head))).collect()
+        self.headers.iter().map(|(field, head)| ((*field).into(), Json::from(*head))).collect()
     }
 }
 
@@ -103,9 +103,9 @@ mod tests {
 
     use super::*;
 
-    const LIST: List = List {
+    const LIST: ListLayout = ListLayout {
         table: "{{.ID}}{{if .Self}} *{{else}}  {{end}}\t{{.Name}}",
-        heads: &[("ID", "ID"), ("Name", "NAME"), ("Self", "")],
+        headers: &[("ID", "ID"), ("Name", "NAME"), ("Self", "")],
         id: "ID",
     };
 

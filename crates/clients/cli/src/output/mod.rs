@@ -10,6 +10,6 @@ pub(crate) mod status;
 pub(crate) mod table;
 mod template;
 
-pub(crate) use list::{List, Row, row_of};
+pub(crate) use list::{ListLayout, Row, row_of};
 pub(crate) use table::align;
 pub(crate) use template::Template;

@@ -30,20 +30,20 @@ pub(crate) fn published_ports(service: &Service) -> String {
 /// Ports of its node that lead to a task: `*:8080->80/tcp,*:53->53/udp`.
 pub(crate) fn task_ports(task: &Task) -> String {
     let ports = task.status.ports.iter().flat_map(|ports| ports.iter());
-    let one = |port: &HostPort| {
+    let item = |port: &HostPort| {
         let host = if port.host.is_empty() { "*" } else { &port.host };
         format!("{host}:{}->{}/{}", port.published, port.target, port.protocol.name())
     };
-    ports.map(one).collect::<Vec<_>>().join(",")
+    ports.map(item).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use types::Endpoint;
     use types::PortProtocol::{Tcp, Udp};
     use types::PublishMode;
+    use types::ServiceEndpoint;
 
     use super::*;
 
@@ -64,7 +64,7 @@ mod tests {
             port(Tcp, 8083, 91, "192.0.2.1"),
             PortSpec { mode: PublishMode::Host, ..port(Tcp, 8084, 92, "") },
         ];
-        let endpoint = Some(Arc::new(Endpoint { vips: Vec::new(), ports }));
+        let endpoint = Some(Arc::new(ServiceEndpoint { vips: Vec::new(), ports }));
         let service = Service { endpoint, ..crate::wait::tests::service(1, &[]) };
         let expected = "*:8080-8081->80-81/tcp, *:8082->90/tcp, 192.0.2.1:8083->91/tcp, \
                         *:53->53/udp";

@@ -75,17 +75,20 @@ pub(crate) fn node(node: &Node) -> String {
 }
 
 /// A node's WireGuard state, once it has reported it.
-fn encryption(page: &mut Page, said: Option<&PeerKeys>) {
-    let Some(said) = said else { return };
-    let mut keys: Vec<u32> = said.keys.keys().filter_map(|key| key.parse().ok()).collect();
+fn encryption(page: &mut Page, output: Option<&PeerKeys>) {
+    let Some(output) = output else { return };
+    let mut keys: Vec<u32> = output.keys.keys().filter_map(|key| key.parse().ok()).collect();
     keys.sort_unstable();
     let keys: Vec<String> = keys.iter().map(u32::to_string).collect();
-    page.line(format!("Encryption:\t\t{}", said.backend));
+    page.line(format!("Encryption:\t\t{}", output.backend));
     page.filled(" Key Generations:\t", keys.join(", "));
-    if said.sends_with > 0 {
-        page.line(format!(" Sends With:\t\t{}", said.sends_with));
+    if output.sends_with > 0 {
+        page.line(format!(" Sends With:\t\t{}", output.sends_with));
     }
-    page.line(format!(" UDP Segmentation:\t{}", if said.udp_segmentation { "Yes" } else { "No" }));
+    page.line(format!(
+        " UDP Segmentation:\t{}",
+        if output.udp_segmentation { "Yes" } else { "No" }
+    ));
 }
 
 /// A service on these networks.
@@ -194,10 +197,13 @@ fn update_config(page: &mut Page, config: &UpdateConfig, order: &str) {
     };
     page.line(format!(" Parallelism:\t{}", config.parallelism));
     if config.delay.0 > 0 {
-        page.line(format!(" Delay:\t\t{}", human::go_duration(config.delay.as_millis())));
+        page.line(format!(" Delay:\t\t{}", human::format_go_duration(config.delay.as_millis())));
     }
     page.line(format!(" On failure:\t{action}"));
-    page.line(format!(" Monitoring Period: {}", human::go_duration(config.monitor.as_millis())));
+    page.line(format!(
+        " Monitoring Period: {}",
+        human::format_go_duration(config.monitor.as_millis())
+    ));
     page.line(format!(" Max failure ratio: {}", config.max_failure_ratio));
     page.line(format!(" {order}{order_name}"));
 }
@@ -217,7 +223,7 @@ fn container(page: &mut Page, task: &TaskSpec) {
     page.filled(" Capabilities dropped:\t", container.cap_drop.join(" "));
     page.filled(" StopSignal:\t", &container.stop_signal);
     if let Some(grace) = container.stop_grace {
-        page.line(format!(" StopGracePeriod:\t{}", human::go_duration(grace)));
+        page.line(format!(" StopGracePeriod:\t{}", human::format_go_duration(grace)));
     }
     if container.read_only {
         page.line(" ReadOnly:\ttrue");
@@ -234,10 +240,10 @@ fn restart(page: &mut Page, task: &TaskSpec) {
     };
     page.line("RestartPolicy:");
     page.line(format!(" Condition:\t{condition}"));
-    page.line(format!(" Delay:\t\t{}", human::go_duration(policy.delay.as_millis())));
+    page.line(format!(" Delay:\t\t{}", human::format_go_duration(policy.delay.as_millis())));
     page.line(format!(" Max attempts:\t{}", policy.max_attempts));
     if policy.window.0 > 0 {
-        page.line(format!(" Window:\t{}", human::go_duration(policy.window.as_millis())));
+        page.line(format!(" Window:\t{}", human::format_go_duration(policy.window.as_millis())));
     }
 }
 
@@ -268,7 +274,8 @@ mod tests {
 
     use base::Id;
     use types::{
-        Endpoint, Meta, PortProtocol, PortSpec, PublishMode, ServiceId, ServiceSpec, TaskSpec,
+        ObjectMeta, PortProtocol, PortSpec, PublishMode, ServiceEndpoint, ServiceId, ServiceSpec,
+        TaskSpec,
     };
 
     use super::*;
@@ -285,27 +292,27 @@ mod tests {
         };
         Service {
             id: ServiceId(Id::from_u128(36).unwrap()),
-            meta: Meta::default(),
+            meta: ObjectMeta::default(),
             spec: Arc::new(spec),
             previous: None,
             revision: 7,
             update: None,
             reasons: Vec::new(),
             run: None,
-            balance: None,
+            rebalance: None,
             endpoint: None,
         }
     }
 
     #[test]
-    fn a_nodes_end_of_encrypted_networks_is_shown_once_it_is_said() {
+    fn a_nodes_wireguard_state_is_shown_once_reported() {
         let mut page = Page::default();
         encryption(&mut page, None);
         assert_eq!(page.0, "");
         let keys = [("10".to_owned(), "b".to_owned()), ("9".to_owned(), "a".to_owned())].into();
         let backend = "user-space".into();
-        let said = PeerKeys { backend, keys, sends_with: 9, udp_segmentation: false };
-        encryption(&mut page, Some(&said));
+        let output = PeerKeys { backend, keys, sends_with: 9, udp_segmentation: false };
+        encryption(&mut page, Some(&output));
         assert_eq!(
             page.0,
             "Encryption:\t\tuser-space\n Key Generations:\t9, 10\n Sends With:\t\t9\n \
@@ -328,7 +335,7 @@ mod tests {
         };
         let ports =
             vec![port(8_080, PublishMode::Ingress, ""), port(8_081, PublishMode::Host, "10.0.0.1")];
-        service.endpoint = Some(Arc::new(Endpoint { ports, ..Endpoint::default() }));
+        service.endpoint = Some(Arc::new(ServiceEndpoint { ports, ..ServiceEndpoint::default() }));
         let text = super::service(&service, &["back".into(), "front".into()]);
         let expected = "Networks: back front \nEndpoint Mode:\tvip\nPorts:\n \
                         PublishedPort = 8080\n  Protocol = tcp\n  TargetPort = 80\n  \

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 /// What the status line does without a terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Elsewhere {
+pub(crate) enum WithoutTerminal {
     Lines,
     Nothing,
 }
@@ -16,12 +16,12 @@ pub(crate) enum Elsewhere {
 /// The line, on the standard error.
 pub(crate) struct StatusLine {
     bar: Option<ProgressBar>,
-    elsewhere: Elsewhere,
+    elsewhere: WithoutTerminal,
     last: String,
 }
 
 impl StatusLine {
-    pub(crate) fn new(elsewhere: Elsewhere) -> Self {
+    pub(crate) fn new(elsewhere: WithoutTerminal) -> Self {
         let bar = io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new_spinner().with_style(one_line());
             bar.enable_steady_tick(TICK);
@@ -37,7 +37,7 @@ impl StatusLine {
         text.clone_into(&mut self.last);
         match &self.bar {
             Some(bar) => bar.set_message(text.to_owned()),
-            None if self.elsewhere == Elsewhere::Lines => eprintln!("{text}"),
+            None if self.elsewhere == WithoutTerminal::Lines => eprintln!("{text}"),
             None => {}
         }
     }

@@ -19,7 +19,7 @@ impl Template {
         let text = unescape(text);
         let mut template = gtmpl_ng::Template::default();
         template.add_funcs(FUNCTIONS);
-        template.parse(text.as_str()).map_err(|error| wrong(&text, &error.to_string()))?;
+        template.parse(text.as_str()).map_err(|error| template_error(&text, &error.to_string()))?;
         Ok(Self { template, text })
     }
 
@@ -27,7 +27,7 @@ impl Template {
     pub(crate) fn render(&self, object: &Json) -> Result<String, CliError> {
         self.template
             .render(&Context::from(value(object, Shape::Struct)))
-            .map_err(|error| wrong(&self.text, &without_value(&error.to_string())))
+            .map_err(|error| template_error(&self.text, &without_value(&error.to_string())))
     }
 }
 
@@ -44,7 +44,7 @@ fn without_value(error: &str) -> String {
     }
 }
 
-fn wrong(text: &str, message: &str) -> CliError {
+fn template_error(text: &str, message: &str) -> CliError {
     CliError::usage("--format", format!("template `{text}`: {message}"))
 }
 

@@ -2,15 +2,15 @@
 
 use base::Id;
 use types::{
-    Labels, Meta, NodeId, Placement, Reason, RestartPolicy, ServiceId, ServiceSpec, Slot, TaskId,
-    TaskStatus, UpdateConfig, UpdateStatus,
+    Labels, NodeId, ObjectMeta, Placement, RestartPolicy, ServiceId, ServiceReason, ServiceSpec,
+    Slot, TaskId, TaskStatus, UpdateConfig, UpdateStatus,
 };
 
 use super::*;
 
 pub(crate) fn service(replicas: u64, reasons: &[&str]) -> Service {
     let update = UpdateConfig { monitor: Millis(5_000).into(), ..UpdateConfig::default() };
-    let reason = |message: &&str| Reason {
+    let reason = |message: &&str| ServiceReason {
         decider: "scheduler".into(),
         code: "c".into(),
         message: (*message).into(),
@@ -19,7 +19,7 @@ pub(crate) fn service(replicas: u64, reasons: &[&str]) -> Service {
     };
     Service {
         id: ServiceId(Id::from_u128(1).unwrap()),
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec: Arc::new(ServiceSpec {
             name: "web".into(),
             labels: Labels::new(),
@@ -34,7 +34,7 @@ pub(crate) fn service(replicas: u64, reasons: &[&str]) -> Service {
         update: None,
         endpoint: None,
         run: None,
-        balance: None,
+        rebalance: None,
         reasons: reasons.iter().map(reason).collect(),
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn seen(id: u128, slot: u32, state: TaskState, error: &str) -> TaskVi
     let status = TaskStatus { state, ..TaskStatus::default() };
     let task = Task {
         id: TaskId(id),
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         service: ServiceId(id),
         revision: 1,
         slot: Slot::Replica(slot),
@@ -63,8 +63,13 @@ pub(crate) fn seen(id: u128, slot: u32, state: TaskState, error: &str) -> TaskVi
     TaskView { task, spec: Arc::default(), name: format!("web.{slot}"), error: error.into() }
 }
 
-fn look(judge: &mut Judge, service: &Service, tasks: &[TaskView], secs: u64) -> String {
-    match judge.look(service, tasks, Duration::from_secs(secs)).outcome {
+fn look(
+    judge: &mut ConvergenceTracker,
+    service: &Service,
+    tasks: &[TaskView],
+    secs: u64,
+) -> String {
+    match judge.evaluate(service, tasks, Duration::from_secs(secs)).outcome {
         Outcome::Wait => "wait".into(),
         Outcome::Converged => "converged".into(),
         Outcome::Failed(reason) => reason,
@@ -73,7 +78,7 @@ fn look(judge: &mut Judge, service: &Service, tasks: &[TaskView], secs: u64) -> 
 
 #[test]
 fn running_tasks_must_stay_for_the_monitor_time() {
-    let (mut judge, service) = (Judge::new(Timestamp(0)), service(1, &[]));
+    let (mut judge, service) = (ConvergenceTracker::new(Timestamp(0)), service(1, &[]));
     let running = [seen(1, 1, TaskState::Running, "")];
     let starting = [seen(1, 1, TaskState::Starting, "")];
     assert_eq!(look(&mut judge, &service, &running, 0), "wait");
@@ -84,19 +89,19 @@ fn running_tasks_must_stay_for_the_monitor_time() {
 }
 
 #[test]
-fn tasks_that_a_changed_placement_leaves_in_place_are_as_wanted() {
+fn tasks_unaffected_by_a_placement_change_count_as_converged() {
     let mut service = service(2, &[]);
     service.revision = 2;
     let spec = Arc::make_mut(&mut service.spec);
     spec.task.placement = Placement { max_replicas: 3, ..Placement::default() };
     let mut tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 2, TaskState::Running, "")];
     tasks[1].task.revision = 2;
-    let mut judge = Judge::new(Timestamp(0));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 5), "converged");
     // A task with a different spec never counts, however long it runs.
     Arc::make_mut(&mut tasks[0].spec).container.image = "old".into();
-    let mut judge = Judge::new(Timestamp(0));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 500), "wait");
 }
@@ -110,11 +115,11 @@ fn tasks_that_have_ended_well_and_are_not_restarted_end_the_wait_at_once() {
         (RestartCondition::Any, "wait"),
     ] {
         let service = restarting(service(1, &[]), condition);
-        assert_eq!(look(&mut Judge::new(Timestamp(0)), &service, &tasks, 0), outcome);
+        assert_eq!(look(&mut ConvergenceTracker::new(Timestamp(0)), &service, &tasks, 0), outcome);
     }
     let service = restarting(service(2, &[]), RestartCondition::None);
     let tasks = [seen(1, 1, TaskState::Complete, ""), seen(2, 2, TaskState::Running, "")];
-    let mut judge = Judge::new(Timestamp(0));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait", "one must still stay");
     assert_eq!(look(&mut judge, &service, &tasks, 5), "converged");
 }
@@ -123,8 +128,8 @@ fn tasks_that_have_ended_well_and_are_not_restarted_end_the_wait_at_once() {
 fn a_task_that_failed_and_is_not_restarted_ends_the_wait_with_its_error() {
     let service = restarting(service(1, &[]), RestartCondition::None);
     let tasks = [seen(1, 1, TaskState::Failed, "task: non-zero exit (3)")];
-    let told = look(&mut Judge::new(Timestamp(0)), &service, &tasks, 0);
-    assert_eq!(told, "task web.1 is not restarted: task: non-zero exit (3)");
+    let reported = look(&mut ConvergenceTracker::new(Timestamp(0)), &service, &tasks, 0);
+    assert_eq!(reported, "task web.1 is not restarted: task: non-zero exit (3)");
 }
 
 #[test]
@@ -139,13 +144,14 @@ fn a_paused_update_ends_the_wait_with_its_message() {
     });
     let mut tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 2, TaskState::Running, "")];
     Arc::make_mut(&mut tasks[0].spec).container.image = "old".into();
-    let mut judge = Judge::new(Timestamp(0));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "update paused due to failure");
 }
 
 #[test]
 fn a_task_that_cannot_be_placed_ends_the_wait_with_the_reason() {
-    let (mut judge, service) = (Judge::new(Timestamp(0)), service(1, &["no suitable node"]));
+    let (mut judge, service) =
+        (ConvergenceTracker::new(Timestamp(0)), service(1, &["no suitable node"]));
     let pending = [seen(1, 1, TaskState::Pending, "")];
     assert_eq!(look(&mut judge, &service, &pending, 0), "wait");
     assert_eq!(look(&mut judge, &service, &pending, 19), "wait");
@@ -154,7 +160,8 @@ fn a_task_that_cannot_be_placed_ends_the_wait_with_the_reason() {
 
 #[test]
 fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
-    let (mut judge, service) = (Judge::new(Timestamp(0)), service(1, &["port in use"]));
+    let (mut judge, service) =
+        (ConvergenceTracker::new(Timestamp(0)), service(1, &["port in use"]));
     let mut tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 1, TaskState::Pending, "")];
     tasks[0].task.desired = TaskState::Shutdown;
     Arc::make_mut(&mut tasks[0].spec).container.stop_grace = Some(base::Millis(30_000));
@@ -166,7 +173,7 @@ fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
     assert_eq!(look(&mut judge, &service, &tasks, 61), "port in use");
     // Its node is lost, so its stop will never be reported.
     tasks[0].task.status.state = TaskState::Running;
-    let mut judge = Judge::new(Timestamp(0));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 50), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 70), "port in use");
@@ -174,18 +181,18 @@ fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
 
 #[test]
 fn a_slot_that_keeps_failing_ends_the_wait_with_the_error() {
-    let (mut judge, service) = (Judge::new(Timestamp(0)), service(1, &[]));
+    let (mut judge, service) = (ConvergenceTracker::new(Timestamp(0)), service(1, &[]));
     let failed = |n| seen(n, 1, TaskState::Failed, "task: non-zero exit (3)");
     let mut tasks: Vec<TaskView> = (1..=2).map(failed).collect();
     assert_eq!(look(&mut judge, &service, &tasks, 1), "wait");
     tasks.push(failed(3));
-    let told = look(&mut judge, &service, &tasks, 2);
-    assert_eq!(told, "task web.1 keeps failing: task: non-zero exit (3)");
+    let reported = look(&mut judge, &service, &tasks, 2);
+    assert_eq!(reported, "task web.1 keeps failing: task: non-zero exit (3)");
 }
 
 #[test]
 fn old_failures_do_not_count() {
-    let mut judge = Judge::new(Timestamp(100_000));
+    let mut judge = ConvergenceTracker::new(Timestamp(100_000));
     let tasks: Vec<TaskView> = (1..=5).map(|n| seen(n, 1, TaskState::Failed, "old")).collect();
     assert_eq!(look(&mut judge, &service(1, &[]), &tasks, 1), "wait");
     assert_eq!(look(&mut judge, &service(1, &[]), &tasks, 60), "wait");

@@ -1,7 +1,7 @@
 //! Conversions of the cluster's spec and record.
 
 use base::Millis;
-use types::{Cluster, ClusterSpec, Fault, PortProtocol, Succession};
+use types::{CaRotation, Cluster, ClusterSpec, Fault, PortProtocol};
 
 use super::encryption::ports;
 use super::{id, malformed, required};
@@ -55,7 +55,7 @@ impl From<&Cluster> for v1::Cluster {
             manager_token: cluster.manager_token.clone(),
             unlock_key: cluster.unlock_key.clone(),
             trust: cluster.trust.clone(),
-            succession: cluster.succession.as_deref().map(Into::into),
+            succession: cluster.ca_rotation.as_deref().map(Into::into),
             format_level: cluster.format_level,
             epoch: cluster.epoch,
             data_path_port: cluster.data_path_port,
@@ -71,7 +71,7 @@ impl From<&Cluster> for v1::Cluster {
                 incarnation: restored.incarnation,
                 at: restored.at.0,
                 index: restored.index,
-                awaited: restored.awaited.iter().map(|node| crate::bytes_of(node.0)).collect(),
+                awaited: restored.awaited.iter().map(|node| crate::id_bytes(node.0)).collect(),
             }),
             backup_key: cluster.backup_key.0.clone(),
             backup: cluster.backup.as_deref().map(Into::into),
@@ -93,10 +93,10 @@ impl TryFrom<v1::Cluster> for Cluster {
             manager_token: cluster.manager_token,
             unlock_key: cluster.unlock_key,
             trust: cluster.trust,
-            restored: cluster.restored.map(restoration).transpose()?,
-            backup_key: types::Secret(cluster.backup_key),
+            restored: cluster.restored.map(restore_info).transpose()?,
+            backup_key: types::RedactedString(cluster.backup_key),
             backup: cluster.backup.map(|backup| Box::new(backup.into())),
-            succession: cluster.succession.map(|succession| Box::new(succession.into())),
+            ca_rotation: cluster.succession.map(|succession| Box::new(succession.into())),
             format_level: cluster.format_level,
             epoch: cluster.epoch,
             data_path_port: cluster.data_path_port,
@@ -115,26 +115,41 @@ impl TryFrom<v1::Cluster> for Cluster {
     }
 }
 
-impl From<&Succession> for v1::Succession {
-    fn from(succession: &Succession) -> Self {
-        let Succession { certificate, key, link, worker_token, manager_token, trust_both, trust } =
-            succession.clone();
-        Self { certificate, key, link, worker_token, manager_token, trust_both, trust }
+impl From<&CaRotation> for v1::Succession {
+    fn from(succession: &CaRotation) -> Self {
+        let CaRotation {
+            certificate,
+            key,
+            cross_signed,
+            worker_token,
+            manager_token,
+            trust_both,
+            trust,
+        } = succession.clone();
+        Self {
+            certificate,
+            key,
+            link: cross_signed,
+            worker_token,
+            manager_token,
+            trust_both,
+            trust,
+        }
     }
 }
 
-impl From<v1::Succession> for Succession {
+impl From<v1::Succession> for CaRotation {
     fn from(succession: v1::Succession) -> Self {
         let v1::Succession {
             certificate,
             key,
-            link,
+            link: cross_signed,
             worker_token,
             manager_token,
             trust_both,
             trust,
         } = succession;
-        Self { certificate, key, link, worker_token, manager_token, trust_both, trust }
+        Self { certificate, key, cross_signed, worker_token, manager_token, trust_both, trust }
     }
 }
 
@@ -145,9 +160,9 @@ fn next_port((protocol, port): (u32, u32)) -> Result<(PortProtocol, u16), Fault>
         .ok_or_else(|| malformed("cluster.next_ports", "is not known to this version"))
 }
 
-fn restoration(form: v1::Restoration) -> Result<types::Restoration, Fault> {
+fn restore_info(form: v1::Restoration) -> Result<types::RestoreInfo, Fault> {
     let v1::Restoration { incarnation, at, index, awaited } = form;
-    Ok(types::Restoration {
+    Ok(types::RestoreInfo {
         incarnation,
         at: base::Timestamp(at),
         index,

@@ -3,12 +3,12 @@
 use base::{Millis, Nanos};
 use types::{
     BindOptions, ContainerSpec, DeviceMapping, DeviceRequest, DnsConfig, Fault, FileReference,
-    Healthcheck, HostOptions, ImageOptions, Mount, MountKind, Privileges, Secret, Selinux,
+    Healthcheck, HostOptions, ImageOptions, Mount, MountKind, Privileges, RedactedString, Selinux,
     TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions,
 };
 
 use super::id;
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 impl From<&ContainerSpec> for v1::ContainerSpec {
     fn from(spec: &ContainerSpec) -> Self {
@@ -88,7 +88,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             oom_score_adj: spec.oom_score_adj,
             privileges: spec.privileges.map(Into::into),
             isolation: spec.isolation,
-            registry_auth: Secret(spec.registry_auth),
+            registry_auth: RedactedString(spec.registry_auth),
             host: spec.host.map(Into::into).unwrap_or_default(),
         })
     }
@@ -127,11 +127,11 @@ impl From<v1::Healthcheck> for Healthcheck {
     fn from(check: v1::Healthcheck) -> Self {
         Self {
             test: check.test,
-            interval: Nanos::joined(check.interval_ms, check.interval_ns),
-            timeout: Nanos::joined(check.timeout_ms, check.timeout_ns),
+            interval: Nanos::from_parts(check.interval_ms, check.interval_ns),
+            timeout: Nanos::from_parts(check.timeout_ms, check.timeout_ns),
             retries: check.retries,
-            start_period: Nanos::joined(check.start_period_ms, check.start_period_ns),
-            start_interval: Nanos::joined(check.start_interval_ms, check.start_interval_ns),
+            start_period: Nanos::from_parts(check.start_period_ms, check.start_period_ns),
+            start_interval: Nanos::from_parts(check.start_interval_ms, check.start_interval_ns),
         }
     }
 }
@@ -200,7 +200,7 @@ fn to_words(lists: &[Vec<String>]) -> Vec<v1::Words> {
     lists.iter().map(|words| v1::Words { words: words.clone() }).collect()
 }
 
-fn of_words(lists: Vec<v1::Words>) -> Vec<Vec<String>> {
+fn from_words(lists: Vec<v1::Words>) -> Vec<Vec<String>> {
     lists.into_iter().map(|list| list.words).collect()
 }
 
@@ -214,7 +214,7 @@ impl From<&TmpfsOptions> for v1::TmpfsOptions {
 impl From<v1::TmpfsOptions> for TmpfsOptions {
     fn from(options: v1::TmpfsOptions) -> Self {
         let v1::TmpfsOptions { size_bytes, mode, options } = options;
-        Self { size_bytes, mode, options: of_words(options) }
+        Self { size_bytes, mode, options: from_words(options) }
     }
 }
 
@@ -235,7 +235,7 @@ impl From<v1::DeviceRequest> for DeviceRequest {
             driver: request.driver,
             count: request.count,
             device_ids: request.device_ids,
-            capabilities: of_words(request.capabilities),
+            capabilities: from_words(request.capabilities),
         }
     }
 }
@@ -281,7 +281,7 @@ impl From<v1::HostOptions> for HostOptions {
 impl From<&FileReference> for v1::FileReference {
     fn from(file: &FileReference) -> Self {
         Self {
-            id: bytes_of(file.id.0),
+            id: id_bytes(file.id.0),
             name: file.name.clone(),
             target: file.target.clone(),
             uid: file.uid.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::{
-    EncryptionBackend, Fault, NetworkKey, NetworkKeys, NodeEncryption, OwnEncryption,
+    EncryptionBackend, Fault, LocalEncryption, NetworkKey, NetworkKeys, NodeEncryption,
     PeerEncryption, limits,
 };
 
@@ -16,7 +16,7 @@ impl From<&NodeEncryption> for v1::NodeEncryption {
     fn from(of: &NodeEncryption) -> Self {
         Self {
             backend: of.backend as u32,
-            keys: keys_out(&of.keys),
+            keys: keys_to_wire(&of.keys),
             sends_with: of.sends_with,
             udp_segmentation: of.udp_segmentation,
         }
@@ -29,15 +29,15 @@ impl TryFrom<v1::NodeEncryption> for NodeEncryption {
     fn try_from(of: v1::NodeEncryption) -> Result<Self, Fault> {
         Ok(Self {
             backend: backend(of.backend, "encryption.backend")?,
-            keys: keys_in(&of.keys)?,
+            keys: keys_from_wire(&of.keys)?,
             sends_with: of.sends_with,
             udp_segmentation: of.udp_segmentation,
         })
     }
 }
 
-impl From<&OwnEncryption> for v1::OwnEncryption {
-    fn from(own: &OwnEncryption) -> Self {
+impl From<&LocalEncryption> for v1::OwnEncryption {
+    fn from(own: &LocalEncryption) -> Self {
         Self {
             generation: own.generation,
             ports: own.ports.map(u32::from).to_vec(),
@@ -46,7 +46,7 @@ impl From<&OwnEncryption> for v1::OwnEncryption {
     }
 }
 
-impl TryFrom<v1::OwnEncryption> for OwnEncryption {
+impl TryFrom<v1::OwnEncryption> for LocalEncryption {
     type Error = Fault;
 
     fn try_from(own: v1::OwnEncryption) -> Result<Self, Fault> {
@@ -60,7 +60,7 @@ impl TryFrom<v1::OwnEncryption> for OwnEncryption {
 
 impl From<&PeerEncryption> for v1::PeerEncryption {
     fn from(peer: &PeerEncryption) -> Self {
-        Self { keys: keys_out(&peer.keys), sends_with: peer.sends_with }
+        Self { keys: keys_to_wire(&peer.keys), sends_with: peer.sends_with }
     }
 }
 
@@ -68,24 +68,24 @@ impl TryFrom<v1::PeerEncryption> for PeerEncryption {
     type Error = Fault;
 
     fn try_from(peer: v1::PeerEncryption) -> Result<Self, Fault> {
-        Ok(Self { keys: keys_in(&peer.keys)?, sends_with: peer.sends_with })
+        Ok(Self { keys: keys_from_wire(&peer.keys)?, sends_with: peer.sends_with })
     }
 }
 
-fn keys_out(keys: &NetworkKeys) -> BTreeMap<u32, Bytes> {
+fn keys_to_wire(keys: &NetworkKeys) -> BTreeMap<u32, Bytes> {
     keys.iter().map(|(generation, key)| (*generation, key.0.to_vec().into())).collect()
 }
 
-fn keys_in(keys: &BTreeMap<u32, Bytes>) -> Result<NetworkKeys, Fault> {
+fn keys_from_wire(keys: &BTreeMap<u32, Bytes>) -> Result<NetworkKeys, Fault> {
     if keys.len() > limits::NETWORK_KEYS_PER_NODE_MAX {
         return Err(malformed("encryption.keys", "has more keys than a node may have"));
     }
-    let one = |(generation, bytes): (&u32, &Bytes)| {
+    let item = |(generation, bytes): (&u32, &Bytes)| {
         let bytes: Result<[u8; NetworkKey::LENGTH], _> = bytes.as_ref().try_into();
         let key = bytes.map_err(|_| malformed("encryption.keys", "a key has 32 bytes"))?;
         Ok((*generation, NetworkKey(key)))
     };
-    keys.iter().map(one).collect()
+    keys.iter().map(item).collect()
 }
 
 /// Decodes a WireGuard backend. The error names `field`.

@@ -13,14 +13,14 @@ pub const ERROR_KEY: &str = "shoal-error-bin";
 
 /// The status that carries `fault`.
 #[must_use]
-pub fn status_of(fault: &Fault) -> Status {
+pub fn fault_to_status(fault: &Fault) -> Status {
     let details = v1::Error {
         code: fault.code as i32,
         field: fault.field.clone(),
         message: fault.message.clone(),
         hint: fault.hint.clone(),
     };
-    let mut status = Status::new(code_of(fault.code), fault.to_string());
+    let mut status = Status::new(to_grpc_code(fault.code), fault.to_string());
     let value = MetadataValue::from_bytes(&details.encode_to_vec());
     status.metadata_mut().insert_bin(ERROR_KEY, value);
     status
@@ -28,7 +28,7 @@ pub fn status_of(fault: &Fault) -> Status {
 
 /// The fault that a status carries, or one made of its code and message.
 #[must_use]
-pub fn fault_of(status: &Status) -> Fault {
+pub fn status_to_fault(status: &Status) -> Fault {
     let details = status.metadata().get_bin(ERROR_KEY).and_then(|value| value.to_bytes().ok());
     match details.and_then(|bytes| v1::Error::decode(bytes).ok()) {
         Some(error) => Fault {
@@ -37,11 +37,11 @@ pub fn fault_of(status: &Status) -> Fault {
             message: error.message,
             hint: error.hint,
         },
-        None => Fault::new(code_from(status.code()), status.message()),
+        None => Fault::new(from_grpc_code(status.code()), status.message()),
     }
 }
 
-fn code_of(code: ErrorCode) -> Code {
+fn to_grpc_code(code: ErrorCode) -> Code {
     match code {
         ErrorCode::Invalid => Code::InvalidArgument,
         ErrorCode::NotFound => Code::NotFound,
@@ -58,7 +58,7 @@ fn code_of(code: ErrorCode) -> Code {
     }
 }
 
-fn code_from(code: Code) -> ErrorCode {
+fn from_grpc_code(code: Code) -> ErrorCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange => ErrorCode::Invalid,
         Code::NotFound => ErrorCode::NotFound,

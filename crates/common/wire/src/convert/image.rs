@@ -3,7 +3,7 @@
 use types::{Fault, ImageOrigin, NodeRole, SharedImage};
 
 use super::{id, ids, malformed};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 impl From<&SharedImage> for v1::SharedImage {
     fn from(image: &SharedImage) -> Self {
@@ -12,12 +12,12 @@ impl From<&SharedImage> for v1::SharedImage {
             id: image.id.clone(),
             built: image.origin == ImageOrigin::Built,
             architecture: image.architecture.clone(),
-            node: bytes_of(image.node.0),
+            node: id_bytes(image.node.0),
             current: image.is_current,
-            keepers: image.keepers.iter().map(|node| bytes_of(node.0)).collect(),
+            keepers: image.replicas.iter().map(|node| id_bytes(node.0)).collect(),
             named_by: image.named_by.map_or(0, |role| role as i32),
             version: image.version,
-            pruned_by: image.pruned_by.iter().map(|node| bytes_of(node.0)).collect(),
+            pruned_by: image.pruned_by.iter().map(|node| id_bytes(node.0)).collect(),
         }
     }
 }
@@ -33,7 +33,7 @@ impl TryFrom<v1::SharedImage> for SharedImage {
             architecture: image.architecture,
             node: id(&image.node, "node")?,
             is_current: image.current,
-            keepers: ids(&image.keepers, "keepers")?,
+            replicas: ids(&image.keepers, "keepers")?,
             named_by: match image.named_by {
                 0 => None,
                 1 => Some(NodeRole::Worker),

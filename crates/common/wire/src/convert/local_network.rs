@@ -9,7 +9,7 @@ use crate::v1;
 impl From<&LocalNetwork> for v1::LocalNetwork {
     fn from(network: &LocalNetwork) -> Self {
         Self {
-            id: crate::bytes_of(network.id.0),
+            id: crate::id_bytes(network.id.0),
             created_at: network.created.0,
             spec: Some((&network.spec).into()),
             subnets: network.subnets.iter().map(Into::into).collect(),

@@ -21,32 +21,32 @@ macro_rules! same {
 
 mod cluster;
 mod container;
-mod data;
 mod encryption;
 mod fault;
 mod image;
 mod local_network;
 mod network;
+mod network_check;
 mod network_map;
 mod node;
-mod paths;
+mod secret_or_config;
 mod service;
 mod spec;
 mod task;
 mod volume;
 mod volume_job;
 
-pub(crate) use data::data_kind;
 pub(crate) use node::role;
+pub(crate) use secret_or_config::secret_or_config_kind;
 pub(crate) use task::state;
 
-pub use fault::{ERROR_KEY, fault_of, status_of};
-pub use paths::bad_paths;
+pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
+pub use network_check::bad_paths;
 
 use std::collections::BTreeMap;
 
 use base::Id;
-use types::{Claims, ErrorCode, Fault, Meta};
+use types::{ErrorCode, Fault, ObjectMeta, ResourceClaims};
 
 use crate::v1;
 
@@ -100,17 +100,17 @@ fn unknown(field: &str, number: i32) -> Fault {
 
 /// Names of resources, by their kind.
 #[must_use]
-pub fn names_to_wire(names: &Claims) -> BTreeMap<String, v1::Names> {
+pub fn names_to_wire(names: &ResourceClaims) -> BTreeMap<String, v1::Names> {
     names.iter().map(|(kind, names)| (kind.clone(), v1::Names { names: names.clone() })).collect()
 }
 
 #[must_use]
-pub fn names_from_wire(names: BTreeMap<String, v1::Names>) -> Claims {
+pub fn names_from_wire(names: BTreeMap<String, v1::Names>) -> ResourceClaims {
     names.into_iter().map(|(kind, names)| (kind, names.names)).collect()
 }
 
-impl From<Meta> for v1::Meta {
-    fn from(meta: Meta) -> Self {
+impl From<ObjectMeta> for v1::Meta {
+    fn from(meta: ObjectMeta) -> Self {
         Self {
             created_at: meta.created.0,
             updated_at: meta.updated.0,
@@ -120,7 +120,7 @@ impl From<Meta> for v1::Meta {
     }
 }
 
-impl From<v1::Meta> for Meta {
+impl From<v1::Meta> for ObjectMeta {
     fn from(meta: v1::Meta) -> Self {
         Self {
             created: base::Timestamp(meta.created_at),

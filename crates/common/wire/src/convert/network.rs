@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use types::{
-    Attachment, Connection, DataPath, Endpoint, EndpointMode, EndpointSpec, Fault, HostPort,
-    IpamPool, Network, NetworkAttachment, NetworkDriver, NetworkSpec, PortBinding, PortProtocol,
-    PortSpec, PublishMode, Subnet, TaskNetwork,
+    Attachment, DataPath, EndpointMode, EndpointSpec, Fault, HostPort, IpamPool, Network,
+    NetworkAttachment, NetworkConnection, NetworkDriver, NetworkSpec, PortBinding, PortProtocol,
+    PortSpec, PublishMode, ServiceEndpoint, Subnet, TaskNetwork,
 };
 
 use super::{all, id, malformed, octets, required};
@@ -20,7 +20,7 @@ fn parse<T: FromStr>(text: &str, field: &str, what: &str) -> Result<T, Fault> {
 }
 
 /// Like [`parse`], where an empty string means none.
-fn parse_some<T: FromStr>(text: &str, field: &str, what: &str) -> Result<Option<T>, Fault> {
+fn parse_optional<T: FromStr>(text: &str, field: &str, what: &str) -> Result<Option<T>, Fault> {
     if text.is_empty() { Ok(None) } else { parse(text, field, what).map(Some) }
 }
 
@@ -29,13 +29,13 @@ fn text<T: ToString>(value: Option<&T>) -> String {
 }
 
 impl From<&NetworkAttachment> for v1::NetworkAttachment {
-    fn from(one: &NetworkAttachment) -> Self {
+    fn from(item: &NetworkAttachment) -> Self {
         Self {
-            target: one.target.clone(),
-            aliases: one.aliases.clone(),
-            driver_options: one.driver_options.clone(),
-            addresses: one.addresses.iter().map(IpAddr::to_string).collect(),
-            vips: one.vips.iter().map(IpAddr::to_string).collect(),
+            target: item.target.clone(),
+            aliases: item.aliases.clone(),
+            driver_options: item.driver_options.clone(),
+            addresses: item.addresses.iter().map(IpAddr::to_string).collect(),
+            vips: item.vips.iter().map(IpAddr::to_string).collect(),
         }
     }
 }
@@ -43,16 +43,16 @@ impl From<&NetworkAttachment> for v1::NetworkAttachment {
 impl TryFrom<v1::NetworkAttachment> for NetworkAttachment {
     type Error = Fault;
 
-    fn try_from(one: v1::NetworkAttachment) -> Result<Self, Fault> {
+    fn try_from(item: v1::NetworkAttachment) -> Result<Self, Fault> {
         let addresses = |list: Vec<String>| -> Result<Vec<IpAddr>, Fault> {
             list.iter().map(|text| parse(text, "--network", "an address")).collect()
         };
         Ok(Self {
-            target: one.target,
-            aliases: one.aliases,
-            driver_options: one.driver_options,
-            addresses: addresses(one.addresses)?,
-            vips: addresses(one.vips)?,
+            target: item.target,
+            aliases: item.aliases,
+            driver_options: item.driver_options,
+            addresses: addresses(item.addresses)?,
+            vips: addresses(item.vips)?,
         })
     }
 }
@@ -226,9 +226,9 @@ impl TryFrom<v1::IpamPool> for IpamPool {
 
     fn try_from(pool: v1::IpamPool) -> Result<Self, Fault> {
         Ok(Self {
-            subnet: parse_some(&pool.subnet, "--subnet", "a subnet such as 10.1.0.0/24")?,
-            range: parse_some(&pool.range, "--ip-range", "a range such as 10.1.0.128/25")?,
-            gateway: parse_some(&pool.gateway, "--gateway", "an address")?,
+            subnet: parse_optional(&pool.subnet, "--subnet", "a subnet such as 10.1.0.0/24")?,
+            range: parse_optional(&pool.range, "--ip-range", "a range such as 10.1.0.128/25")?,
+            gateway: parse_optional(&pool.gateway, "--gateway", "an address")?,
             aux: pool
                 .aux
                 .into_iter()
@@ -255,7 +255,7 @@ impl TryFrom<v1::Subnet> for Subnet {
     fn try_from(subnet: v1::Subnet) -> Result<Self, Fault> {
         Ok(Self {
             net: parse(&subnet.net, "subnet.net", "a subnet")?,
-            range: parse_some(&subnet.range, "subnet.range", "a range")?,
+            range: parse_optional(&subnet.range, "subnet.range", "a range")?,
             gateway: parse(&subnet.gateway, "subnet.gateway", "an address")?,
             cursor: subnet.cursor,
         })
@@ -265,7 +265,7 @@ impl TryFrom<v1::Subnet> for Subnet {
 impl From<&Network> for v1::Network {
     fn from(network: &Network) -> Self {
         Self {
-            id: crate::bytes_of(network.id.0),
+            id: crate::id_bytes(network.id.0),
             meta: Some(network.meta.into()),
             spec: Some(network.spec.as_ref().into()),
             vni: network.vni,
@@ -291,11 +291,11 @@ impl TryFrom<v1::Network> for Network {
 }
 
 impl From<&Attachment> for v1::Attachment {
-    fn from(one: &Attachment) -> Self {
+    fn from(item: &Attachment) -> Self {
         Self {
-            network: crate::bytes_of(one.network.0),
-            v4: one.v4.map(|v4| Bytes::copy_from_slice(&v4.octets())).unwrap_or_default(),
-            v6: one.v6.map(|v6| Bytes::copy_from_slice(&v6.octets())).unwrap_or_default(),
+            network: crate::id_bytes(item.network.0),
+            v4: item.v4.map(|v4| Bytes::copy_from_slice(&v4.octets())).unwrap_or_default(),
+            v6: item.v6.map(|v6| Bytes::copy_from_slice(&v6.octets())).unwrap_or_default(),
         }
     }
 }
@@ -303,17 +303,17 @@ impl From<&Attachment> for v1::Attachment {
 impl TryFrom<v1::Attachment> for Attachment {
     type Error = Fault;
 
-    fn try_from(one: v1::Attachment) -> Result<Self, Fault> {
+    fn try_from(item: v1::Attachment) -> Result<Self, Fault> {
         Ok(Self {
-            network: id(&one.network, "attachment.network")?,
-            v4: octets::<4>(&one.v4, "attachment.v4")?.map(Ipv4Addr::from),
-            v6: octets::<16>(&one.v6, "attachment.v6")?.map(Ipv6Addr::from),
+            network: id(&item.network, "attachment.network")?,
+            v4: octets::<4>(&item.v4, "attachment.v4")?.map(Ipv4Addr::from),
+            v6: octets::<16>(&item.v6, "attachment.v6")?.map(Ipv6Addr::from),
         })
     }
 }
 
-impl From<&Endpoint> for v1::Endpoint {
-    fn from(endpoint: &Endpoint) -> Self {
+impl From<&ServiceEndpoint> for v1::Endpoint {
+    fn from(endpoint: &ServiceEndpoint) -> Self {
         Self {
             vips: endpoint.vips.iter().map(Into::into).collect(),
             ports: endpoint.ports.iter().map(Into::into).collect(),
@@ -321,7 +321,7 @@ impl From<&Endpoint> for v1::Endpoint {
     }
 }
 
-impl TryFrom<v1::Endpoint> for Endpoint {
+impl TryFrom<v1::Endpoint> for ServiceEndpoint {
     type Error = Fault;
 
     fn try_from(endpoint: v1::Endpoint) -> Result<Self, Fault> {
@@ -339,14 +339,14 @@ impl From<&TaskNetwork> for v1::TaskNetwork {
     }
 }
 
-impl From<&Connection> for v1::Connection {
-    fn from(connection: &Connection) -> Self {
+impl From<&NetworkConnection> for v1::Connection {
+    fn from(connection: &NetworkConnection) -> Self {
         let attachment = Some((&connection.attachment).into());
         Self { attachment, aliases: connection.aliases.clone() }
     }
 }
 
-impl TryFrom<v1::Connection> for Connection {
+impl TryFrom<v1::Connection> for NetworkConnection {
     type Error = Fault;
 
     fn try_from(connection: v1::Connection) -> Result<Self, Fault> {
@@ -355,11 +355,11 @@ impl TryFrom<v1::Connection> for Connection {
     }
 }
 
-impl From<&types::Guest> for v1::Guest {
-    fn from(guest: &types::Guest) -> Self {
+impl From<&types::ExternalEndpoint> for v1::Guest {
+    fn from(guest: &types::ExternalEndpoint) -> Self {
         Self {
-            id: crate::bytes_of(guest.id.0),
-            node: crate::bytes_of(guest.node.0),
+            id: crate::id_bytes(guest.id.0),
+            node: crate::id_bytes(guest.node.0),
             version: guest.version,
             names: guest.names.clone(),
             connections: guest.connections.iter().map(Into::into).collect(),
@@ -367,7 +367,7 @@ impl From<&types::Guest> for v1::Guest {
     }
 }
 
-impl TryFrom<v1::Guest> for types::Guest {
+impl TryFrom<v1::Guest> for types::ExternalEndpoint {
     type Error = Fault;
 
     fn try_from(guest: v1::Guest) -> Result<Self, Fault> {

@@ -8,19 +8,19 @@ use types::limits::{
     BAD_PATHS_MAX, CHECK_PATHS_MAX, CHECK_TEXTS_MAX, STATUS_TEXT_BYTES_MAX, TUNNEL_DROP_BYTES_MAX,
     TUNNEL_DROPS_MAX,
 };
-use types::{BadPath, Fault, NetworkCheck, PathCheck, PathTrouble, TunnelCheck};
+use types::{BadPath, Fault, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
 
 use super::encryption::backend;
 use super::{all, id};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 impl From<&BadPath> for v1::BadPath {
     fn from(bad: &BadPath) -> Self {
-        let too_large = match bad.trouble {
-            PathTrouble::Silent => 0,
-            PathTrouble::TooLarge(bytes) => bytes,
+        let too_large = match bad.problem {
+            PathProblem::Silent => 0,
+            PathProblem::TooLarge(bytes) => bytes,
         };
-        Self { network: bytes_of(bad.network.0), node: bytes_of(bad.node.0), too_large }
+        Self { network: id_bytes(bad.network.0), node: id_bytes(bad.node.0), too_large }
     }
 }
 
@@ -28,31 +28,31 @@ impl TryFrom<v1::BadPath> for BadPath {
     type Error = Fault;
 
     fn try_from(bad: v1::BadPath) -> Result<Self, Fault> {
-        let trouble = match bad.too_large {
-            0 => PathTrouble::Silent,
-            bytes => PathTrouble::TooLarge(bytes),
+        let problem = match bad.too_large {
+            0 => PathProblem::Silent,
+            bytes => PathProblem::TooLarge(bytes),
         };
         let (network, node) = (id(&bad.network, "paths.network")?, id(&bad.node, "paths.node")?);
-        Ok(Self { network, node, trouble })
+        Ok(Self { network, node, problem })
     }
 }
 
 /// Decodes the bad paths of a heartbeat, skipping invalid ones.
 #[must_use]
-pub fn bad_paths(told: Vec<v1::BadPath>) -> Vec<BadPath> {
-    let told = told.into_iter().take(BAD_PATHS_MAX);
-    told.filter_map(|bad| BadPath::try_from(bad).ok()).collect()
+pub fn bad_paths(reported: Vec<v1::BadPath>) -> Vec<BadPath> {
+    let reported = reported.into_iter().take(BAD_PATHS_MAX);
+    reported.filter_map(|bad| BadPath::try_from(bad).ok()).collect()
 }
 
 impl From<&PathCheck> for v1::PathCheck {
     fn from(path: &PathCheck) -> Self {
         Self {
-            node: bytes_of(path.node.0),
+            node: id_bytes(path.node.0),
             sent: path.sent,
             answered: path.answered,
             round_trip_us: path.round_trip_us,
-            wanted: path.wanted,
-            passes: path.passes,
+            wanted: path.wanted_mtu,
+            passes: path.measured_mtu,
             tunnel: path.tunnel.as_ref().map(Into::into),
         }
     }
@@ -67,8 +67,8 @@ impl TryFrom<v1::PathCheck> for PathCheck {
             sent: path.sent,
             answered: path.answered,
             round_trip_us: path.round_trip_us,
-            wanted: path.wanted,
-            passes: path.passes,
+            wanted_mtu: path.wanted,
+            measured_mtu: path.passes,
             tunnel: path.tunnel.map(TryInto::try_into).transpose()?,
         })
     }
@@ -83,7 +83,7 @@ impl From<&TunnelCheck> for v1::TunnelCheck {
             sent_bytes: tunnel.sent_bytes,
             received_bytes: tunnel.received_bytes,
             drops: tunnel.drops.clone(),
-            trouble: tunnel.trouble.clone(),
+            trouble: tunnel.problem.clone(),
         }
     }
 }
@@ -101,7 +101,7 @@ impl TryFrom<v1::TunnelCheck> for TunnelCheck {
             sent_bytes: tunnel.sent_bytes,
             received_bytes: tunnel.received_bytes,
             drops: drops.into_iter().take(TUNNEL_DROPS_MAX).collect(),
-            trouble: short(tunnel.trouble),
+            problem: sanitize(tunnel.trouble),
         })
     }
 }
@@ -113,7 +113,7 @@ fn is_cause(text: &str) -> bool {
 }
 
 /// Truncates text and makes it a single line.
-fn short(mut text: String) -> String {
+fn sanitize(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(STATUS_TEXT_BYTES_MAX));
     match text.contains(char::is_control) {
         true => text.replace(char::is_control, " "),
@@ -124,10 +124,10 @@ fn short(mut text: String) -> String {
 impl From<&NetworkCheck> for v1::NetworkCheck {
     fn from(check: &NetworkCheck) -> Self {
         Self {
-            network: bytes_of(check.network.0),
+            network: id_bytes(check.network.0),
             problems: check.problems.clone(),
             paths: check.paths.iter().map(Into::into).collect(),
-            strangers: check.strangers.iter().map(ToString::to_string).collect(),
+            strangers: check.unknown_senders.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -143,9 +143,9 @@ impl TryFrom<v1::NetworkCheck> for NetworkCheck {
         paths.truncate(CHECK_PATHS_MAX);
         Ok(Self {
             network: id(&check.network, "check.network")?,
-            problems: problems.into_iter().map(short).collect(),
+            problems: problems.into_iter().map(sanitize).collect(),
             paths: all(paths)?,
-            strangers: strangers.filter_map(|address| address.parse().ok()).collect(),
+            unknown_senders: strangers.filter_map(|address| address.parse().ok()).collect(),
         })
     }
 }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use base::Id;
 use bytes::Bytes;
 use types::{
-    EndpointMode, EndpointPart, Fault, NetworkDriver, NetworkMapUpdate, NetworkPart, OwnPart,
+    EndpointMode, EndpointPart, Fault, LocalNodePart, NetworkDriver, NetworkMapUpdate, NetworkPart,
     PeerPart, PortPart, PortProtocol, PublishMode, ServicePart,
 };
 
 use super::{all, id, malformed, octets, optional_id, required, unknown};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 impl From<&NetworkMapUpdate> for v1::NetworkMap {
     fn from(update: &NetworkMapUpdate) -> Self {
@@ -21,7 +21,7 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             more: false,
             own: update.own.as_ref().map(Into::into),
             networks: update.networks.iter().map(Into::into).collect(),
-            removed_networks: update.removed_networks.iter().map(|id| bytes_of(id.0)).collect(),
+            removed_networks: update.removed_networks.iter().map(|id| id_bytes(id.0)).collect(),
             peers: update.peers.iter().map(Into::into).collect(),
             removed_peers: update.removed_peers.iter().map(|(n, id)| removed(n.0, id.0)).collect(),
             services: update.services.iter().map(Into::into).collect(),
@@ -66,20 +66,20 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
 }
 
 fn removed(network: Id, id: Id) -> v1::RemovedPart {
-    v1::RemovedPart { network: bytes_of(network), id: bytes_of(id) }
+    v1::RemovedPart { network: id_bytes(network), id: id_bytes(id) }
 }
 
 fn removals<N: From<Id>, T: From<Id>>(parts: &[v1::RemovedPart]) -> Result<Vec<(N, T)>, Fault> {
-    let one = |part: &v1::RemovedPart| {
+    let item = |part: &v1::RemovedPart| {
         Ok((id(&part.network, "removed.network")?, id(&part.id, "removed.id")?))
     };
-    parts.iter().map(one).collect()
+    parts.iter().map(item).collect()
 }
 
-impl From<&OwnPart> for v1::OwnPart {
-    fn from(own: &OwnPart) -> Self {
+impl From<&LocalNodePart> for v1::OwnPart {
+    fn from(own: &LocalNodePart) -> Self {
         Self {
-            node: bytes_of(own.node.0),
+            node: id_bytes(own.node.0),
             number: own.number,
             data_path_port: own.data_path_port.into(),
             encryption: Some((&own.encryption).into()),
@@ -87,7 +87,7 @@ impl From<&OwnPart> for v1::OwnPart {
     }
 }
 
-impl TryFrom<v1::OwnPart> for OwnPart {
+impl TryFrom<v1::OwnPart> for LocalNodePart {
     type Error = Fault;
 
     fn try_from(own: v1::OwnPart) -> Result<Self, Fault> {
@@ -107,7 +107,7 @@ impl From<&NetworkPart> for v1::NetworkPart {
             gateway: address_bytes(*gateway),
         };
         Self {
-            id: bytes_of(network.id.0),
+            id: id_bytes(network.id.0),
             name: network.name.clone(),
             driver: network.driver as u32,
             vni: network.vni,
@@ -152,8 +152,8 @@ impl TryFrom<v1::NetworkPart> for NetworkPart {
 impl From<&PeerPart> for v1::PeerPart {
     fn from(peer: &PeerPart) -> Self {
         Self {
-            network: bytes_of(peer.network.0),
-            node: bytes_of(peer.node.0),
+            network: id_bytes(peer.network.0),
+            node: id_bytes(peer.node.0),
             name: peer.name.clone(),
             number: peer.number,
             address: address_bytes(peer.address),
@@ -182,8 +182,8 @@ impl TryFrom<v1::PeerPart> for PeerPart {
 impl From<&ServicePart> for v1::ServicePart {
     fn from(service: &ServicePart) -> Self {
         Self {
-            network: bytes_of(service.network.0),
-            service: bytes_of(service.service.0),
+            network: id_bytes(service.network.0),
+            service: id_bytes(service.service.0),
             name: service.name.clone(),
             aliases: service.aliases.clone(),
             mode: service.mode as u32,
@@ -254,10 +254,10 @@ impl TryFrom<v1::PortPart> for PortPart {
 impl From<&EndpointPart> for v1::EndpointPart {
     fn from(endpoint: &EndpointPart) -> Self {
         Self {
-            network: bytes_of(endpoint.network.0),
-            task: bytes_of(endpoint.task.0),
-            service: endpoint.service.map(|id| bytes_of(id.0)).unwrap_or_default(),
-            node: bytes_of(endpoint.node.0),
+            network: id_bytes(endpoint.network.0),
+            task: id_bytes(endpoint.task.0),
+            service: endpoint.service.map(|id| id_bytes(id.0)).unwrap_or_default(),
+            node: id_bytes(endpoint.node.0),
             number: endpoint.number,
             v4: v4_bytes(endpoint.v4),
             v6: v6_bytes(endpoint.v6),

@@ -2,8 +2,8 @@
 
 use base::Timestamp;
 use types::{
-    Availability, Condition, ConditionCode, Fault, ManagerStatus, Node, NodeDescription, NodeRole,
-    NodeSpec, NodeState, NodeStatus,
+    Availability, ConditionCode, Fault, ManagerStatus, Node, NodeCondition, NodeDescription,
+    NodeRole, NodeSpec, NodeState, NodeStatus,
 };
 
 use super::{id, names_from_wire, names_to_wire, required, unknown};
@@ -129,8 +129,8 @@ impl From<&NodeStatus> for v1::NodeStatus {
     }
 }
 
-impl From<&Condition> for v1::Condition {
-    fn from(condition: &Condition) -> Self {
+impl From<&NodeCondition> for v1::Condition {
+    fn from(condition: &NodeCondition) -> Self {
         Self {
             code: condition.code as i32,
             message: condition.message.clone(),
@@ -139,7 +139,7 @@ impl From<&Condition> for v1::Condition {
     }
 }
 
-impl TryFrom<v1::Condition> for Condition {
+impl TryFrom<v1::Condition> for NodeCondition {
     type Error = Fault;
 
     fn try_from(condition: v1::Condition) -> Result<Self, Fault> {

@@ -1,20 +1,20 @@
 //! Conversions of secrets and configs.
 
-use types::{DataContent, DataFile, DataKind, DataSpec, Fault};
+use types::{Fault, SecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec, SensitiveBytes};
 
 use super::{id, malformed, required};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 /// The kind of a number on the wire.
-pub(crate) fn data_kind(number: u32) -> Result<DataKind, Fault> {
-    [DataKind::Secret, DataKind::Config]
+pub(crate) fn secret_or_config_kind(number: u32) -> Result<SecretOrConfigKind, Fault> {
+    [SecretOrConfigKind::Secret, SecretOrConfigKind::Config]
         .into_iter()
         .find(|kind| *kind as u32 == number)
         .ok_or_else(|| malformed("kind", format!("value {number} is not known to this version")))
 }
 
-impl From<&DataSpec> for v1::DataSpec {
-    fn from(spec: &DataSpec) -> Self {
+impl From<&SecretOrConfigSpec> for v1::DataSpec {
+    fn from(spec: &SecretOrConfigSpec) -> Self {
         Self {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
@@ -24,21 +24,21 @@ impl From<&DataSpec> for v1::DataSpec {
     }
 }
 
-impl From<v1::DataSpec> for DataSpec {
+impl From<v1::DataSpec> for SecretOrConfigSpec {
     fn from(spec: v1::DataSpec) -> Self {
         Self {
             name: spec.name,
             labels: spec.labels,
-            content: DataContent(spec.content.into()),
+            content: SensitiveBytes(spec.content.into()),
             template: spec.template,
         }
     }
 }
 
-impl From<&DataFile> for v1::DataFile {
-    fn from(object: &DataFile) -> Self {
+impl From<&SecretOrConfig> for v1::DataFile {
+    fn from(object: &SecretOrConfig) -> Self {
         Self {
-            id: bytes_of(object.id.0),
+            id: id_bytes(object.id.0),
             kind: object.kind as u32,
             meta: Some(object.meta.into()),
             spec: Some((&object.spec).into()),
@@ -47,13 +47,13 @@ impl From<&DataFile> for v1::DataFile {
     }
 }
 
-impl TryFrom<v1::DataFile> for DataFile {
+impl TryFrom<v1::DataFile> for SecretOrConfig {
     type Error = Fault;
 
     fn try_from(object: v1::DataFile) -> Result<Self, Fault> {
         Ok(Self {
             id: id(&object.id, "data.id")?,
-            kind: data_kind(object.kind)?,
+            kind: secret_or_config_kind(object.kind)?,
             meta: required(object.meta, "data.meta")?.into(),
             spec: required(object.spec, "data.spec")?.into(),
             content_version: object.content_version,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{Balance, Fault, JobRun, Reason, Service, UpdateState, UpdateStatus};
+use types::{Fault, JobRun, Rebalance, Service, ServiceReason, UpdateState, UpdateStatus};
 
 use super::{id, required, unknown};
 use crate::v1;
@@ -20,7 +20,7 @@ impl From<&Service> for v1::Service {
             reasons: service.reasons.iter().map(Into::into).collect(),
             endpoint: service.endpoint.as_ref().map(|endpoint| endpoint.as_ref().into()),
             run: service.run.as_ref().map(Into::into),
-            balance: service.balance.map(Into::into),
+            balance: service.rebalance.map(Into::into),
         }
     }
 }
@@ -41,7 +41,7 @@ impl TryFrom<v1::Service> for Service {
             reasons: service.reasons.into_iter().map(Into::into).collect(),
             endpoint: endpoint.map(Arc::new),
             run: service.run.map(Into::into),
-            balance: service.balance.map(Into::into),
+            rebalance: service.balance.map(Into::into),
         })
     }
 }
@@ -68,13 +68,13 @@ impl From<v1::JobRun> for JobRun {
     }
 }
 
-impl From<Balance> for v1::Balance {
-    fn from(balance: Balance) -> Self {
+impl From<Rebalance> for v1::Balance {
+    fn from(balance: Rebalance) -> Self {
         Self { moves: balance.moves, since: balance.since.0 }
     }
 }
 
-impl From<v1::Balance> for Balance {
+impl From<v1::Balance> for Rebalance {
     fn from(balance: v1::Balance) -> Self {
         Self { moves: balance.moves, since: Timestamp(balance.since) }
     }
@@ -113,8 +113,8 @@ impl TryFrom<v1::UpdateStatus> for UpdateStatus {
     }
 }
 
-impl From<&Reason> for v1::Reason {
-    fn from(reason: &Reason) -> Self {
+impl From<&ServiceReason> for v1::Reason {
+    fn from(reason: &ServiceReason) -> Self {
         Self {
             decider: reason.decider.clone(),
             code: reason.code.clone(),
@@ -125,7 +125,7 @@ impl From<&Reason> for v1::Reason {
     }
 }
 
-impl From<v1::Reason> for Reason {
+impl From<v1::Reason> for ServiceReason {
     fn from(reason: v1::Reason) -> Self {
         Self {
             decider: reason.decider,

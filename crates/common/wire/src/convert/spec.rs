@@ -2,9 +2,9 @@
 
 use base::Nanos;
 use types::{
-    Absent, FailureAction, Fault, LogDriver, Placement, Platform, ReplicatedJob, Resources,
-    RestartCondition, RestartPolicy, Runtime, ServiceMode, ServiceSpec, TaskResources, TaskSpec,
-    UpdateConfig, UpdateOrder,
+    FailureAction, Fault, LogDriver, OmittedFields, Placement, Platform, ReplicatedJob, Resources,
+    RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskResources, TaskRuntime,
+    TaskSpec, UpdateConfig, UpdateOrder,
 };
 
 use super::{required, unknown};
@@ -113,8 +113,8 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
                 .map(|driver| LogDriver { name: driver.name, options: driver.options }),
             networks: spec.networks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             force_update: spec.force_update,
-            runtime: Runtime::Container,
-            absent: Absent(spec.absent),
+            runtime: TaskRuntime::Container,
+            absent: OmittedFields(spec.absent),
         })
     }
 }
@@ -146,9 +146,9 @@ impl TryFrom<v1::RestartPolicy> for RestartPolicy {
                 2 => RestartCondition::OnFailure,
                 other => return Err(unknown("spec.task.restart.condition", other)),
             },
-            delay: Nanos::joined(policy.delay_ms, policy.delay_ns),
+            delay: Nanos::from_parts(policy.delay_ms, policy.delay_ns),
             max_attempts: policy.max_attempts,
-            window: Nanos::joined(policy.window_ms, policy.window_ns),
+            window: Nanos::from_parts(policy.window_ms, policy.window_ns),
         })
     }
 }
@@ -196,14 +196,14 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
     fn try_from(config: v1::UpdateConfig) -> Result<Self, Fault> {
         Ok(Self {
             parallelism: config.parallelism,
-            delay: Nanos::joined(config.delay_ms, config.delay_ns),
+            delay: Nanos::from_parts(config.delay_ms, config.delay_ns),
             failure_action: match config.failure_action {
                 0 | 1 => FailureAction::Pause,
                 2 => FailureAction::Continue,
                 3 => FailureAction::Rollback,
                 other => return Err(unknown("spec.update.failure_action", other)),
             },
-            monitor: Nanos::joined(config.monitor_ms, config.monitor_ns),
+            monitor: Nanos::from_parts(config.monitor_ms, config.monitor_ns),
             max_failure_ratio: config.max_failure_ratio,
             order: match config.order {
                 0 | 1 => UpdateOrder::StopFirst,

@@ -3,37 +3,37 @@
 use base::{Millis, Timestamp};
 use bytes::Bytes;
 use types::{
-    ArrivalKind, Fault, LocalVolume, LossGuard, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
-    Scrub, Volume, VolumeArrival, VolumePhase,
+    Fault, HandoverKind, LocalVolume, LossGuard, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
+    ScrubStatus, Volume, VolumeHandover, VolumePhase,
 };
 
 use super::volume_job::{backups, backups_to_wire, job, job_to_wire, outcome, outcome_to_wire};
 use super::{all, id, ids, optional_id, unknown};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 fn node(node: Option<NodeId>) -> Bytes {
-    node.map(|node| bytes_of(node.0)).unwrap_or_default()
+    node.map(|node| id_bytes(node.0)).unwrap_or_default()
 }
 
 impl From<&Volume> for v1::Volume {
     fn from(volume: &Volume) -> Self {
         Self {
-            id: bytes_of(volume.id.0),
+            id: id_bytes(volume.id.0),
             name: volume.name.clone(),
             version: volume.version,
             generation: volume.generation,
-            home: node(volume.home),
-            holder: node(volume.holder),
-            holder_is_whole: volume.holder_is_whole,
-            was_copied: volume.was_copied,
+            home: node(volume.primary),
+            holder: node(volume.standby),
+            holder_is_whole: volume.standby_is_complete,
+            was_copied: volume.was_replicated,
             phase: volume.phase as i32,
             labels: volume.labels.clone(),
-            services: volume.services.iter().map(|id| bytes_of(id.0)).collect(),
-            apart: volume.apart.iter().map(|id| bytes_of(id.0)).collect(),
+            services: volume.services.iter().map(|id| id_bytes(id.0)).collect(),
+            apart: volume.unrelated_services.iter().map(|id| id_bytes(id.0)).collect(),
             target: node(volume.target),
             accepts_loss: volume.accepts_loss,
-            arrival: volume.arrival.map(|arrival| v1::VolumeArrival {
-                from: bytes_of(arrival.from.0),
+            arrival: volume.handover.map(|arrival| v1::VolumeArrival {
+                from: id_bytes(arrival.from.0),
                 at: arrival.at.0,
                 kind: arrival.kind as i32,
                 copy_of: arrival.copy_of.map(|at| at.0),
@@ -60,17 +60,17 @@ impl TryFrom<v1::Volume> for Volume {
             name: form.name,
             version: form.version,
             generation: form.generation,
-            home: optional_id(&form.home, "home")?,
-            holder: optional_id(&form.holder, "holder")?,
-            holder_is_whole: form.holder_is_whole,
-            was_copied: form.was_copied,
+            primary: optional_id(&form.home, "home")?,
+            standby: optional_id(&form.holder, "holder")?,
+            standby_is_complete: form.holder_is_whole,
+            was_replicated: form.was_copied,
             phase: phase.ok_or_else(|| unknown("phase", form.phase))?,
             labels: form.labels,
             services: ids(&form.services, "services")?,
-            apart: ids(&form.apart, "apart")?,
+            unrelated_services: ids(&form.apart, "apart")?,
             target: optional_id(&form.target, "target")?,
             accepts_loss: form.accepts_loss,
-            arrival: form.arrival.as_ref().map(arrival).transpose()?,
+            handover: form.arrival.as_ref().map(handover).transpose()?,
             job: form.job.map(job).transpose()?,
             outcome: form.outcome.map(outcome),
             backup_tried: Timestamp(form.backup_tried),
@@ -86,14 +86,14 @@ impl TryFrom<v1::Volume> for Volume {
     }
 }
 
-fn arrival(form: &v1::VolumeArrival) -> Result<VolumeArrival, Fault> {
+fn handover(form: &v1::VolumeArrival) -> Result<VolumeHandover, Fault> {
     let kind = match form.kind {
-        1 => ArrivalKind::Move,
-        2 => ArrivalKind::Failover,
-        3 => ArrivalKind::Empty,
+        1 => HandoverKind::Move,
+        2 => HandoverKind::Failover,
+        3 => HandoverKind::Empty,
         other => return Err(unknown("arrival.kind", other)),
     };
-    Ok(VolumeArrival {
+    Ok(VolumeHandover {
         from: id(&form.from, "arrival.from")?,
         at: Timestamp(form.at),
         kind,
@@ -105,18 +105,18 @@ fn arrival(form: &v1::VolumeArrival) -> Result<VolumeArrival, Fault> {
 
 impl From<NodeVolumes> for v1::NodeVolumes {
     fn from(report: NodeVolumes) -> Self {
-        let local = |one: LocalVolume| v1::LocalVolume {
-            name: one.name,
-            labels: one.labels,
-            size_bytes: one.size_bytes,
-            external: one.is_external,
-            kept: one.kept,
+        let local = |item: LocalVolume| v1::LocalVolume {
+            name: item.name,
+            labels: item.labels,
+            size_bytes: item.size_bytes,
+            external: item.is_external,
+            kept: item.retained_reason,
         };
         Self {
             free_bytes: report.free_bytes,
             local: report.local.into_iter().map(local).collect(),
             replicas: report.replicas.into_iter().map(Into::into).collect(),
-            removed: report.removed.iter().map(|id| bytes_of(id.0)).collect(),
+            removed: report.removed.iter().map(|id| id_bytes(id.0)).collect(),
             runs_group_jobs: report.runs_group_jobs,
             ..Self::default()
         }
@@ -127,12 +127,12 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
     type Error = Fault;
 
     fn try_from(form: v1::NodeVolumes) -> Result<Self, Fault> {
-        let local = |one: v1::LocalVolume| LocalVolume {
-            name: one.name,
-            labels: one.labels,
-            size_bytes: one.size_bytes,
-            is_external: one.external,
-            kept: one.kept,
+        let local = |item: v1::LocalVolume| LocalVolume {
+            name: item.name,
+            labels: item.labels,
+            size_bytes: item.size_bytes,
+            is_external: item.external,
+            retained_reason: item.kept,
         };
         Ok(Self {
             free_bytes: form.free_bytes,
@@ -151,22 +151,22 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             ReplicaState::CaughtUp { holder } => (2, Some(holder), 0),
             ReplicaState::Sealed { version } => (3, None, version),
             ReplicaState::Partial => (4, None, 0),
-            ReplicaState::Whole => (5, None, 0),
+            ReplicaState::Complete => (5, None, 0),
         };
         Self {
-            id: bytes_of(report.id.0),
+            id: id_bytes(report.id.0),
             name: report.name,
             generation: report.generation,
             state,
             holder: node(holder),
             version,
             copy_age_ms: report.copy_age.map(|time| time.0),
-            home_silence_ms: report.home_silence.map(|time| time.0),
+            home_silence_ms: report.primary_silence.map(|time| time.0),
             pause_ms: report.pause.map(|time| time.0),
-            round_bytes: report.round_bytes,
+            round_bytes: report.sync_bytes,
             problem: report.problem,
             remark: report.remark,
-            copy_of: report.copy_of.map(|at| at.0),
+            copy_of: report.synced_at.map(|at| at.0),
             outcome: report.outcome.map(outcome_to_wire),
             failure: report.failure,
             enforced_loss_ms: report.enforced_loss.map(|time| time.0),
@@ -187,7 +187,7 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             2 => ReplicaState::CaughtUp { holder: id(&form.holder, "holder")? },
             3 => ReplicaState::Sealed { version: form.version },
             4 => ReplicaState::Partial,
-            5 => ReplicaState::Whole,
+            5 => ReplicaState::Complete,
             other => return Err(unknown("state", other)),
         };
         Ok(Self {
@@ -196,16 +196,16 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             generation: form.generation,
             state,
             copy_age: form.copy_age_ms.map(Millis),
-            home_silence: form.home_silence_ms.map(Millis),
+            primary_silence: form.home_silence_ms.map(Millis),
             pause: form.pause_ms.map(Millis),
-            round_bytes: form.round_bytes,
+            sync_bytes: form.round_bytes,
             problem: form.problem,
             remark: form.remark,
-            copy_of: form.copy_of.map(Timestamp),
+            synced_at: form.copy_of.map(Timestamp),
             outcome: form.outcome.map(outcome),
             failure: form.failure,
             enforced_loss: form.enforced_loss_ms.map(Millis),
-            scrub: form.scrub.map(|scrub| Scrub {
+            scrub: form.scrub.map(|scrub| ScrubStatus {
                 verified_age: scrub.verified_age_ms.map(Millis),
                 damaged_blocks: scrub.damaged_blocks,
             }),

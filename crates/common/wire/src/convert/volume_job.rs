@@ -2,12 +2,13 @@
 
 use base::Timestamp;
 use types::{
-    Attempts, BackupState, ClusterBackup, EmptyStart, Fault, Findings, JobOutcome, PruneResult,
-    RepositoryId, Secret, VerifyContainer, VerifyMount, VolumeAction, VolumeJob,
+    AttemptHistory, BackupState, ClusterBackup, EmptyStart, Fault, JobFindings, JobOutcome,
+    PruneResult, RedactedString, RepositoryId, VerifyContainer, VerifyMount, VolumeAction,
+    VolumeJob,
 };
 
 use super::{id, ids, required, unknown};
-use crate::{bytes_of, v1};
+use crate::{id_bytes, v1};
 
 fn millis(time: Option<Timestamp>) -> Option<u64> {
     time.map(|time| time.0)
@@ -63,14 +64,18 @@ fn repository(v1::RepositoryId { target, id }: v1::RepositoryId) -> RepositoryId
     RepositoryId { target, id }
 }
 
-fn attempts_to_wire(attempts: &Attempts) -> Option<v1::Attempts> {
-    let Attempts { last, failures, error } = attempts.clone();
-    (*attempts != Attempts::default()).then_some(v1::Attempts { last: last.0, failures, error })
+fn attempts_to_wire(attempts: &AttemptHistory) -> Option<v1::Attempts> {
+    let AttemptHistory { last, failures, error } = attempts.clone();
+    (*attempts != AttemptHistory::default()).then_some(v1::Attempts {
+        last: last.0,
+        failures,
+        error,
+    })
 }
 
-fn attempts(form: Option<v1::Attempts>) -> Attempts {
+fn attempts(form: Option<v1::Attempts>) -> AttemptHistory {
     let v1::Attempts { last, failures, error } = form.unwrap_or_default();
-    Attempts { last: Timestamp(last), failures, error }
+    AttemptHistory { last: Timestamp(last), failures, error }
 }
 
 pub(super) fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
@@ -83,11 +88,11 @@ pub(super) fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
     };
     v1::VolumeJob {
         number: job.number,
-        node: bytes_of(job.node.0),
+        node: id_bytes(job.node.0),
         action,
         at,
         name,
-        group: job.group.iter().map(|id| bytes_of(id.0)).collect(),
+        group: job.group.iter().map(|id| id_bytes(id.0)).collect(),
         scheduled: job.is_scheduled,
         accepts_repository: job.accepts_repository,
         rescue: job.is_rescue,
@@ -119,9 +124,9 @@ pub(super) fn outcome_to_wire(outcome: JobOutcome) -> v1::JobOutcome {
     v1::JobOutcome {
         number,
         failed: result.is_err(),
-        text: result.unwrap_or_else(|why| why),
+        text: result.unwrap_or_else(|reason| reason),
         fetched: is_fetched,
-        findings: (findings != Findings::default()).then(|| findings_to_wire(findings)),
+        findings: (findings != JobFindings::default()).then(|| findings_to_wire(findings)),
     }
 }
 
@@ -134,7 +139,7 @@ pub(super) fn outcome(form: v1::JobOutcome) -> JobOutcome {
     }
 }
 
-fn findings_to_wire(findings: Findings) -> v1::JobFindings {
+fn findings_to_wire(findings: JobFindings) -> v1::JobFindings {
     let (prune, prune_error) = match findings.prune {
         None => (0, String::new()),
         Some(PruneResult::Done) => (1, String::new()),
@@ -152,8 +157,8 @@ fn findings_to_wire(findings: Findings) -> v1::JobFindings {
     }
 }
 
-fn findings(form: v1::JobFindings) -> Findings {
-    Findings {
+fn findings(form: v1::JobFindings) -> JobFindings {
+    JobFindings {
         repository: form.repository.map(repository),
         data_created: form.data_created.map(Timestamp),
         backup_time: form.backup_time.map(Timestamp),
@@ -226,7 +231,7 @@ impl From<v1::ClusterBackup> for ClusterBackup {
             schedule: form.schedule,
             time_zone: form.time_zone,
             keep: form.keep,
-            key: Secret(form.key),
+            key: RedactedString(form.key),
             attempts: attempts(form.attempts),
             done: form.done.map(Timestamp),
             file: form.file,

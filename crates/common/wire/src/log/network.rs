@@ -8,43 +8,43 @@ use types::{Fault, TaskId};
 use super::{needed, stored_fault};
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
-use crate::{bytes_of, id as identity};
+use crate::{id as identity, id_bytes};
 
 pub(super) fn change_to_wire(change: &Change) -> Form {
     match change {
         Change::CreateNetwork { id, spec } => Form::CreateNetwork(form::CreateNetwork {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             spec: Some(spec.as_ref().into()),
         }),
-        Change::RemoveNetwork(id) => Form::RemoveNetwork(bytes_of(id.0)),
+        Change::RemoveNetwork(id) => Form::RemoveNetwork(id_bytes(id.0)),
         Change::AllocateNetwork { id, vni, mtu, subnets } => {
             Form::AllocateNetwork(form::AllocateNetwork {
-                id: bytes_of(id.0),
+                id: id_bytes(id.0),
                 vni: *vni,
                 mtu: *mtu,
                 subnets: subnets.iter().map(Into::into).collect(),
             })
         }
         Change::SetEndpoint { service, endpoint } => Form::SetEndpoint(form::SetEndpoint {
-            service: bytes_of(service.0),
+            service: id_bytes(service.0),
             endpoint: endpoint.as_ref().map(|endpoint| endpoint.as_ref().into()),
         }),
         Change::AttachTasks(list) => {
-            let one = |(id, network): &(TaskId, types::TaskNetwork)| form::AttachTask {
-                id: bytes_of(id.0),
+            let item = |(id, network): &(TaskId, types::TaskNetwork)| form::AttachTask {
+                id: id_bytes(id.0),
                 network: Some(network.into()),
             };
-            Form::AttachTasks(form::AttachTasks { tasks: list.iter().map(one).collect() })
+            Form::AttachTasks(form::AttachTasks { tasks: list.iter().map(item).collect() })
         }
         Change::ConnectTask { task, connection } => Form::ConnectTask(form::ConnectTask {
-            task: bytes_of(task.0),
+            task: id_bytes(task.0),
             connection: Some(connection.as_ref().into()),
         }),
         Change::DisconnectTask { task, network } => Form::DisconnectTask(form::DisconnectTask {
-            task: bytes_of(task.0),
-            network: bytes_of(network.0),
+            task: id_bytes(task.0),
+            network: id_bytes(network.0),
         }),
-        Change::SetGuest(guest) => Form::SetGuest(guest.as_ref().into()),
+        Change::SetExternalEndpoint(guest) => Form::SetGuest(guest.as_ref().into()),
         // Every other change has been handled by the callers.
         _ => Form::RemoveTasks(form::Tasks::default()),
     }
@@ -68,10 +68,10 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             endpoint: f.endpoint.map(TryInto::try_into).transpose()?.map(Arc::new),
         },
         Form::AttachTasks(f) => {
-            let one = |f: form::AttachTask| -> Result<_, Fault> {
+            let item = |f: form::AttachTask| -> Result<_, Fault> {
                 Ok((identity(&f.id, "id")?, needed(f.network, "network")?))
             };
-            Change::AttachTasks(f.tasks.into_iter().map(one).collect::<Result<_, _>>()?)
+            Change::AttachTasks(f.tasks.into_iter().map(item).collect::<Result<_, _>>()?)
         }
         Form::ConnectTask(f) => Change::ConnectTask {
             task: identity(&f.task, "task")?,
@@ -81,7 +81,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             task: identity(&f.task, "task")?,
             network: identity(&f.network, "network")?,
         },
-        Form::SetGuest(guest) => Change::SetGuest(Box::new(guest.try_into()?)),
+        Form::SetGuest(guest) => Change::SetExternalEndpoint(Box::new(guest.try_into()?)),
         _ => return Err(stored_fault("is a change that this version does not know")),
     })
 }

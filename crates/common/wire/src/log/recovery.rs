@@ -8,7 +8,7 @@ use types::Fault;
 use super::{needed, network};
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
-use crate::{bytes_of, id};
+use crate::{id, id_bytes};
 
 pub(super) fn change_to_wire(change: &Change) -> Form {
     match change {
@@ -17,7 +17,7 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             spec: Some(spec.as_ref().into()),
         }),
         Change::SettleNode { id, in_use } => Form::SettleNode(form::SettleNode {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             in_use: in_use.iter().map(Into::into).collect(),
         }),
         Change::SetVolume(volume) => Form::SetVolume(volume.as_ref().into()),
@@ -47,7 +47,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
         },
         Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
         Form::RemoveVolume(f) => Change::RemoveVolume { name: f.name, version: f.version },
-        Form::SetBackupKey(key) => Change::SetBackupKey(types::Secret(key)),
+        Form::SetBackupKey(key) => Change::SetBackupKey(types::RedactedString(key)),
         Form::SetClusterBackup(f) => Change::SetClusterBackup {
             expect: f.expect.map(base::Timestamp),
             backup: f.backup.map(|backup| Box::new(backup.into())),

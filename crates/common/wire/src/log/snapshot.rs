@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use prost::Message;
-use state::{Restore, Snapshot};
+use state::{Snapshot, SnapshotBuilder};
 use types::Fault;
 use types::limits::FORMAT_LEVEL;
 
 use super::{
-    FORMAT, StoredError, decode_exact, needed, resting_from_wire, resting_to_wire, tally_from_wire,
-    tally_to_wire,
+    FORMAT, StorageFormatError, decode_exact, needed, quarantine_from_wire, quarantine_to_wire,
+    restart_history_from_wire, restart_history_to_wire,
 };
 use crate::store_v1 as form;
 use crate::store_v1::snapshot_record::Record;
-use crate::{bytes_of, id as identity, v1};
+use crate::{id as identity, id_bytes, v1};
 
 /// Bytes of one record of a snapshot at most: a service of the largest spec, twice.
 pub const RECORD_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -47,16 +47,16 @@ pub fn encode_snapshot<E>(
     }
     for (id, until) in view.removed_nodes() {
         records =
-            put(Record::RemovedNode(form::RemovedNode { id: bytes_of(id.0), until: until.0 }))?;
+            put(Record::RemovedNode(form::RemovedNode { id: id_bytes(id.0), until: until.0 }))?;
     }
     for network in view.networks() {
         records = put(Record::Network((&**network).into()))?;
     }
-    for object in view.data_files() {
+    for object in view.secrets_and_configs() {
         records = put(Record::Data((&**object).into()))?;
     }
-    for (what, until) in view.resting() {
-        records = put(Record::Resting(resting_to_wire(what, until)))?;
+    for (what, until) in view.quarantined() {
+        records = put(Record::Resting(quarantine_to_wire(what, until)))?;
     }
     for service in view.services() {
         let service: v1::Service = (&**service).into();
@@ -64,7 +64,7 @@ pub fn encode_snapshot<E>(
     }
     for revision in view.revisions() {
         records = put(Record::Revision(form::RevisionRecord {
-            service: bytes_of(revision.service.0),
+            service: id_bytes(revision.service.0),
             revision: revision.number,
             spec: Some((&*revision.spec).into()),
             host_ports: revision.host_ports.iter().map(Into::into).collect(),
@@ -75,7 +75,7 @@ pub fn encode_snapshot<E>(
         let task: v1::Task = (&**task).into();
         records = put(Record::Task(form::TaskRecord { task: Some(task) }))?;
     }
-    for guest in view.guests() {
+    for guest in view.external_endpoints() {
         records = put(Record::Guest((&**guest).into()))?;
     }
     for image in view.images() {
@@ -85,41 +85,43 @@ pub fn encode_snapshot<E>(
         records = put(Record::Volume((&**volume).into()))?;
     }
     for (service, slot, tally) in view.tallies() {
-        records = put(Record::Tally(tally_to_wire(service, slot, Some(tally))))?;
+        records = put(Record::Tally(restart_history_to_wire(service, slot, Some(tally))))?;
     }
     put(Record::End(form::SnapshotEnd { records }))?;
     Ok(())
 }
 
 /// Reads what `encode_snapshot` gave.
-pub fn decode_snapshot(source: &mut dyn std::io::Read) -> Result<Snapshot, StoredError> {
+pub fn decode_snapshot(source: &mut dyn std::io::Read) -> Result<Snapshot, StorageFormatError> {
     let (mut restore, mut count, mut buffer) = (None, 0_u64, Vec::new());
     loop {
         let mut length = [0; 4];
-        source.read_exact(&mut length).map_err(StoredError::Read)?;
+        source.read_exact(&mut length).map_err(StorageFormatError::Read)?;
         let length = u32::from_le_bytes(length) as usize;
         if length > RECORD_BYTES_MAX {
-            return Err(StoredError::Cut);
+            return Err(StorageFormatError::Truncated);
         }
         buffer.resize(length, 0);
-        source.read_exact(&mut buffer).map_err(StoredError::Read)?;
+        source.read_exact(&mut buffer).map_err(StorageFormatError::Read)?;
         let message: form::SnapshotRecord = decode_exact(&buffer)?;
-        let record = message.record.ok_or(StoredError::Unknown)?;
+        let record = message.record.ok_or(StorageFormatError::Unknown)?;
         match (record, restore.as_mut()) {
             (Record::Head(head), None) if (FORMAT..=FORMAT_LEVEL).contains(&head.format) => {
-                restore = Some(Restore::new(head.index, Timestamp(head.time)));
+                restore = Some(SnapshotBuilder::new(head.index, Timestamp(head.time)));
             }
-            (Record::Head(head), _) => return Err(StoredError::Format { found: head.format }),
+            (Record::Head(head), _) => {
+                return Err(StorageFormatError::Format { found: head.format });
+            }
             (Record::End(end), Some(_)) if end.records == count => break,
-            (Record::End(_), _) | (_, None) => return Err(StoredError::Cut),
+            (Record::End(_), _) | (_, None) => return Err(StorageFormatError::Truncated),
             (record, Some(restore)) => restore_record(restore, record)?,
         }
         count += 1;
     }
-    Ok(restore.ok_or(StoredError::Cut)?.finish()?)
+    Ok(restore.ok_or(StorageFormatError::Truncated)?.finish()?)
 }
 
-fn restore_record(restore: &mut Restore, record: Record) -> Result<(), StoredError> {
+fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), StorageFormatError> {
     match record {
         Record::Cluster(cluster) => restore.cluster(cluster.try_into()?),
         Record::Node(node) => restore.node(node.try_into()?),
@@ -131,23 +133,23 @@ fn restore_record(restore: &mut Restore, record: Record) -> Result<(), StoredErr
             let ports = f.host_ports.into_iter().map(TryInto::try_into);
             let ports = ports.collect::<Result<Vec<types::PortSpec>, Fault>>()?;
             let revision = types::Revision::new(service, f.revision, Arc::new(spec));
-            restore.revision(revision.publishing(ports, f.mesh));
+            restore.revision(revision.with_ports(ports, f.mesh));
         }
         Record::Network(network) => restore.network(network.try_into()?),
-        Record::Data(object) => restore.data(object.try_into()?),
+        Record::Data(object) => restore.secret_or_config(object.try_into()?),
         Record::Resting(f) => {
-            let (what, until) = resting_from_wire(&f)?;
-            restore.resting(what, until);
+            let (what, until) = quarantine_from_wire(&f)?;
+            restore.quarantined(what, until);
         }
         Record::Task(f) => restore.task(needed(f.task, "task")?),
-        Record::Guest(guest) => restore.guest(guest.try_into()?),
+        Record::Guest(guest) => restore.external_endpoint(guest.try_into()?),
         Record::Image(image) => restore.image(image.try_into()?),
         Record::Volume(volume) => restore.volume(volume.try_into()?),
         Record::Tally(f) => {
-            let (service, slot, tally) = tally_from_wire(f)?;
-            restore.tally(service, slot, tally.ok_or(StoredError::Unknown)?);
+            let (service, slot, tally) = restart_history_from_wire(f)?;
+            restore.restart_history(service, slot, tally.ok_or(StorageFormatError::Unknown)?);
         }
-        Record::Head(_) | Record::End(_) => return Err(StoredError::Cut),
+        Record::Head(_) | Record::End(_) => return Err(StorageFormatError::Truncated),
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! The cluster.
 
 use base::Id;
-use types::{Cluster, ClusterId, ClusterSpec, Labels, Meta, PortProtocol, Succession};
+use types::{CaRotation, Cluster, ClusterId, ClusterSpec, Labels, ObjectMeta, PortProtocol};
 use wire::v1;
 
 #[test]
-fn a_cluster_comes_back_as_it_was() {
+fn a_cluster_round_trips() {
     let cluster = Cluster {
         id: ClusterId(Id::from_u128(7).unwrap()),
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         spec: ClusterSpec {
             labels: Labels::from([("a".into(), "b".into())]),
             task_history_limit: -1,
@@ -20,18 +20,18 @@ fn a_cluster_comes_back_as_it_was() {
         manager_token: "m".into(),
         unlock_key: "u".into(),
         trust: "t".into(),
-        restored: Some(types::Restoration {
+        restored: Some(types::RestoreInfo {
             incarnation: 7,
             at: base::Timestamp(8),
             index: 9,
             awaited: vec![types::NodeId::MAX],
         }),
-        backup_key: types::Secret("b".into()),
+        backup_key: types::RedactedString("b".into()),
         backup: Some(Box::new(super::log::cluster_backup())),
-        succession: Some(Box::new(Succession {
+        ca_rotation: Some(Box::new(CaRotation {
             certificate: "nc".into(),
             key: "nk".into(),
-            link: "nl".into(),
+            cross_signed: "nl".into(),
             worker_token: "nw".into(),
             manager_token: "nm".into(),
             trust_both: "tb".into(),

@@ -1,10 +1,10 @@
 //! Keys and ports of encrypted networks.
 
-use types::{EncryptionBackend, NetworkKey, NetworkKeys, NodeEncryption, OwnEncryption};
+use types::{EncryptionBackend, LocalEncryption, NetworkKey, NetworkKeys, NodeEncryption};
 use wire::v1;
 
 #[test]
-fn what_a_node_says_comes_back_as_it_was() {
+fn a_nodes_report_round_trips() {
     let keys = NetworkKeys::from([(1, NetworkKey([7; 32])), (2, NetworkKey([8; 32]))]);
     let of = NodeEncryption {
         backend: EncryptionBackend::Kernel,
@@ -24,9 +24,9 @@ fn what_a_node_says_comes_back_as_it_was() {
 }
 
 #[test]
-fn ports_are_two() {
+fn exactly_two_ports_are_required() {
     let read = |ports: &[u32]| {
-        OwnEncryption::try_from(v1::OwnEncryption { ports: ports.into(), ..Default::default() })
+        LocalEncryption::try_from(v1::OwnEncryption { ports: ports.into(), ..Default::default() })
     };
     for bad in [&[][..], &[1], &[1, 0], &[1, 70_000], &[1, 2, 3]] {
         assert_eq!(read(bad).unwrap_err().field, "own.encryption.ports");

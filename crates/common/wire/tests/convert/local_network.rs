@@ -5,7 +5,7 @@ use types::LocalNetwork;
 use wire::v1;
 
 #[test]
-fn a_network_comes_back_as_it_went() {
+fn a_local_network_round_trips() {
     let mut network = LocalNetwork::predefined_bridge();
     network.created = Timestamp(77);
     network.swarm = true;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use prost::Message;
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use testkit::{fixture, node_id, service_id};
 use types::limits::FORMAT_LEVEL;
 use types::{SlotKey, TaskId};
 use wire::store_v1::change::Change as Form;
 use wire::{
-    FORMAT, StoredError, decode_proposal, decode_snapshot, encode_proposal, encode_snapshot,
+    FORMAT, StorageFormatError, decode_proposal, decode_snapshot, encode_proposal, encode_snapshot,
     store_v1 as form,
 };
 
@@ -30,7 +30,7 @@ pub(super) fn view() -> Snapshot {
 }
 
 #[test]
-fn a_snapshot_comes_back_whole() {
+fn a_snapshot_round_trips() {
     let (view, mut bytes) = (view(), Vec::new());
     encode_snapshot(&view, |record| {
         bytes.extend_from_slice(record);
@@ -69,12 +69,12 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         host: "eth0".into(),
     };
     let vip = types::VirtualAddress { network, v4, v6 };
-    let endpoint = Arc::new(types::Endpoint { vips: vec![vip], ports: vec![port] });
-    let one = types::Attachment { network, v4, v6: None };
-    let connection = types::Connection { attachment: one, aliases: vec!["db".into()] };
+    let endpoint = Arc::new(types::ServiceEndpoint { vips: vec![vip], ports: vec![port] });
+    let item = types::Attachment { network, v4, v6: None };
+    let connection = types::NetworkConnection { attachment: item, aliases: vec!["db".into()] };
     let given = types::TaskNetwork {
-        attachments: vec![one],
-        mesh: Some(one),
+        attachments: vec![item],
+        mesh: Some(item),
         connected: vec![connection.clone()],
     };
     vec![
@@ -84,11 +84,11 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetEndpoint { service, endpoint: None },
         Change::AttachTasks(vec![(task, given)]),
         Change::SetImage(Box::new(image())),
-        Change::KeepImage { key: image().key(), keepers: image().keepers },
+        Change::SetImageReplicas { key: image().key(), keepers: image().replicas },
         Change::RemoveImage(image().key()),
         Change::SetVolume(Box::new(volume())),
         Change::RemoveVolume { name: "data".into(), version: 4 },
-        Change::SetBackupKey(types::Secret("word".into())),
+        Change::SetBackupKey(types::RedactedString("word".into())),
         Change::SetClusterBackup {
             expect: Some(base::Timestamp(4)),
             backup: Some(Box::new(cluster_backup())),
@@ -105,7 +105,7 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
             task: Box::new((**view().tasks().next().unwrap()).clone()),
             spec: super::spec::full().task.into(),
         },
-        Change::SetGuest(Box::new(types::Guest {
+        Change::SetExternalEndpoint(Box::new(types::ExternalEndpoint {
             id: task,
             node: types::NodeId::MAX,
             version: 7,
@@ -119,17 +119,17 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
 }
 
 fn data_changes() -> Vec<Change> {
-    let (id, kind) = (types::DataId::MAX, types::DataKind::Config);
-    let spec = Arc::new(types::DataSpec {
+    let (id, kind) = (types::SecretOrConfigId::MAX, types::SecretOrConfigKind::Config);
+    let spec = Arc::new(types::SecretOrConfigSpec {
         name: "site".into(),
         labels: [("k".to_owned(), "v".to_owned())].into(),
-        content: types::DataContent(vec![0, 255]),
+        content: types::SensitiveBytes(vec![0, 255]),
         template: "golang".into(),
     });
     vec![
-        Change::CreateData { id, kind, spec: Arc::clone(&spec) },
-        Change::UpdateData { id, expect: 7, spec },
-        Change::RemoveData(id),
+        Change::CreateSecretOrConfig { id, kind, spec: Arc::clone(&spec) },
+        Change::UpdateSecretOrConfig { id, expect: 7, spec },
+        Change::RemoveSecretOrConfig(id),
     ]
 }
 
@@ -140,7 +140,7 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
     let tasks: Vec<TaskId> = view.tasks().map(|task| task.id).collect();
     let status = view.task(tasks[0]).unwrap().status.clone();
     let (id, expect, first) = (node.id, 7, tasks[0]);
-    let reason = types::Reason {
+    let reason = types::ServiceReason {
         decider: "scheduler".into(),
         code: "c".into(),
         message: "m".into(),
@@ -160,16 +160,16 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         Change::AddAddressPools(vec!["10.0.0.0/8".into()]),
         Change::SetJoinTokens { worker: "w".into(), manager: "m".into() },
         Change::SetUnlockKey("u".into()),
-        Change::BeginSuccession(Box::new(types::Succession {
+        Change::BeginCaRotation(Box::new(types::CaRotation {
             certificate: "c".into(),
             key: "k".into(),
-            link: "l".into(),
+            cross_signed: "l".into(),
             worker_token: "w".into(),
             manager_token: "m".into(),
             trust_both: "b".into(),
             trust: "t".into(),
         })),
-        Change::EndSuccession { trust: "b".into() },
+        Change::FinishCaRotation { trust: "b".into() },
         Change::CreateNode(Box::new((**node).clone())),
         Change::UpdateNode { id, expect, spec: node.spec.clone() },
         Change::DescribeNode { id, description: Box::new(node.description.clone()) },
@@ -193,11 +193,11 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
             id: service.id,
             run: types::JobRun { revision: 8, started: Timestamp(1), ..Default::default() },
         },
-        Change::SetBalance {
+        Change::SetRebalance {
             id: service.id,
-            balance: Some(types::Balance { moves: 2, since: Timestamp(1) }),
+            balance: Some(types::Rebalance { moves: 2, since: Timestamp(1) }),
         },
-        Change::SetBalance { id: service.id, balance: None },
+        Change::SetRebalance { id: service.id, balance: None },
         Change::SetUpdateStatus { id: service.id, expect: 0, status: None },
         Change::SetReason { service: service.id, decider: "x".into(), reason: Some(reason) },
         Change::CreateTasks {
@@ -210,39 +210,41 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         },
         Change::AdmitTasks(tasks.clone()),
         Change::AssignTasks(tasks.iter().map(|task| (*task, id)).collect()),
-        Change::DesireTasks { desired: types::TaskState::Remove, tasks: tasks.clone() },
+        Change::SetDesiredState { desired: types::TaskState::Remove, tasks: tasks.clone() },
         Change::ReportTasks(vec![(tasks[0], status)]),
         Change::RemoveTasks(tasks.clone()),
-        Change::SetTally {
+        Change::SetRestartHistory {
             service: service.id,
             slot: SlotKey::Node(id),
-            tally: Some(types::Tally { attempts: 2, ..types::Tally::default() }),
+            tally: Some(types::RestartHistory { attempts: 2, ..types::RestartHistory::default() }),
         },
     ];
     let changes = [changes, network_changes(service.id, first), data_changes()].concat();
-    let atoms = vec![ChangeSet { author: Author::Api, changes }];
+    let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
     Proposal { caller: "ann".into(), ..Proposal::new(Timestamp(3), atoms) }
 }
 
 #[test]
-fn every_change_comes_back_whole() {
+fn every_change_round_trips() {
     let proposal = every_change(&view());
     assert_eq!(decode_proposal(&encode_proposal(&proposal)).unwrap(), proposal);
 }
 
 #[test]
-fn a_raised_level_stops_whoever_does_not_know_it() {
+fn an_unsupported_format_level_stops_the_manager() {
     let raise = |level| {
-        let atoms = vec![ChangeSet::one(Author::Cluster, Change::RaiseFormatLevel(level))];
+        let atoms = vec![ChangeSet::one(ChangeAuthor::Cluster, Change::RaiseFormatLevel(level))];
         Proposal::new(Timestamp(3), atoms)
     };
     let bytes = encode_proposal(&raise(FORMAT_LEVEL));
     assert_eq!(decode_proposal(&bytes).unwrap(), raise(FORMAT_LEVEL));
     let newer = decode_proposal(&encode_proposal(&raise(FORMAT_LEVEL + 1)));
-    assert!(matches!(newer, Err(StoredError::Format { found }) if found == FORMAT_LEVEL + 1));
+    assert!(
+        matches!(newer, Err(StorageFormatError::Format { found }) if found == FORMAT_LEVEL + 1)
+    );
 
     let mut view = view();
-    let at = state::Stamp { index: view.index() + 1, time: view.time() };
+    let at = state::EntryStamp { index: view.index() + 1, time: view.time() };
     let read = |view: &Snapshot| {
         let mut bytes = Vec::new();
         let mut sink = |part: &[u8]| {
@@ -252,27 +254,27 @@ fn a_raised_level_stops_whoever_does_not_know_it() {
         encode_snapshot(view, &mut sink).unwrap();
         decode_snapshot(&mut &bytes[..])
     };
-    view.apply(at, &raise(FORMAT_LEVEL).atoms[0], &mut Vec::new()).unwrap();
+    view.apply(at, &raise(FORMAT_LEVEL).change_sets[0], &mut Vec::new()).unwrap();
     assert_eq!(read(&view).unwrap().format_level(), FORMAT_LEVEL);
-    view.apply(at, &raise(FORMAT_LEVEL + 1).atoms[0], &mut Vec::new()).unwrap();
-    assert!(matches!(read(&view), Err(StoredError::Format { .. })));
+    view.apply(at, &raise(FORMAT_LEVEL + 1).change_sets[0], &mut Vec::new()).unwrap();
+    assert!(matches!(read(&view), Err(StorageFormatError::Format { .. })));
 }
 
 #[test]
-fn what_this_version_does_not_know_is_not_skipped() {
+fn unknown_fields_are_errors() {
     let mut bytes = encode_proposal(&Proposal::default());
     assert!(decode_proposal(&bytes).is_ok());
     bytes.extend_from_slice(&[0xf8, 0x3f, 1]); // field 1023, a number
-    assert!(matches!(decode_proposal(&bytes), Err(StoredError::Unknown)));
+    assert!(matches!(decode_proposal(&bytes), Err(StorageFormatError::Unknown)));
     let newer = form::Proposal { format: FORMAT + 1, ..form::Proposal::default() };
     let newer = decode_proposal(&newer.encode_to_vec());
-    assert!(matches!(newer, Err(StoredError::Format { .. })));
+    assert!(matches!(newer, Err(StorageFormatError::Format { .. })));
     let odd = form::Change { change: Some(Form::AdmitTasks(form::Tasks { ids: vec![1].into() })) };
-    let atoms = vec![form::ChangeSet { changes: vec![odd], author: Author::Api as u32 }];
+    let atoms = vec![form::ChangeSet { changes: vec![odd], author: ChangeAuthor::Api as u32 }];
     let known = form::Proposal { format: FORMAT, ..form::Proposal::default() };
     assert!(decode_proposal(&known.encode_to_vec()).is_ok());
     let odd = decode_proposal(&form::Proposal { atoms, ..known }.encode_to_vec());
-    assert!(matches!(odd, Err(StoredError::Invalid(_))), "{odd:?}");
+    assert!(matches!(odd, Err(StorageFormatError::Invalid(_))), "{odd:?}");
 }
 
 pub(super) fn image() -> types::SharedImage {
@@ -283,7 +285,7 @@ pub(super) fn image() -> types::SharedImage {
         architecture: "amd64".into(),
         node: types::NodeId::MAX,
         is_current: true,
-        keepers: vec![types::NodeId::MAX, types::NodeId::MIN],
+        replicas: vec![types::NodeId::MAX, types::NodeId::MIN],
         named_by: Some(types::NodeRole::Worker),
         version: 7,
         pruned_by: vec![node_id("a")],
@@ -294,21 +296,21 @@ pub(super) fn volume() -> types::Volume {
     let (node, at) = (types::NodeId::MAX, base::Timestamp(5));
     let action = types::VolumeAction::Restore { at: Some(at), name: Some("old".into()) };
     types::Volume {
-        home: Some(types::NodeId::MIN),
-        holder: Some(node),
-        holder_is_whole: true,
-        was_copied: true,
+        primary: Some(types::NodeId::MIN),
+        standby: Some(node),
+        standby_is_complete: true,
+        was_replicated: true,
         phase: types::VolumePhase::Sealing,
         labels: [("shoal.copies".into(), "1".into())].into(),
         services: vec![types::ServiceId::MIN],
-        apart: vec![types::ServiceId::MAX],
+        unrelated_services: vec![types::ServiceId::MAX],
         target: Some(node),
         accepts_loss: true,
-        arrival: Some(types::VolumeArrival {
+        handover: Some(types::VolumeHandover {
             is_reverted: true,
             from: node,
             at,
-            kind: types::ArrivalKind::Failover,
+            kind: types::HandoverKind::Failover,
             copy_of: Some(at),
             loss: Some(base::Millis(6)),
         }),
@@ -321,7 +323,7 @@ pub(super) fn volume() -> types::Volume {
         }),
         outcome: Some(types::JobOutcome {
             is_fetched: true,
-            findings: types::Findings {
+            findings: types::JobFindings {
                 repository: Some(types::RepositoryId::new("/share", "ab")),
                 data_created: Some(base::Timestamp(1)),
                 backup_time: Some(base::Timestamp(2)),
@@ -338,8 +340,8 @@ pub(super) fn volume() -> types::Volume {
     }
 }
 
-fn attempts(failures: u32) -> types::Attempts {
-    types::Attempts { last: base::Timestamp(9), failures, error: Some("down".into()) }
+fn attempts(failures: u32) -> types::AttemptHistory {
+    types::AttemptHistory { last: base::Timestamp(9), failures, error: Some("down".into()) }
 }
 
 fn backup_state() -> types::BackupState {
@@ -368,7 +370,7 @@ pub(super) fn cluster_backup() -> types::ClusterBackup {
         schedule: "@daily".into(),
         time_zone: "UTC".into(),
         keep: "7d".into(),
-        key: types::Secret("word".into()),
+        key: types::RedactedString("word".into()),
         attempts: attempts(4),
         done: Some(base::Timestamp(8)),
         file: "swarm.shoal".into(),

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use types::{
-    Attachment, Connection, DataPath, Endpoint, EndpointSpec, IpamPool, Meta, Network,
-    NetworkAttachment, NetworkDriver, NetworkId, NetworkSpec, PortSpec, Subnet, TaskNetwork,
+    Attachment, DataPath, EndpointSpec, IpamPool, Network, NetworkAttachment, NetworkConnection,
+    NetworkDriver, NetworkId, NetworkSpec, ObjectMeta, PortSpec, ServiceEndpoint, Subnet,
+    TaskNetwork,
 };
 use wire::v1;
 
 #[test]
-fn a_network_comes_back_as_it_was() {
+fn a_network_round_trips() {
     let net = "10.1.0.0/24".parse().unwrap();
     let spec = NetworkSpec {
         name: "n".into(),
@@ -28,7 +29,7 @@ fn a_network_comes_back_as_it_was() {
     };
     let network = Network {
         id: NetworkId::MAX,
-        meta: Meta { version: 3, ..Meta::default() },
+        meta: ObjectMeta { version: 3, ..ObjectMeta::default() },
         spec: Arc::new(spec),
         vni: 4096,
         mtu: 1450,
@@ -41,18 +42,18 @@ fn a_network_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_is_given_comes_back_as_it_was() {
+fn allocations_round_trip() {
     let (v4, v6) = (Ipv4Addr::new(10, 0, 0, 2), "fd00::2".parse().unwrap());
     let both = Attachment { network: NetworkId::MIN, v4: Some(v4), v6: Some(v6) };
     let given = TaskNetwork {
-        attachments: vec![both, Attachment::bare(NetworkId::BRIDGE)],
+        attachments: vec![both, Attachment::without_addresses(NetworkId::BRIDGE)],
         mesh: Some(Attachment { v4: None, ..both }),
-        connected: vec![Connection { attachment: both, aliases: vec!["db".into()] }],
+        connected: vec![NetworkConnection { attachment: both, aliases: vec!["db".into()] }],
     };
     assert_eq!(TaskNetwork::try_from(v1::TaskNetwork::from(&given)), Ok(given));
     let port = PortSpec { target: 80, published: 8080, host: "eth0".into(), ..PortSpec::default() };
-    let endpoint = Endpoint { vips: vec![both], ports: vec![port] };
-    assert_eq!(Endpoint::try_from(v1::Endpoint::from(&endpoint)), Ok(endpoint));
+    let endpoint = ServiceEndpoint { vips: vec![both], ports: vec![port] };
+    assert_eq!(ServiceEndpoint::try_from(v1::Endpoint::from(&endpoint)), Ok(endpoint));
     let path = DataPath {
         address: Some(v4.into()),
         mtu: 1500,
@@ -63,14 +64,14 @@ fn what_is_given_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_its_field() {
+fn errors_name_the_invalid_field() {
     let port = v1::PortSpec { target: 70_000, ..v1::PortSpec::default() };
     let fault = PortSpec::try_from(port).unwrap_err();
     assert_eq!((fault.field.as_str(), fault.message.contains("70000")), ("--publish", true));
     let mode = v1::EndpointSpec { mode: "x".into(), ..v1::EndpointSpec::default() };
     assert_eq!(EndpointSpec::try_from(mode).unwrap_err().field, "--endpoint-mode");
-    let one = v1::NetworkAttachment { vips: vec!["x".into()], ..v1::NetworkAttachment::default() };
-    assert_eq!(NetworkAttachment::try_from(one).unwrap_err().field, "--network");
-    let one = v1::Attachment { network: vec![1; 16].into(), v4: vec![1].into(), v6: Bytes::new() };
-    assert_eq!(Attachment::try_from(one).unwrap_err().field, "attachment.v4");
+    let item = v1::NetworkAttachment { vips: vec!["x".into()], ..v1::NetworkAttachment::default() };
+    assert_eq!(NetworkAttachment::try_from(item).unwrap_err().field, "--network");
+    let item = v1::Attachment { network: vec![1; 16].into(), v4: vec![1].into(), v6: Bytes::new() };
+    assert_eq!(Attachment::try_from(item).unwrap_err().field, "attachment.v4");
 }

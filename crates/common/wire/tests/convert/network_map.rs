@@ -3,8 +3,8 @@
 use base::Id;
 use bytes::Bytes;
 use types::{
-    EndpointMode, EndpointPart, NetworkDriver, NetworkId, NetworkKey, NetworkKeys,
-    NetworkMapUpdate, NetworkPart, NodeId, OwnEncryption, OwnPart, PeerEncryption, PeerPart,
+    EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver, NetworkId,
+    NetworkKey, NetworkKeys, NetworkMapUpdate, NetworkPart, NodeId, PeerEncryption, PeerPart,
     PortPart, PortProtocol, PublishMode, ServiceId, ServicePart, TaskId,
 };
 use wire::v1;
@@ -16,14 +16,14 @@ fn some<T: From<Id>>(number: u128) -> T {
 fn update() -> NetworkMapUpdate {
     let network: NetworkId = some(9);
     let (node, service, task): (NodeId, ServiceId, TaskId) = (some(2), some(3), some(4));
-    let encryption = OwnEncryption { generation: 3, ports: [7, 8], keepalive: true };
+    let encryption = LocalEncryption { generation: 3, ports: [7, 8], keepalive: true };
     let keys = NetworkKeys::from([(3, NetworkKey([5; 32]))]);
     let subnet = ("10.0.1.0/24".parse().unwrap(), "10.0.1.1".parse().unwrap());
     let (v4, v6) = ("10.0.1.5".parse().ok(), "fd00::5".parse().ok());
     NetworkMapUpdate {
         full: true,
         index: 77,
-        own: Some(OwnPart { node, number: 5, data_path_port: 4789, encryption }),
+        own: Some(LocalNodePart { node, number: 5, data_path_port: 4789, encryption }),
         networks: vec![NetworkPart {
             id: network,
             name: "back".into(),
@@ -82,13 +82,13 @@ fn update() -> NetworkMapUpdate {
 }
 
 #[test]
-fn an_update_comes_back_as_it_was() {
+fn an_update_round_trips() {
     let update = update();
     assert_eq!(NetworkMapUpdate::try_from(v1::NetworkMap::from(&update)), Ok(update));
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_by_name() {
+fn errors_name_the_invalid_field() {
     type Break = fn(&mut v1::NetworkMap);
     let broken: [(Break, &str); 6] = [
         (|d| d.peers[0].address = Bytes::new(), "peer.address"),

@@ -2,17 +2,17 @@
 
 use base::{Id, Timestamp};
 use types::{
-    Availability, Condition, ConditionCode, Labels, ManagerStatus, Meta, Node, NodeDescription,
-    NodeId, NodeRole, NodeSpec, NodeState, NodeStatus, Platform, PortBinding, PortProtocol,
-    Resources,
+    Availability, ConditionCode, Labels, ManagerStatus, Node, NodeCondition, NodeDescription,
+    NodeId, NodeRole, NodeSpec, NodeState, NodeStatus, ObjectMeta, Platform, PortBinding,
+    PortProtocol, Resources,
 };
 use wire::v1;
 
 #[test]
-fn a_node_comes_back_as_it_was() {
+fn a_node_round_trips() {
     let node = Node {
         id: NodeId(Id::from_u128(7).unwrap()),
-        meta: Meta { spec_version: 3, ..Meta::default() },
+        meta: ObjectMeta { spec_version: 3, ..ObjectMeta::default() },
         spec: NodeSpec {
             labels: Labels::from([("a".into(), "b".into())]),
             role: NodeRole::Manager,
@@ -35,7 +35,7 @@ fn a_node_comes_back_as_it_was() {
         },
         status: NodeStatus {
             state: NodeState::Down,
-            conditions: vec![Condition {
+            conditions: vec![NodeCondition {
                 code: ConditionCode::DiskFull,
                 message: "disk full below /x".into(),
                 ports: vec![

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::{Id, Timestamp};
-use state::{Author, Change, ChangeSet, Snapshot, Stamp};
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
 use testkit::node_id;
 use types::limits::FORMAT_LEVEL;
-use types::{DataKind, DataSpec, NetworkId, ServiceId, TaskId, TaskState, TaskStatus};
+use types::{
+    NetworkId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, TaskId, TaskState, TaskStatus,
+};
 use wire::{decode_proposal, decode_snapshot, encode_proposal, encode_snapshot};
 
 use super::{log, spec};
@@ -56,50 +58,61 @@ fn state() -> Snapshot {
         ipv4: true,
         ..Default::default()
     };
-    let content = types::DataContent(b"quite secret".to_vec());
-    let data = DataSpec { name: "key".into(), content, ..DataSpec::default() };
+    let content = types::SensitiveBytes(b"quite secret".to_vec());
+    let data = SecretOrConfigSpec { name: "key".into(), content, ..SecretOrConfigSpec::default() };
     let steps = [
         (
-            Author::Api,
+            ChangeAuthor::Api,
             Change::CreateNetwork {
                 id: NetworkId(Id::from_u128(0x19).unwrap()),
                 spec: Arc::new(ingress),
             },
         ),
-        (Author::Api, Change::CreateNetwork { id: network(), spec: Arc::new(given) }),
+        (ChangeAuthor::Api, Change::CreateNetwork { id: network(), spec: Arc::new(given) }),
         (
-            Author::Allocator,
+            ChangeAuthor::Allocator,
             Change::AllocateNetwork { id: network(), vni: 4_100, mtu: 1_450, subnets },
         ),
         (
-            Author::Api,
-            Change::CreateData {
-                id: types::DataId::MAX,
-                kind: DataKind::Secret,
+            ChangeAuthor::Api,
+            Change::CreateSecretOrConfig {
+                id: types::SecretOrConfigId::MAX,
+                kind: SecretOrConfigKind::Secret,
                 spec: Arc::new(data),
             },
         ),
-        (Author::Api, Change::CreateService { id: service(), spec: Arc::new(service_spec()) }),
+        (
+            ChangeAuthor::Api,
+            Change::CreateService { id: service(), spec: Arc::new(service_spec()) },
+        ),
     ];
     for (author, change) in steps {
         apply(&mut view, author, change);
     }
     start(&mut view);
-    apply(&mut view, Author::Allocator, Change::SetGuest(Box::new(guest())));
-    apply(&mut view, Author::Api, Change::SetImage(Box::new(log::image())));
-    apply(&mut view, Author::Dispatch, Change::SetVolume(Box::new(log::volume())));
-    apply(&mut view, Author::Dispatch, Change::SetBackupKey(types::Secret("word".into())));
+    apply(
+        &mut view,
+        ChangeAuthor::Allocator,
+        Change::SetExternalEndpoint(Box::new(external_endpoint())),
+    );
+    apply(&mut view, ChangeAuthor::Api, Change::SetImage(Box::new(log::image())));
+    apply(&mut view, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(log::volume())));
+    apply(
+        &mut view,
+        ChangeAuthor::Dispatch,
+        Change::SetBackupKey(types::RedactedString("word".into())),
+    );
     let backup = Some(Box::new(log::cluster_backup()));
-    apply(&mut view, Author::Api, Change::SetClusterBackup { expect: None, backup });
+    apply(&mut view, ChangeAuthor::Api, Change::SetClusterBackup { expect: None, backup });
     view.restored(9, view.time())
 }
 
-fn guest() -> types::Guest {
+fn external_endpoint() -> types::ExternalEndpoint {
     let (v4, v6) = ("10.0.0.77".parse().ok(), "fd00::77".parse().ok());
     let attachment = types::Attachment { network: network(), v4, v6 };
-    let connections = vec![types::Connection { attachment, aliases: vec!["store".into()] }];
+    let connections = vec![types::NetworkConnection { attachment, aliases: vec!["store".into()] }];
     let names = vec!["cache".into()];
-    types::Guest { id: TaskId::MAX, node: node_id("a"), version: 0, names, connections }
+    types::ExternalEndpoint { id: TaskId::MAX, node: node_id("a"), version: 0, names, connections }
 }
 
 /// Two tasks of the service, of which one runs.
@@ -114,14 +127,14 @@ fn start(view: &mut Snapshot) {
         slots,
         nodes: vec![],
     };
-    apply(view, Author::Orchestrator, create);
+    apply(view, ChangeAuthor::Orchestrator, create);
     let mut tasks: Vec<TaskId> = view.tasks_of_service(service()).map(|task| task.id).collect();
     tasks.sort();
     let v4 = Some("10.0.0.9".parse().unwrap());
     let attachment = types::Attachment { network: network(), v4, v6: None };
     let given = types::TaskNetwork { attachments: vec![attachment], ..Default::default() };
-    apply(view, Author::Allocator, Change::AttachTasks(vec![(tasks[0], given)]));
-    apply(view, Author::Scheduler, Change::AssignTasks(vec![(tasks[0], node_id("a"))]));
+    apply(view, ChangeAuthor::Allocator, Change::AttachTasks(vec![(tasks[0], given)]));
+    apply(view, ChangeAuthor::Scheduler, Change::AssignTasks(vec![(tasks[0], node_id("a"))]));
     let status = TaskStatus {
         state: TaskState::Running,
         at: Timestamp(1_767_225_600_000),
@@ -129,11 +142,11 @@ fn start(view: &mut Snapshot) {
         pid: 42,
         ..TaskStatus::default()
     };
-    apply(view, Author::Dispatch, Change::ReportTasks(vec![(tasks[0], status)]));
+    apply(view, ChangeAuthor::Dispatch, Change::ReportTasks(vec![(tasks[0], status)]));
 }
 
-fn apply(view: &mut Snapshot, author: Author, change: Change) {
-    let at = Stamp { index: view.index() + 1, time: view.time() };
+fn apply(view: &mut Snapshot, author: ChangeAuthor, change: Change) {
+    let at = EntryStamp { index: view.index() + 1, time: view.time() };
     let text = format!("{change:?}");
     let done = view.apply(at, &ChangeSet::one(author, change), &mut Vec::new());
     assert!(done.is_ok(), "{text}: {done:?}");

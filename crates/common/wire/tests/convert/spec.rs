@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Nanos};
 use types::{
-    ContainerSpec, DataId, DnsConfig, EndpointSpec, FileReference, Healthcheck, HostOptions, Mount,
-    Placement, Platform, Privileges, ReplicatedJob, Resources, RestartCondition, RestartPolicy,
-    Secret, ServiceMode, ServiceSpec, TaskResources, TaskSpec, TmpfsOptions, UpdateConfig,
-    UpdateOrder,
+    ContainerSpec, DnsConfig, EndpointSpec, FileReference, Healthcheck, HostOptions, Mount,
+    Placement, Platform, Privileges, RedactedString, ReplicatedJob, Resources, RestartCondition,
+    RestartPolicy, SecretOrConfigId, ServiceMode, ServiceSpec, TaskResources, TaskSpec,
+    TmpfsOptions, UpdateConfig, UpdateOrder,
 };
 use wire::v1;
 
@@ -37,7 +37,7 @@ pub(super) fn full() -> ServiceSpec {
         healthcheck: Some(Healthcheck { interval: Nanos(5_000_007), ..Healthcheck::default() }),
         dns: Some(DnsConfig::default()),
         secrets: vec![FileReference {
-            id: DataId::MAX,
+            id: SecretOrConfigId::MAX,
             name: "key".into(),
             target: "key.pem".into(),
             uid: "1".into(),
@@ -46,7 +46,7 @@ pub(super) fn full() -> ServiceSpec {
             in_place: true,
         }],
         privileges: Some(Privileges::default()),
-        registry_auth: Secret("s".into()),
+        registry_auth: RedactedString("s".into()),
         ..ContainerSpec::default()
     };
     let task = TaskSpec {
@@ -65,7 +65,7 @@ pub(super) fn full() -> ServiceSpec {
             }],
             ..Placement::default()
         },
-        absent: types::Absent(1 << 5),
+        absent: types::OmittedFields(1 << 5),
         networks: vec![types::NetworkAttachment {
             target: "net".into(),
             aliases: vec!["a".into()],
@@ -87,7 +87,7 @@ pub(super) fn full() -> ServiceSpec {
 }
 
 #[test]
-fn a_spec_comes_back_as_it_was() {
+fn a_spec_round_trips() {
     for mode in [
         ServiceMode::Replicated(0),
         ServiceMode::Global,
@@ -100,7 +100,7 @@ fn a_spec_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_is_missing_or_unknown_is_named() {
+fn errors_name_the_missing_or_unknown_field() {
     let message = v1::ServiceSpec::from(&full());
     type Change = fn(&mut v1::ServiceSpec);
     let cases: [(&str, Change); 4] = [

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use base::{Id, Timestamp};
-use types::{HostPort, Meta, NodeId, ServiceId, Slot, Task, TaskId, TaskState, TaskStatus};
+use types::{HostPort, NodeId, ObjectMeta, ServiceId, Slot, Task, TaskId, TaskState, TaskStatus};
 use wire::v1;
 
 #[test]
-fn a_task_comes_back_as_it_was() {
+fn a_task_round_trips() {
     let some = Id::from_u128(7).unwrap();
     for state in TaskState::ALL {
         for (slot, node) in [(Slot::Node, Some(NodeId(some))), (Slot::Replica(3), None)] {
             let task = Task {
                 id: TaskId(some),
-                meta: Meta { version: 9, ..Meta::default() },
+                meta: ObjectMeta { version: 9, ..ObjectMeta::default() },
                 service: ServiceId(some),
                 revision: 4,
                 slot,
@@ -33,7 +33,7 @@ fn a_task_comes_back_as_it_was() {
                     ..TaskStatus::default()
                 },
                 network: Some(Box::new(types::TaskNetwork {
-                    attachments: vec![types::Attachment::bare(types::NetworkId::HOST)],
+                    attachments: vec![types::Attachment::without_addresses(types::NetworkId::HOST)],
                     ..types::TaskNetwork::default()
                 })),
                 claims: Some(Box::new([("gpu".to_owned(), vec!["a".to_owned()])].into())),

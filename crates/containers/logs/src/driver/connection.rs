@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UdpSocket, UnixDatagram, UnixStream};
 use types::LogAddress;
 
-pub(super) enum End {
+pub(super) enum LogConnection {
     Stream(Box<Stream>),
     Udp(UdpSocket),
     Datagrams(UnixDatagram),
@@ -25,7 +25,7 @@ pub(super) enum End {
 
 /// Who acknowledges that a message was delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Witness {
+pub(super) enum AckSource {
     /// The other end's kernel.
     Kernel,
     /// The receiver itself, which echoes each message's ID.
@@ -35,19 +35,19 @@ pub(super) enum Witness {
 pub(super) struct Stream {
     socket: Socket,
     tls: Option<ClientConnection>,
-    witness: Witness,
+    ack_source: AckSource,
     written: u64,
-    on_the_way: VecDeque<Mark>,
+    in_flight: VecDeque<Checkpoint>,
     /// Bytes from the receiver that have not been processed yet.
-    said: Vec<u8>,
+    received: Vec<u8>,
 }
 
 /// A position in the stream, and the log position that it corresponds to.
-struct Mark {
+struct Checkpoint {
     ends_at: u64,
     since: Instant,
-    name: String,
-    place: u64,
+    message_id: String,
+    log_position: u64,
 }
 
 enum Socket {
@@ -55,22 +55,22 @@ enum Socket {
     Unix(UnixStream),
 }
 
-impl End {
+impl LogConnection {
     pub(super) async fn open(
         address: &LogAddress,
         tls: Option<&Arc<ClientConfig>>,
-        witness: Witness,
+        ack_source: AckSource,
     ) -> io::Result<Self> {
         let opened = async {
             match address {
                 LogAddress::Tcp(to) => {
                     let socket = Socket::Tcp(TcpStream::connect(to).await?);
-                    let tls = tls.map(|config| secured(to, config)).transpose()?;
-                    Stream::open(socket, tls, witness).await
+                    let tls = tls.map(|config| start_tls(to, config)).transpose()?;
+                    Stream::open(socket, tls, ack_source).await
                 }
                 LogAddress::Stream(path) => {
                     let socket = Socket::Unix(UnixStream::connect(path).await?);
-                    Stream::open(socket, None, witness).await
+                    Stream::open(socket, None, ack_source).await
                 }
                 LogAddress::Udp(to) => {
                     let to = tokio::net::lookup_host(to).await?.next();
@@ -87,11 +87,11 @@ impl End {
                 }
             }
         };
-        in_time(opened).await
+        with_timeout(opened).await
     }
 
     pub(super) async fn send(&mut self, message: &[u8]) -> io::Result<()> {
-        in_time(async {
+        with_timeout(async {
             match self {
                 Self::Stream(stream) => stream.send(message).await,
                 Self::Udp(socket) => socket.send(message).await.map(drop),
@@ -103,30 +103,30 @@ impl End {
 
     /// Notes that the messages sent so far cover the log up to `place`, and that the last one has
     /// the ID `name`. Returns the latest log position that has been delivered.
-    pub(super) fn mark(&mut self, place: u64, name: &str) -> io::Result<Option<u64>> {
-        let Self::Stream(stream) = self else { return Ok(Some(place)) };
-        stream.on_the_way.push_back(Mark {
+    pub(super) fn checkpoint(&mut self, log_position: u64, name: &str) -> io::Result<Option<u64>> {
+        let Self::Stream(stream) = self else { return Ok(Some(log_position)) };
+        stream.in_flight.push_back(Checkpoint {
             ends_at: stream.written,
             since: Instant::now(),
-            name: name.to_owned(),
-            place,
+            message_id: name.to_owned(),
+            log_position,
         });
-        stream.arrived()
+        stream.poll_delivered()
     }
 
     /// Returns the latest log position that has been delivered. Fails if the receiver has closed
     /// the connection or stopped reading.
-    pub(super) fn arrived(&mut self) -> io::Result<Option<u64>> {
+    pub(super) fn poll_delivered(&mut self) -> io::Result<Option<u64>> {
         match self {
-            Self::Stream(stream) => stream.arrived(),
+            Self::Stream(stream) => stream.poll_delivered(),
             _ => Ok(None),
         }
     }
 
     /// Returns `true` if no message is waiting to be acknowledged.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         match self {
-            Self::Stream(stream) => stream.on_the_way.is_empty(),
+            Self::Stream(stream) => stream.in_flight.is_empty(),
             _ => true,
         }
     }
@@ -136,24 +136,24 @@ impl Stream {
     async fn open(
         socket: Socket,
         tls: Option<ClientConnection>,
-        witness: Witness,
-    ) -> io::Result<End> {
-        let (on_the_way, said) = (VecDeque::new(), Vec::new());
-        let mut stream = Self { socket, tls, witness, written: 0, on_the_way, said };
+        ack_source: AckSource,
+    ) -> io::Result<LogConnection> {
+        let (in_flight, received) = (VecDeque::new(), Vec::new());
+        let mut stream = Self { socket, tls, ack_source, written: 0, in_flight, received };
         while stream.tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
             stream.flush().await?;
             if stream.tls.as_ref().is_some_and(|tls| tls.is_handshaking() && tls.wants_read()) {
                 stream.socket.readable().await?;
-                stream.listen()?;
+                stream.read_responses()?;
             }
         }
         stream.flush().await?;
-        Ok(End::Stream(Box::new(stream)))
+        Ok(LogConnection::Stream(Box::new(stream)))
     }
 
     async fn send(&mut self, message: &[u8]) -> io::Result<()> {
         // Before more is written to nobody.
-        self.listen()?;
+        self.read_responses()?;
         match &mut self.tls {
             Some(tls) => {
                 tls.writer().write_all(message)?;
@@ -184,7 +184,7 @@ impl Stream {
     }
 
     /// Reads whatever the receiver has sent, which also reveals a closed connection.
-    fn listen(&mut self) -> io::Result<()> {
+    fn read_responses(&mut self) -> io::Result<()> {
         let mut buffer = [0; 4096];
         loop {
             let count = match self.socket.try_read(&mut buffer) {
@@ -194,7 +194,7 @@ impl Stream {
                 Err(error) => return Err(error),
             };
             let Some(tls) = &mut self.tls else {
-                self.hear(&buffer[..count]);
+                self.push_received(&buffer[..count]);
                 continue;
             };
             let mut left = &buffer[..count];
@@ -208,34 +208,38 @@ impl Stream {
         }
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
-        if self.witness == Witness::Receiver {
-            self.said.extend_from_slice(bytes);
+    fn push_received(&mut self, bytes: &[u8]) {
+        if self.ack_source == AckSource::Receiver {
+            self.received.extend_from_slice(bytes);
         }
     }
 
-    fn arrived(&mut self) -> io::Result<Option<u64>> {
-        self.listen()?;
+    fn poll_delivered(&mut self) -> io::Result<Option<u64>> {
+        self.read_responses()?;
         let taken = self.written.saturating_sub(self.socket.unacknowledged()?);
         let mut place = None;
-        while let Some(first) = self.on_the_way.front() {
-            let is_there = match self.witness {
+        while let Some(first) = self.in_flight.front() {
+            let is_there = match self.ack_source {
                 // The receiver's program may end before it has read what its kernel took.
-                Witness::Kernel => first.ends_at <= taken && first.since.elapsed() >= READ_LIMIT,
-                Witness::Receiver => match find(&self.said, first.name.as_bytes()) {
-                    Some(end) => self.said.drain(..end).count() > 0,
-                    None => false,
-                },
+                AckSource::Kernel => {
+                    first.ends_at <= taken && first.since.elapsed() >= READ_TIMEOUT
+                }
+                AckSource::Receiver => {
+                    match find_end(&self.received, first.message_id.as_bytes()) {
+                        Some(end) => self.received.drain(..end).count() > 0,
+                        None => false,
+                    }
+                }
             };
             if !is_there {
-                if first.since.elapsed() > SEND_LIMIT {
+                if first.since.elapsed() > SEND_TIMEOUT {
                     let words = "the receiver does not acknowledge what it was sent";
                     return Err(io::Error::new(io::ErrorKind::TimedOut, words));
                 }
                 break;
             }
-            place = Some(first.place);
-            self.on_the_way.pop_front();
+            place = Some(first.log_position);
+            self.in_flight.pop_front();
         }
         Ok(place)
     }
@@ -272,26 +276,26 @@ impl Socket {
 }
 
 /// Returns the offset at which `name` ends in the received bytes.
-fn find(said: &[u8], name: &[u8]) -> Option<usize> {
-    said.windows(name.len().max(1)).position(|window| window == name).map(|at| at + name.len())
+fn find_end(output: &[u8], name: &[u8]) -> Option<usize> {
+    output.windows(name.len().max(1)).position(|window| window == name).map(|at| at + name.len())
 }
 
-fn secured(to: &str, config: &Arc<ClientConfig>) -> io::Result<ClientConnection> {
+fn start_tls(to: &str, config: &Arc<ClientConfig>) -> io::Result<ClientConnection> {
     let host = to.rsplit_once(':').map_or(to, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)
 }
 
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    tokio::time::timeout(SEND_LIMIT, work).await.map_err(late)?
+    tokio::time::timeout(SEND_TIMEOUT, work).await.map_err(late)?
 }
 
 /// How long writing a message, or waiting for its acknowledgement, may take.
-const SEND_LIMIT: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a receiver may take to read data that its kernel has accepted.
-const READ_LIMIT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 #[path = "connection_tests.rs"]

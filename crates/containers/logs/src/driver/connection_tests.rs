@@ -2,7 +2,7 @@
 
 use std::net::{TcpListener, TcpStream as Peer};
 
-use registry::tls::Trust;
+use registry::tls::TlsSettings;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -25,16 +25,16 @@ fn server_config() -> Arc<ServerConfig> {
 }
 
 /// Returns a connection and the receiver's end of it.
-async fn connected(witness: Witness) -> (End, Peer) {
+async fn connect(witness: AckSource) -> (LogConnection, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let to = LogAddress::Tcp(listener.local_addr().unwrap().to_string());
-    let end = End::open(&to, None, witness).await.unwrap();
-    (end, listener.accept().unwrap().0)
+    let connection = LogConnection::open(&to, None, witness).await.unwrap();
+    (connection, listener.accept().unwrap().0)
 }
 
-async fn next_arrival(end: &mut End) -> io::Result<u64> {
+async fn next_delivery(connection: &mut LogConnection) -> io::Result<u64> {
     loop {
-        if let Some(place) = end.arrived()? {
+        if let Some(place) = connection.poll_delivered()? {
             return Ok(place);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -42,60 +42,61 @@ async fn next_arrival(end: &mut End) -> io::Result<u64> {
 }
 
 #[tokio::test]
-async fn what_the_receiver_has_not_read_has_not_arrived() {
-    let (mut end, peer) = connected(Witness::Kernel).await;
+async fn unread_messages_are_not_delivered() {
+    let (mut connection, peer) = connect(AckSource::Kernel).await;
     for place in 1..=3 {
-        end.send(b"a line\n").await.unwrap();
-        assert_eq!(end.mark(place, "").unwrap(), None, "written is not delivered");
+        connection.send(b"a line\n").await.unwrap();
+        assert_eq!(connection.checkpoint(place, "").unwrap(), None, "written is not delivered");
     }
     // With what it has not read.
     drop(peer);
-    assert!(next_arrival(&mut end).await.is_err());
+    assert!(next_delivery(&mut connection).await.is_err());
 
-    let (mut end, mut peer) = connected(Witness::Kernel).await;
-    end.send(b"a line\n").await.unwrap();
-    end.mark(4, "").unwrap();
+    let (mut connection, mut peer) = connect(AckSource::Kernel).await;
+    connection.send(b"a line\n").await.unwrap();
+    connection.checkpoint(4, "").unwrap();
     peer.read_exact(&mut [0; 7]).unwrap();
-    assert_eq!(next_arrival(&mut end).await.unwrap(), 4);
-    assert!(end.is_settled());
+    assert_eq!(next_delivery(&mut connection).await.unwrap(), 4);
+    assert!(connection.is_idle());
 }
 
 #[tokio::test]
-async fn a_receiver_that_is_asked_says_what_has_arrived() {
-    let (mut end, mut peer) = connected(Witness::Receiver).await;
+async fn acknowledgements_advance_the_delivered_position() {
+    let (mut connection, mut peer) = connect(AckSource::Receiver).await;
     for (place, name) in [(1, "first"), (2, "second"), (3, "third")] {
-        end.send(b"x").await.unwrap();
-        end.mark(place, name).unwrap();
+        connection.send(b"x").await.unwrap();
+        connection.checkpoint(place, name).unwrap();
     }
     peer.write_all(b"\x81\xa3ack\xa5first\x81\xa3ack\xa6sec").unwrap();
-    assert_eq!(next_arrival(&mut end).await.unwrap(), 1);
+    assert_eq!(next_delivery(&mut connection).await.unwrap(), 1);
     peer.write_all(b"ond").unwrap();
-    assert_eq!(next_arrival(&mut end).await.unwrap(), 2);
-    assert!(!end.is_settled());
+    assert_eq!(next_delivery(&mut connection).await.unwrap(), 2);
+    assert!(!connection.is_idle());
 }
 
 #[tokio::test]
-async fn lines_go_over_tls_to_whom_the_node_trusts() {
+async fn tls_connects_only_to_a_trusted_receiver() {
     let dir = tempfile::tempdir().unwrap();
-    let authority = dir.path().join("ca.pem");
-    std::fs::write(&authority, CERTIFICATE).unwrap();
-    for (authority, is_trusted) in [(Some(authority.as_path()), true), (None, false)] {
+    let ca_file = dir.path().join("ca.pem");
+    std::fs::write(&ca_file, CERTIFICATE).unwrap();
+    for (ca_file, is_trusted) in [(Some(ca_file.as_path()), true), (None, false)] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = LogAddress::Tcp(listener.local_addr().unwrap().to_string());
         let server = std::thread::spawn(move || {
             let connection = ServerConnection::new(server_config()).unwrap();
             let mut stream = StreamOwned::new(connection, listener.accept().unwrap().0);
-            let mut heard = [0; 7];
+            let mut received = [0; 7];
             // Open until the other side has seen that it was read.
-            stream.read_exact(&mut heard).map(|()| (heard, stream))
+            stream.read_exact(&mut received).map(|()| (received, stream))
         });
-        let tls = Arc::new(Trust::with_files(authority, None).unwrap().checked().unwrap());
-        let opened = End::open(&to, Some(&tls), Witness::Kernel).await;
+        let tls =
+            Arc::new(TlsSettings::from_files(ca_file, None).unwrap().verifying_config().unwrap());
+        let opened = LogConnection::open(&to, Some(&tls), AckSource::Kernel).await;
         assert_eq!(opened.is_ok(), is_trusted);
         if let Ok(mut end) = opened {
             end.send(b"a line\n").await.unwrap();
-            end.mark(5, "").unwrap();
-            assert_eq!(next_arrival(&mut end).await.unwrap(), 5);
+            end.checkpoint(5, "").unwrap();
+            assert_eq!(next_delivery(&mut end).await.unwrap(), 5);
             assert_eq!(&server.join().unwrap().unwrap().0, b"a line\n");
         }
     }

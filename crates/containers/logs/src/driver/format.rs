@@ -14,18 +14,18 @@ use interfaces::runtime::{LogLine, LogStream};
 use regex_lite::Regex;
 use serde_json::{Map, Value, json};
 use shim::logfile::LINE_BYTES_MAX;
-use types::{LogAddress, LogDriver, container_id_of};
+use types::{LogAddress, LogDriver, container_id_for_name};
 
 use crate::ContainerMetadata;
 
 /// Formats the messages of one container.
-pub(super) struct Form {
-    kind: Kind,
+pub(super) struct LogFormatter {
+    kind: Protocol,
     /// The transport is a stream, so messages need framing.
     is_stream: bool,
     /// RFC 5424 messages are prefixed with their length (RFC 6587, 3.4.1). Docker does this only
     /// over TLS, so receivers on plain TCP read up to the newline.
-    counts_bytes: bool,
+    octet_counting: bool,
     host: String,
     pub(super) tag: String,
     id: String,
@@ -41,7 +41,7 @@ pub(super) struct Form {
     /// Time of the last line that all messages so far hold.
     place: u64,
     /// For stdout and stderr, the long line whose end has not been read yet.
-    open: [Option<LongLine>; 2],
+    partial_lines: [Option<LongLine>; 2],
 }
 
 /// A line that was too long for the shim to store in one piece.
@@ -56,88 +56,88 @@ struct LongLine {
 }
 
 /// One of several messages that together hold one line.
-struct Piece {
+struct PartialMessage {
     name: String,
     number: u32,
     is_last: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum Protocol {
     /// With the facility.
-    Syslog(SyslogForm, u8),
+    Syslog(SyslogFormat, u8),
     Gelf,
-    Fluentd(Fluentd),
+    Fluentd(FluentdOptions),
     Journal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Fluentd {
+struct FluentdOptions {
     /// Timestamps have nanosecond precision.
-    fine: bool,
+    sub_second: bool,
     /// The receiver is asked to acknowledge each message.
-    named: bool,
+    request_ack: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SyslogForm {
+enum SyslogFormat {
     /// The format for a local socket, without a host name.
     Local,
     Rfc3164,
     Rfc5424,
 }
 
-impl Form {
+impl LogFormatter {
     pub(super) fn new(
         driver: &LogDriver,
-        of: &ContainerMetadata,
+        container: &ContainerMetadata,
         env: &[String],
-        to: &LogAddress,
+        address: &LogAddress,
     ) -> Self {
         let option = |name: &str| driver.options.get(name).map_or("", String::as_str);
         let kind = match driver.name.as_str() {
-            "gelf" => Kind::Gelf,
-            "fluentd" => Kind::Fluentd(Fluentd {
-                fine: option("fluentd-sub-second-precision") == "true",
-                named: option("fluentd-request-ack") == "true",
+            "gelf" => Protocol::Gelf,
+            "fluentd" => Protocol::Fluentd(FluentdOptions {
+                sub_second: option("fluentd-sub-second-precision") == "true",
+                request_ack: option("fluentd-request-ack") == "true",
             }),
-            "journald" => Kind::Journal,
+            "journald" => Protocol::Journal,
             _ => {
                 let form = match option("syslog-format") {
-                    "rfc5424" | "rfc5424micro" => SyslogForm::Rfc5424,
-                    "rfc3164" => SyslogForm::Rfc3164,
-                    _ => SyslogForm::Local,
+                    "rfc5424" | "rfc5424micro" => SyslogFormat::Rfc5424,
+                    "rfc3164" => SyslogFormat::Rfc3164,
+                    _ => SyslogFormat::Local,
                 };
-                Kind::Syslog(form, facility(option("syslog-facility")))
+                Protocol::Syslog(form, parse_facility(option("syslog-facility")))
             }
         };
-        let id = container_id_of(&of.id);
+        let id = container_id_for_name(&container.id);
         let host = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned());
         let variables = env.iter().filter_map(|entry| entry.split_once('='));
         let variables =
             variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let chosen = |kind: &str, all: &BTreeMap<String, String>| {
-            choose(all, option(kind), option(&format!("{kind}-regex")))
+            select_entries(all, option(kind), option(&format!("{kind}-regex")))
         };
-        let extra = [chosen("labels", &of.labels), chosen("env", &variables)].concat();
+        let extra = [chosen("labels", &container.labels), chosen("env", &variables)].concat();
         let mut form = Self {
             kind,
-            is_stream: matches!(to, LogAddress::Tcp(_) | LogAddress::Stream(_)),
-            counts_bytes: driver.is_secured(),
+            is_stream: matches!(address, LogAddress::Tcp(_) | LogAddress::Stream(_)),
+            octet_counting: driver.uses_tls(),
             host: host.unwrap_or_default(),
             tag: String::new(),
             id,
-            name: of.name.clone(),
-            image: of.image.clone(),
-            image_id: of.image_id.clone(),
-            command: of.command.join(" "),
-            created: of.created_at_ms as f64 / 1_000.0,
+            name: container.name.clone(),
+            image: container.image.clone(),
+            image_id: container.image_id.clone(),
+            command: container.command.join(" "),
+            created: container.created_at_ms as f64 / 1_000.0,
             extra,
             count: 0,
             place: 0,
-            open: [None, None],
+            partial_lines: [None, None],
         };
-        form.tag = form.tagged(option("tag"));
+        form.tag = form.expand_tag(option("tag"));
         form
     }
 
@@ -147,7 +147,7 @@ impl Form {
 
     /// Expands Docker's placeholders in a tag. The result has no spaces, because they would end the
     /// tag in syslog.
-    fn tagged(&self, template: &str) -> String {
+    fn expand_tag(&self, template: &str) -> String {
         let mut tag = if template.is_empty() { "{{.ID}}" } else { template }.to_owned();
         for (name, value) in [
             ("ID", self.short_id()),
@@ -164,22 +164,22 @@ impl Form {
     }
 
     /// Forgets the partial lines of a previous connection, which will be read again.
-    pub(super) fn begin(&mut self) {
-        self.open = [None, None];
+    pub(super) fn reset(&mut self) {
+        self.partial_lines = [None, None];
     }
 
     /// Returns `true` if the receiver acknowledges messages by their IDs.
-    pub(super) fn names_messages(&self) -> bool {
-        matches!(self.kind, Kind::Fluentd(Fluentd { named: true, .. }))
+    pub(super) fn expects_acks(&self) -> bool {
+        matches!(self.kind, Protocol::Fluentd(FluentdOptions { request_ack: true, .. }))
     }
 
-    pub(super) fn last_name(&self) -> String {
+    pub(super) fn last_message_id(&self) -> String {
         format!("{:016x}{:016x}", self.created.to_bits(), self.count)
     }
 
     /// Time of the last line that all messages so far hold whole.
     pub(super) fn place(&self) -> u64 {
-        self.open.iter().flatten().map(|open| open.begun_ns).fold(self.place, u64::min)
+        self.partial_lines.iter().flatten().map(|open| open.begun_ns).fold(self.place, u64::min)
     }
 
     /// Formats a line. It may need several datagrams, or none yet if it is part of a longer line.
@@ -191,75 +191,75 @@ impl Form {
         let is_last = text.is_some() || line.data.len() + 4 <= LINE_BYTES_MAX;
         let text = text.unwrap_or(&line.data);
         let stream = usize::from(is_error);
-        let open = self.open[stream].take();
+        let open = self.partial_lines[stream].take();
         if is_last && open.is_none() {
-            return self.whole(is_error, line.at_ns, text, None);
+            return self.format(is_error, line.at_ns, text, None);
         }
         let mut open = open.unwrap_or_else(|| LongLine {
             begun_ns: line.at_ns,
             name: format!("{:016x}{}", line.at_ns, self.short_id()),
             ..LongLine::default()
         });
-        if self.kind == Kind::Gelf {
+        if self.kind == Protocol::Gelf {
             open.text.extend_from_slice(text);
             if is_last || open.text.len() >= JOINED_BYTES_MAX {
-                return self.whole(is_error, open.begun_ns, &open.text, None);
+                return self.format(is_error, open.begun_ns, &open.text, None);
             }
-            self.open[stream] = Some(open);
+            self.partial_lines[stream] = Some(open);
             return Vec::new();
         }
         open.count += 1;
-        let piece = Piece { name: open.name.clone(), number: open.count, is_last };
-        self.open[stream] = Some(open).filter(|_| !is_last);
-        self.whole(is_error, line.at_ns, text, Some(&piece))
+        let piece = PartialMessage { name: open.name.clone(), number: open.count, is_last };
+        self.partial_lines[stream] = Some(open).filter(|_| !is_last);
+        self.format(is_error, line.at_ns, text, Some(&piece))
     }
 
     /// Returns messages for the text that is still buffered when the log ends.
-    pub(super) fn rest(&mut self) -> Vec<Vec<u8>> {
-        let open = std::mem::take(&mut self.open);
+    pub(super) fn flush(&mut self) -> Vec<Vec<u8>> {
+        let open = std::mem::take(&mut self.partial_lines);
         let mut messages = Vec::new();
         for (stream, open) in open.into_iter().enumerate() {
             let Some(open) = open.filter(|open| !open.text.is_empty()) else { continue };
-            messages.extend(self.whole(stream == 1, open.begun_ns, &open.text, None));
+            messages.extend(self.format(stream == 1, open.begun_ns, &open.text, None));
         }
         messages
     }
 
-    fn whole(
+    fn format(
         &mut self,
         is_error: bool,
         at_ns: u64,
         text: &[u8],
-        piece: Option<&Piece>,
+        piece: Option<&PartialMessage>,
     ) -> Vec<Vec<u8>> {
         self.count += 1;
         match self.kind {
-            Kind::Syslog(form, facility) => {
+            Protocol::Syslog(form, facility) => {
                 let priority = facility * 8 + if is_error { 3 } else { 6 };
                 vec![self.syslog(form, priority, at_ns, text)]
             }
             // A message must say something: Graylog refuses others.
-            Kind::Gelf if text.is_empty() => Vec::new(),
-            Kind::Gelf => self.gelf(is_error, at_ns, text),
-            Kind::Fluentd(how) => vec![self.fluentd(how, is_error, at_ns, text, piece)],
-            Kind::Journal => vec![self.journal(is_error, text, piece)],
+            Protocol::Gelf if text.is_empty() => Vec::new(),
+            Protocol::Gelf => self.gelf(is_error, at_ns, text),
+            Protocol::Fluentd(how) => vec![self.fluentd(how, is_error, at_ns, text, piece)],
+            Protocol::Journal => vec![self.journal(is_error, text, piece)],
         }
     }
 
-    fn syslog(&self, form: SyslogForm, priority: u8, at_ns: u64, text: &[u8]) -> Vec<u8> {
+    fn syslog(&self, form: SyslogFormat, priority: u8, at_ns: u64, text: &[u8]) -> Vec<u8> {
         let at = Timestamp(at_ns / 1_000_000).to_string();
-        let old = || stamp(at_ns / 1_000_000_000);
+        let old = || rfc3164_timestamp(at_ns / 1_000_000_000);
         let (host, tag, own) = (&self.host, &self.tag, std::process::id());
         let head = match form {
-            SyslogForm::Local => format!("<{priority}>{} {tag}[{own}]: ", old()),
-            SyslogForm::Rfc3164 => format!("<{priority}>{} {host} {tag}[{own}]: ", old()),
-            SyslogForm::Rfc5424 => format!("<{priority}>1 {at} {host} {tag} {own} {tag} - "),
+            SyslogFormat::Local => format!("<{priority}>{} {tag}[{own}]: ", old()),
+            SyslogFormat::Rfc3164 => format!("<{priority}>{} {host} {tag}[{own}]: ", old()),
+            SyslogFormat::Rfc5424 => format!("<{priority}>1 {at} {host} {tag} {own} {tag} - "),
         };
         // A line break would be another message.
         let text = text.iter().map(|byte| if *byte == b'\n' { b' ' } else { *byte });
         let mut message: Vec<u8> = head.into_bytes().into_iter().chain(text).collect();
-        match (self.counts_bytes, form) {
-            (true, SyslogForm::Rfc5424) => {
+        match (self.octet_counting, form) {
+            (true, SyslogFormat::Rfc5424) => {
                 let mut framed = format!("{} ", message.len()).into_bytes();
                 framed.append(&mut message);
                 framed
@@ -295,11 +295,11 @@ impl Form {
             message.push(0);
             return vec![message];
         }
-        if message.len() <= GELF_PIECE_BYTES {
+        if message.len() <= GELF_CHUNK_BYTES {
             return vec![message];
         }
         let id = (at_ns ^ self.count.rotate_left(40)).to_be_bytes();
-        let pieces = message.chunks(GELF_PIECE_BYTES.max(message.len().div_ceil(GELF_PIECES_MAX)));
+        let pieces = message.chunks(GELF_CHUNK_BYTES.max(message.len().div_ceil(GELF_CHUNKS_MAX)));
         let total = pieces.len() as u8;
         let head = |number: usize| [&[0x1e, 0x0f][..], &id, &[number as u8, total]].concat();
         pieces.enumerate().map(|(number, piece)| [&head(number), piece].concat()).collect()
@@ -309,19 +309,19 @@ impl Form {
     /// wanted.
     fn fluentd(
         &self,
-        how: Fluentd,
+        how: FluentdOptions,
         is_error: bool,
         at_ns: u64,
         text: &[u8],
-        piece: Option<&Piece>,
+        piece: Option<&PartialMessage>,
     ) -> Vec<u8> {
         let source = if is_error { "stderr" } else { "stdout" };
-        let mut packed = vec![if how.named { 0x94 } else { 0x93 }];
-        pack(&mut packed, self.tag.as_bytes());
+        let mut packed = vec![if how.request_ack { 0x94 } else { 0x93 }];
+        push_msgpack_str(&mut packed, self.tag.as_bytes());
         // The protocol's own kind of time has both parts.
-        packed.extend(if how.fine { &[0xd7, 0x00][..] } else { &[0xce] });
+        packed.extend(if how.sub_second { &[0xd7, 0x00][..] } else { &[0xce] });
         packed.extend(&(at_ns / 1_000_000_000).to_be_bytes()[4..]);
-        if how.fine {
+        if how.sub_second {
             packed.extend(((at_ns % 1_000_000_000) as u32).to_be_bytes());
         }
         // As docker names it there, and nowhere else.
@@ -332,25 +332,25 @@ impl Form {
             ("source", source.as_bytes()),
             ("log", text),
         ];
-        let marks = piece.map(Piece::marks).unwrap_or_default();
+        let marks = piece.map(PartialMessage::fields).unwrap_or_default();
         let marks = marks.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
         let extra = self.extra.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
         let extra: Vec<(&str, &[u8])> = marks.chain(extra).collect();
         packed.push(0xde);
         packed.extend((own.len() as u16 + extra.len() as u16).to_be_bytes());
         for (key, value) in own.into_iter().chain(extra) {
-            pack(&mut packed, key.as_bytes());
-            pack(&mut packed, value);
+            push_msgpack_str(&mut packed, key.as_bytes());
+            push_msgpack_str(&mut packed, value);
         }
-        if how.named {
+        if how.request_ack {
             packed.push(0x81);
-            pack(&mut packed, b"chunk");
-            pack(&mut packed, self.last_name().as_bytes());
+            push_msgpack_str(&mut packed, b"chunk");
+            push_msgpack_str(&mut packed, self.last_message_id().as_bytes());
         }
         packed
     }
 
-    fn journal(&self, is_error: bool, text: &[u8], piece: Option<&Piece>) -> Vec<u8> {
+    fn journal(&self, is_error: bool, text: &[u8], piece: Option<&PartialMessage>) -> Vec<u8> {
         let priority = if is_error { "3" } else { "6" };
         let mut message = Vec::new();
         let own = [
@@ -364,26 +364,26 @@ impl Form {
             ("SYSLOG_IDENTIFIER", self.tag.as_bytes()),
         ];
         for (name, value) in own {
-            field(&mut message, name, value);
+            push_journal_field(&mut message, name, value);
         }
-        for (key, value) in piece.map(Piece::marks).unwrap_or_default() {
+        for (key, value) in piece.map(PartialMessage::fields).unwrap_or_default() {
             let name = format!("CONTAINER_{}", key.to_ascii_uppercase());
-            field(&mut message, &name, value.as_bytes());
+            push_journal_field(&mut message, &name, value.as_bytes());
         }
         for (key, value) in &self.extra {
             let letter =
                 |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
             let name: String = key.chars().map(letter).collect();
-            field(&mut message, name.trim_start_matches('_'), value.as_bytes());
+            push_journal_field(&mut message, name.trim_start_matches('_'), value.as_bytes());
         }
         message
     }
 }
 
-impl Piece {
+impl PartialMessage {
     /// Returns Docker's fields for partial messages, which receivers use to join lines (moby,
     /// `daemon/logger/fluentd/fluentd.go` and `journald/journald.go`).
-    fn marks(&self) -> Vec<(String, String)> {
+    fn fields(&self) -> Vec<(String, String)> {
         let marks = [
             ("partial_message", "true".to_owned()),
             ("partial_id", self.name.clone()),
@@ -395,7 +395,11 @@ impl Piece {
 }
 
 /// Selects the entries that are in the comma-separated `names` or that match `pattern`.
-fn choose(all: &BTreeMap<String, String>, names: &str, pattern: &str) -> Vec<(String, String)> {
+fn select_entries(
+    all: &BTreeMap<String, String>,
+    names: &str,
+    pattern: &str,
+) -> Vec<(String, String)> {
     let names: Vec<&str> = names.split(',').collect();
     let pattern = match pattern {
         "" => None,
@@ -415,7 +419,7 @@ fn choose(all: &BTreeMap<String, String>, names: &str, pattern: &str) -> Vec<(St
 }
 
 /// Appends a field with a length prefix, so that its value may contain any byte.
-fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
+fn push_journal_field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
     message.extend(name.as_bytes());
     message.push(b'\n');
     message.extend((value.len() as u64).to_le_bytes());
@@ -424,14 +428,14 @@ fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// Appends a MessagePack string.
-fn pack(into: &mut Vec<u8>, text: &[u8]) {
+fn push_msgpack_str(into: &mut Vec<u8>, text: &[u8]) {
     into.push(0xdb);
     into.extend((text.len() as u32).to_be_bytes());
     into.extend(text);
 }
 
 /// Formats `Jan  2 15:04:05` in local time, as RFC 3164 requires (4.1.2).
-fn stamp(seconds: u64) -> String {
+fn rfc3164_timestamp(seconds: u64) -> String {
     let seconds = seconds as libc::time_t;
     // SAFETY: all of it may be zero, and the call fills it in.
     let mut at: libc::tm = unsafe { std::mem::zeroed() };
@@ -445,7 +449,7 @@ const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// Accepts a name or a number. Docker's default is `daemon`.
-fn facility(text: &str) -> u8 {
+fn parse_facility(text: &str) -> u8 {
     let known = FACILITIES.iter().position(|name| *name == text);
     let number = known.or_else(|| text.parse().ok()).filter(|number| *number < FACILITIES.len());
     number.unwrap_or(3) as u8
@@ -479,10 +483,10 @@ const FACILITIES: [&str; 24] = [
 ];
 
 /// Fits into one packet on most networks.
-const GELF_PIECE_BYTES: usize = 1_400;
+const GELF_CHUNK_BYTES: usize = 1_400;
 
 /// Receivers reject a message with more chunks.
-const GELF_PIECES_MAX: usize = 128;
+const GELF_CHUNKS_MAX: usize = 128;
 
 /// A longer line becomes several messages.
 const JOINED_BYTES_MAX: usize = 256 * 1024;

@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns a log driver's formatter for the lines of a container that has some labels and
 /// variables.
-fn form(name: &str, options: &[(&str, &str)], to: &LogAddress) -> Form {
+fn formatter(name: &str, options: &[(&str, &str)], to: &LogAddress) -> LogFormatter {
     let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     let driver = LogDriver { name: name.into(), options: options.collect() };
     let labels = ["app.name", "app.part", "other"].map(|key| (key.to_owned(), "x".to_owned()));
@@ -16,7 +16,7 @@ fn form(name: &str, options: &[(&str, &str)], to: &LogAddress) -> Form {
         labels: labels.into(),
         ..ContainerMetadata::default()
     };
-    Form::new(&driver, &container, &["HOME=/x".into(), "PATH=/y".into()], to)
+    LogFormatter::new(&driver, &container, &["HOME=/x".into(), "PATH=/y".into()], to)
 }
 
 fn tcp() -> LogAddress {
@@ -32,12 +32,12 @@ fn text(messages: &[Vec<u8>]) -> String {
 }
 
 #[test]
-fn messages_of_syslog_end_as_their_receivers_read_them() {
+fn syslog_framing_depends_on_the_transport() {
     let rfc5424 = ("syslog-format", "rfc5424");
-    let mut plain = form("syslog", &[rfc5424, ("syslog-address", "tcp://a")], &tcp());
+    let mut plain = formatter("syslog", &[rfc5424, ("syslog-address", "tcp://a")], &tcp());
     let sent = text(&plain.messages(&line(1, "one\n")));
     assert!(sent.starts_with("<30>1 1970-") && sent.ends_with(" - one\n"), "{sent}");
-    let mut secured = form("syslog", &[rfc5424, ("syslog-address", "tcp+tls://a")], &tcp());
+    let mut secured = formatter("syslog", &[rfc5424, ("syslog-address", "tcp+tls://a")], &tcp());
     let sent = text(&secured.messages(&line(1, "one\n")));
     let (length, message) = sent.split_once(' ').unwrap();
     assert_eq!(length.parse(), Ok(message.len()), "{sent}");
@@ -46,7 +46,7 @@ fn messages_of_syslog_end_as_their_receivers_read_them() {
 #[test]
 fn old_stamps_are_the_nodes_own_time() {
     if std::env::var("TZ").as_deref() == Ok("XYZ5") {
-        assert_eq!(stamp(1_767_225_600), "Dec 31 19:00:00");
+        assert_eq!(rfc3164_timestamp(1_767_225_600), "Dec 31 19:00:00");
         return;
     }
     // The zone is read once in a process.
@@ -55,13 +55,13 @@ fn old_stamps_are_the_nodes_own_time() {
         .env("TZ", "XYZ5")
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&own.stdout);
-    assert!(own.status.success() && said.contains("1 passed"), "{said}");
+    let output = String::from_utf8_lossy(&own.stdout);
+    assert!(own.status.success() && output.contains("1 passed"), "{output}");
 }
 
 #[test]
-fn gelf_gets_whole_lines_that_say_something() {
-    let mut form = form("gelf", &[("labels-regex", "^app\\."), ("env", "HOME")], &tcp());
+fn gelf_joins_long_lines_and_skips_empty_ones() {
+    let mut form = formatter("gelf", &[("labels-regex", "^app\\."), ("env", "HOME")], &tcp());
     assert!(form.messages(&line(1, "\n")).is_empty());
     let piece = "a".repeat(LINE_BYTES_MAX);
     assert!(form.messages(&line(2, &piece)).is_empty());
@@ -76,24 +76,24 @@ fn gelf_gets_whole_lines_that_say_something() {
     // The last words of a container may have no end.
     assert!(text(&form.messages(&line(5, "bye"))).contains("\"bye\""));
     assert!(form.messages(&line(6, &piece)).is_empty());
-    assert!(text(&form.rest()).contains(&piece));
+    assert!(text(&form.flush()).contains(&piece));
 }
 
 #[test]
-fn a_datagram_of_gelf_has_no_more_pieces_than_are_read() {
-    let mut form = form("gelf", &[], &LogAddress::Udp("a:1".into()));
+fn gelf_stays_within_the_chunk_limit() {
+    let mut form = formatter("gelf", &[], &LogAddress::Udp("a:1".into()));
     let piece = "\u{1}".repeat(LINE_BYTES_MAX);
     for at in 0..6 {
         assert!(form.messages(&line(at, &piece)).is_empty());
     }
     let sent = form.messages(&line(7, "\n"));
     assert_eq!(usize::from(sent[0][11]), sent.len());
-    assert!(sent.len() <= GELF_PIECES_MAX && sent.iter().all(|piece| piece.len() < 8192));
+    assert!(sent.len() <= GELF_CHUNKS_MAX && sent.iter().all(|piece| piece.len() < 8192));
 }
 
 #[test]
-fn fluentd_gets_dockers_names_and_marks_of_pieces() {
-    let mut form = form("fluentd", &[("fluentd-sub-second-precision", "true")], &tcp());
+fn fluentd_uses_dockers_fields_for_partial_messages() {
+    let mut form = formatter("fluentd", &[("fluentd-sub-second-precision", "true")], &tcp());
     let whole = form.messages(&line(3_000_000_007, "one\n")).remove(0);
     assert!(text(std::slice::from_ref(&whole)).contains("/web.1"));
     assert!(!text(std::slice::from_ref(&whole)).contains("partial"));

@@ -10,45 +10,48 @@ use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use images::init::{Lower, PathKind};
-use interfaces::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
+use images::init_layer::{LowerLayers, PathKind};
+use interfaces::runtime::{ContainerConfig, MountedSecretOrConfig, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::files;
-use shim::oci::{Config, Resources};
+use shim::oci::{OciConfig, Resources};
 use tokio::sync::mpsc;
 use types::VolumeOptions;
 
-use super::{Scratch, Snapshot};
+use super::{LayerStack, ScratchDir};
 use crate::container::{Container, Phase};
-use crate::create::{build, make_dir, make_layer, with_hostname};
+use crate::create::{build, create_dir, create_writable_layer, with_hostname};
 use crate::record::ContainerRecord;
-use crate::spec::{MountPlan, Sources, inside, resolve_program};
+use crate::spec::{MountPlan, MountSources, clean_path, resolve_process};
 use crate::standalone::INIT_LAYER;
-use crate::{Attach, ContainerRuntime, Inner, Limits, StreamEvent, hostfiles, operate, streams};
+use crate::{
+    AttachOptions, ContainerRuntime, Inner, ResourceLimits, StreamEvent, attach, etc_files,
+    lifecycle,
+};
 
 #[derive(Debug, Default)]
-pub struct StepConfig {
+pub struct BuildStepConfig {
     /// The source of a mount of the kind image is a key of `sources`.
     pub container: ContainerConfig,
-    pub base: Snapshot,
-    pub sources: BTreeMap<String, StepSource>,
-    pub secrets: Vec<MountedDataFile>,
-    pub limits: Limits,
+    pub base: LayerStack,
+    pub sources: BTreeMap<String, BuildStepSource>,
+    pub secrets: Vec<MountedSecretOrConfig>,
+    pub limits: ResourceLimits,
     /// If empty, the daemon's cgroup parent is used.
     pub cgroup_parent: String,
 }
 
 #[derive(Debug)]
-pub struct StepSource {
+pub struct BuildStepSource {
     /// Must not be empty.
-    pub snapshot: Snapshot,
+    pub layers: LayerStack,
     /// The mount's subpath is a directory.
     pub is_directory: bool,
 }
 
 #[derive(Debug)]
-pub enum StepEnd {
-    Done(Snapshot),
+pub enum BuildStepOutcome {
+    Done(LayerStack),
     Failed { code: i32, is_out_of_memory: bool },
 }
 
@@ -57,36 +60,37 @@ impl ContainerRuntime {
     /// step. `held` is dropped once its processes are gone.
     pub fn run_step(
         &self,
-        config: StepConfig,
+        config: BuildStepConfig,
         output: mpsc::Sender<(bool, Bytes)>,
         held: Box<dyn Send>,
-    ) -> BoxFuture<'_, Result<StepEnd, RuntimeError>> {
+    ) -> BoxFuture<'_, Result<BuildStepOutcome, RuntimeError>> {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             let whole = tokio::spawn(async move {
                 let (_held, config) = (held, Arc::new(config));
                 let id = &config.container.id;
                 let _dirs =
-                    [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch::adopt);
+                    [inner.container_dir(id), inner.container_run_dir(id)].map(ScratchDir::adopt);
                 let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
                 let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
-                let followed = follow(&inner, &container, &output).await;
+                let followed = forward_output(&inner, &container, &output).await;
                 if container.phase().is_alive() {
-                    operate::kill(&container).await?;
+                    lifecycle::kill(&container).await?;
                 }
-                let kept = inner.images.keep_layers().await;
+                let kept = inner.images.pause_gc().await;
                 blocking(STEP, move || {
                     let _kept = kept;
-                    container.wait_for_shim(operate::SHIM_END_LIMIT)?;
-                    container.kill_group()?;
+                    container.wait_for_shim(lifecycle::SHIM_EXIT_TIMEOUT)?;
+                    container.kill_cgroup()?;
                     match followed.map(|()| container.phase())? {
                         Phase::Exited(exit) if exit.code == 0 => inner
                             .images
                             .stack_upper(&container.dir, &config.base, &config.base)
-                            .map(StepEnd::Done),
-                        Phase::Exited(exit) => {
-                            Ok(StepEnd::Failed { code: exit.code, is_out_of_memory: exit.oom })
-                        }
+                            .map(BuildStepOutcome::Done),
+                        Phase::Exited(exit) => Ok(BuildStepOutcome::Failed {
+                            code: exit.code,
+                            is_out_of_memory: exit.oom,
+                        }),
                         _ => Err(refused(STEP, "its shim has vanished")),
                     }
                 })
@@ -97,15 +101,16 @@ impl ContainerRuntime {
     }
 }
 
-async fn follow(
+async fn forward_output(
     inner: &Inner,
     container: &Arc<Container>,
     output: &mpsc::Sender<(bool, Bytes)>,
 ) -> Result<(), RuntimeError> {
-    let turn = Arc::clone(&container.shared.turn).lock_owned().await;
-    operate::launch(container, &inner.binary, 1, turn).await?;
-    let wanted = Attach { stdin: false, stdout: true, stderr: true, recent: false, lossless: true };
-    let (mut reader, _writer) = streams::attach(container, wanted).await?;
+    let turn = Arc::clone(&container.shared.operation_lock).lock_owned().await;
+    lifecycle::launch(container, &inner.binary, 1, turn).await?;
+    let wanted =
+        AttachOptions { stdin: false, stdout: true, stderr: true, recent: false, lossless: true };
+    let (mut reader, _writer) = attach::attach(container, wanted).await?;
     loop {
         let event = tokio::select! {
             biased;
@@ -115,17 +120,17 @@ async fn follow(
         match event {
             Some(StreamEvent::Output { stderr, bytes }) => drop(output.send((stderr, bytes)).await),
             Some(StreamEvent::Missed(_)) => {}
-            Some(StreamEvent::Ended(_)) | None => return Ok(()),
+            Some(StreamEvent::Exited(_)) | None => return Ok(()),
         }
     }
 }
 
-fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeError> {
+fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, RuntimeError> {
     let config = with_hostname(&step.container)?;
     let (id, dir) = (config.id.clone(), inner.container_dir(&config.id));
     let parent = match step.cgroup_parent.as_str() {
-        "" => inner.options.instance_group(),
-        own => inside(own.as_ref()),
+        "" => inner.options.instance_cgroup(),
+        own => clean_path(own.as_ref()),
     };
     let record = ContainerRecord {
         cgroup: parent.join(&id),
@@ -134,21 +139,21 @@ fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeEr
         ..<_>::default()
     };
     let failed = io_failed(STEP, &dir);
-    make_dir(&inner.container_run_dir(&record.id))
-        .and_then(|()| make_dir(&dir))
+    create_dir(&inner.container_run_dir(&record.id))
+        .and_then(|()| create_dir(&dir))
         .map_err(&failed)?;
-    make_layer(&dir, &config, &record)?;
-    hostfiles::write_all(&dir, &config, "").map_err(&failed)?;
-    let program = resolve_program(&config, &<_>::default())?;
+    create_writable_layer(&dir, &config, &record)?;
+    etc_files::write_all(&dir, &config, "").map_err(&failed)?;
+    let program = resolve_process(&config, &<_>::default())?;
     let mounts = MountPlan::new(&config, &dir, &[], &StepSources { inner, step })?;
     let (names, init) = (step.base.names(), dir.join(INIT_LAYER));
     let layers = [inner.images.layer_links(&names)?, vec![init.display().to_string()]].concat();
     let (mut launch, mut spec) = build(inner, &config, layers, &program, &record, mounts)?;
     launch.more.volatile = true;
-    launch.more.shims_group = Some(inner.options.instance_group().join(shim::SHIMS_GROUP));
+    launch.more.shims_group = Some(inner.options.instance_cgroup().join(shim::SHIMS_CGROUP));
     let devices = std::mem::take(&mut spec.linux.resources.devices);
     spec.linux.resources = Resources { devices, ..step.limits.resources(inner.features())? };
-    Lower::make_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
+    LowerLayers::create_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
         .map_err(&failed)?;
     for (name, bytes) in
         [(files::SPEC, serde_json::to_vec(&spec)), (files::LAUNCH, serde_json::to_vec(&launch))]
@@ -159,12 +164,16 @@ fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeEr
             .map_err(&failed)?;
     }
     let container = Container::unlisted(inner, record);
-    container.given.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&step.secrets);
+    container
+        .pending_files
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone_from(&step.secrets);
     Ok(container)
 }
 
 /// Returns the mount targets that are in the root file system rather than in another mount.
-fn mount_points(step: &StepConfig, spec: &Config) -> Vec<(PathBuf, PathKind)> {
+fn mount_points(step: &BuildStepConfig, spec: &OciConfig) -> Vec<(PathBuf, PathKind)> {
     let mut points: Vec<(PathBuf, PathKind)> = Vec::new();
     for mount in &spec.mounts {
         let own = step
@@ -172,7 +181,7 @@ fn mount_points(step: &StepConfig, spec: &Config) -> Vec<(PathBuf, PathKind)> {
             .spec
             .mounts
             .iter()
-            .find(|own| mount.destination == inside(own.target.as_ref()));
+            .find(|own| mount.destination == clean_path(own.target.as_ref()));
         let is_directory = match own.and_then(|own| step.sources.get(&own.source)) {
             Some(source) => source.is_directory,
             None => mount.kind != "bind" || std::path::Path::new(&mount.source).is_dir(),
@@ -189,10 +198,10 @@ fn mount_points(step: &StepConfig, spec: &Config) -> Vec<(PathBuf, PathKind)> {
 
 struct StepSources<'a> {
     inner: &'a Inner,
-    step: &'a StepConfig,
+    step: &'a BuildStepConfig,
 }
 
-impl Sources for StepSources<'_> {
+impl MountSources for StepSources<'_> {
     fn volume(
         &self,
         _: Option<&str>,
@@ -204,14 +213,14 @@ impl Sources for StepSources<'_> {
     fn image(&self, key: &str) -> Result<Vec<String>, RuntimeError> {
         let source =
             self.step.sources.get(key).ok_or_else(|| refused(STEP, "a mount has no source"))?;
-        self.inner.images.layer_links(&source.snapshot.names())
+        self.inner.images.layer_links(&source.layers.names())
     }
 
-    fn api(&self) -> PathBuf {
+    fn api_socket(&self) -> PathBuf {
         self.inner.options.run_dir.join(crate::API_SOCKET)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.inner.options.data_dir.clone()
     }
 }

@@ -7,10 +7,10 @@ use local_volumes::random_name;
 use registry::ImageConfig;
 use tokio::sync::mpsc;
 
-use super::{StepConfig, StepEnd};
+use super::{BuildStepConfig, BuildStepOutcome};
 use crate::create::with_hostname;
-use crate::spec::resolve_program;
-use crate::{ContainerRuntime, Limits};
+use crate::spec::resolve_process;
+use crate::{ContainerRuntime, ResourceLimits};
 
 impl ContainerRuntime {
     /// Returns the exit code. The image's user, variables and working directory apply, but not its
@@ -18,7 +18,7 @@ impl ContainerRuntime {
     pub fn run_throwaway(
         &self,
         config: ContainerConfig,
-        limits: Limits,
+        limits: ResourceLimits,
         output: mpsc::Sender<(bool, Bytes)>,
     ) -> BoxFuture<'_, Result<i32, RuntimeError>> {
         Box::pin(async move {
@@ -27,18 +27,18 @@ impl ContainerRuntime {
             let base = self.inner.images.pin_image(&container.spec.image).await?;
             let image = self.inner.images.get(&container.spec.image)?;
             let program =
-                resolve_program(&container, &ImageConfig::parse(image.config_json.as_bytes())?)?;
+                resolve_process(&container, &ImageConfig::parse(image.config_json.as_bytes())?)?;
             container.spec.env = program.env;
             container.spec.user = program.user;
             container.spec.workdir = program.workdir.display().to_string();
-            let step = StepConfig { container, base, limits, ..StepConfig::default() };
+            let step = BuildStepConfig { container, base, limits, ..BuildStepConfig::default() };
             match self.run_step(step, output, Box::new(())).await? {
-                StepEnd::Done(layers) => {
+                BuildStepOutcome::Done(layers) => {
                     drop(layers);
-                    self.inner.images.sweep_later();
+                    self.inner.images.request_gc();
                     Ok(0)
                 }
-                StepEnd::Failed { code, .. } => Ok(code),
+                BuildStepOutcome::Failed { code, .. } => Ok(code),
             }
         })
     }

@@ -14,34 +14,34 @@ use serde::Deserialize;
 pub(crate) struct CdiFile {
     pub(super) cdi_version: String,
     pub(super) kind: String,
-    pub(super) devices: Vec<Device>,
+    pub(super) devices: Vec<CdiDevice>,
     /// For a container that gets any of them.
     #[serde(default)]
-    pub(super) container_edits: Edits,
+    pub(super) container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Device {
+pub(crate) struct CdiDevice {
     pub(super) name: String,
     #[serde(default)]
-    pub(super) container_edits: Edits,
+    pub(super) container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub(crate) struct Edits {
+pub(crate) struct ContainerEdits {
     pub(super) env: Vec<String>,
-    pub(super) device_nodes: Vec<Node>,
-    pub(super) mounts: Vec<Mount>,
-    pub(super) hooks: Vec<Hook>,
+    pub(super) device_nodes: Vec<DeviceNode>,
+    pub(super) mounts: Vec<CdiMount>,
+    pub(super) hooks: Vec<CdiHook>,
     #[serde(alias = "additionalGIDs")]
     pub(super) additional_gids: Vec<u32>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Node {
+pub(crate) struct DeviceNode {
     pub(super) path: PathBuf,
     pub(super) host_path: PathBuf,
     #[serde(rename = "type")]
@@ -56,7 +56,7 @@ pub(crate) struct Node {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Mount {
+pub(crate) struct CdiMount {
     pub(super) host_path: String,
     pub(super) container_path: PathBuf,
     #[serde(rename = "type")]
@@ -66,7 +66,7 @@ pub(crate) struct Mount {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Hook {
+pub(crate) struct CdiHook {
     pub(super) hook_name: String,
     pub(super) path: PathBuf,
     pub(super) args: Vec<String>,
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_and_yaml_say_the_same() {
+    fn json_and_yaml_are_equivalent() {
         let yaml = "---\r\ncdiVersion: \"0.5.0\"\r\nkind: vendor.com/gpu\r\n\
                     devices:\r\n- name: \"0\"\r\n  containerEdits:\r\n\
                     \x20   deviceNodes:\r\n    - path: /dev/x\r\n";
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_says_why() {
+    fn unusable_files_are_rejected_with_a_reason() {
         let device = "devices: [{name: a}]";
         for (text, words) in [
             ("kind: [", "line 1"),

@@ -11,21 +11,21 @@ use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{invalid, refused};
-use shim::oci::{Config, Hook, Mount};
+use shim::oci::{Hook, Mount, OciConfig};
 use types::{DeviceMapping, DeviceRequest, limits};
 
 pub(crate) use self::file::parse;
-use self::file::{CdiFile, Edits, Node};
+use self::file::{CdiFile, ContainerEdits, DeviceNode};
 use crate::spec::find_devices;
 
 /// The named devices of this node, and the errors of the files that could not be used.
-pub(crate) struct Devices {
+pub(crate) struct CdiDevices {
     /// By their whole name, such as `nvidia.com/gpu=0`: the file, and the place in it.
     known: BTreeMap<String, (Arc<CdiFile>, usize)>,
     problems: Vec<String>,
 }
 
-impl Devices {
+impl CdiDevices {
     /// A device in a later directory overrides one with the same name.
     pub(crate) fn read(dirs: &[PathBuf]) -> Self {
         let mut devices = Self { known: BTreeMap::new(), problems: Vec::new() };
@@ -56,11 +56,11 @@ impl Devices {
     pub(crate) fn inject(
         &self,
         requests: &[DeviceRequest],
-        config: &mut Config,
+        config: &mut OciConfig,
     ) -> Result<(), RuntimeError> {
         let mut names: Vec<String> = Vec::new();
         for request in requests {
-            let wanted = request.devices(self.known.keys().map(String::as_str));
+            let wanted = request.resolve(self.known.keys().map(String::as_str));
             names.extend(wanted.map_err(|wanted| self.missing(&wanted))?);
         }
         let mut files: Vec<&Arc<CdiFile>> = Vec::new();
@@ -87,13 +87,13 @@ impl Devices {
     }
 }
 
-fn apply(edits: &Edits, config: &mut Config) -> Result<(), RuntimeError> {
+fn apply(edits: &ContainerEdits, config: &mut OciConfig) -> Result<(), RuntimeError> {
     for entry in &edits.env {
         let name = entry.split('=').next().unwrap_or_default();
         config.process.env.retain(|known| known.split('=').next() != Some(name));
         config.process.env.push(entry.clone());
     }
-    edits.device_nodes.iter().try_for_each(|node| add_node(node, config))?;
+    edits.device_nodes.iter().try_for_each(|node| add_device_node(node, config))?;
     for mount in &edits.mounts {
         config.mounts.retain(|known| known.destination != mount.container_path);
         config.mounts.push(Mount {
@@ -115,7 +115,7 @@ fn apply(edits: &Edits, config: &mut Config) -> Result<(), RuntimeError> {
 /// If the file gives no device numbers, those of the host's node are used. The host's owner and
 /// mode are not: as in Docker, every user in the container may open the device
 /// (`cncf-tags/container-device-interface`, `pkg/cdi/container-edits.go`, with runc's 0666).
-fn add_node(node: &Node, config: &mut Config) -> Result<(), RuntimeError> {
+fn add_device_node(node: &DeviceNode, config: &mut OciConfig) -> Result<(), RuntimeError> {
     let host = if node.host_path.as_os_str().is_empty() { &node.path } else { &node.host_path };
     let (mut device, mut rule) = find_devices(&DeviceMapping {
         path_on_host: host.display().to_string(),
@@ -148,7 +148,7 @@ fn add_node(node: &Node, config: &mut Config) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-fn add_hook(hook: &file::Hook, config: &mut Config) -> Result<(), RuntimeError> {
+fn add_hook(hook: &file::CdiHook, config: &mut OciConfig) -> Result<(), RuntimeError> {
     let hooks = &mut config.hooks;
     let list = match hook.hook_name.as_str() {
         "prestart" => &mut hooks.prestart,
@@ -182,17 +182,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_belongs_to_who_asked_for_it() {
+    fn only_requested_devices_are_injected() {
         let give = |permissions: &str, file_mode| {
-            let node = Node {
+            let node = DeviceNode {
                 path: "/dev/card0".into(),
                 host_path: "/dev/null".into(),
                 permissions: permissions.into(),
                 file_mode,
-                ..Node::default()
+                ..DeviceNode::default()
             };
-            let mut config = Config::default();
-            add_node(&node, &mut config).unwrap();
+            let mut config = OciConfig::default();
+            add_device_node(&node, &mut config).unwrap();
             let device = config.linux.devices.remove(0);
             (device.file_mode, device.uid, config.linux.resources.devices.len())
         };

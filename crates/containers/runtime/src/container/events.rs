@@ -22,14 +22,14 @@ impl Container {
         }
     }
 
-    pub(crate) fn tell(&self, event: ContainerEvent) {
+    pub(crate) fn emit(&self, event: ContainerEvent) {
         if let Some(inner) = self.runtime.upgrade() {
-            inner.events.tell(|| RuntimeEvent::Container(Box::new(inner.facts(self)), event));
+            inner.events.emit(|| RuntimeEvent::Container(Box::new(inner.inspect(self)), event));
         }
     }
 
     /// Wakes everyone who still waits for a container, or a run of it, that no longer exists.
-    pub(crate) fn end_waiting(&self) {
+    pub(crate) fn wake_waiters(&self) {
         self.announce(Phase::Lost);
     }
 
@@ -49,20 +49,20 @@ impl Container {
             }
             std::mem::replace(&mut *phase, next.clone())
         };
-        match (&self.joins, &next) {
+        match (&self.exec_parent, &next) {
             (Some(container), Phase::Exited(exit)) => {
                 let exec = self.record.id.clone();
-                container.tell(ContainerEvent::ExecExited { exec, code: exit.code });
+                container.emit(ContainerEvent::ExecExited { exec, code: exit.code });
             }
-            (None, Phase::Running { .. }) => self.tell(ContainerEvent::Started),
+            (None, Phase::Running { .. }) => self.emit(ContainerEvent::Started),
             (None, Phase::Exited(exit)) => {
                 if exit.oom {
-                    self.tell(ContainerEvent::Oom);
+                    self.emit(ContainerEvent::Oom);
                 }
-                self.tell(ContainerEvent::Exited(exit.code));
+                self.emit(ContainerEvent::Exited(exit.code));
             }
             (None, Phase::Lost) if matches!(before, Phase::Running { .. }) => {
-                self.tell(ContainerEvent::Exited(LOST_CODE));
+                self.emit(ContainerEvent::Exited(LOST_EXIT_CODE));
             }
             _ => {}
         }
@@ -83,7 +83,7 @@ impl Container {
             false
         });
         if let Some(health) = health().filter(|health| is_news && Some(*health) != before) {
-            self.tell(ContainerEvent::Health(health));
+            self.emit(ContainerEvent::Health(health));
         }
         self.checks.send_modify(|_| ());
     }
@@ -101,4 +101,4 @@ impl Container {
 const CHECKS_KEPT: usize = 5;
 
 /// Docker's exit code for a container whose exit was not observed.
-const LOST_CODE: i32 = 255;
+const LOST_EXIT_CODE: i32 = 255;

@@ -14,7 +14,7 @@ use crate::capability;
 
 /// A system call and the rule that allows it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Row {
+pub(crate) struct Syscall {
     pub(crate) name: &'static str,
     pub(crate) rule: Rule,
     /// In the order of [`Abi`].
@@ -26,7 +26,7 @@ pub(crate) struct Row {
 pub(crate) enum Rule {
     Always,
     /// Allowed with any capability of this set.
-    Any(u64),
+    AnyCapability(u64),
     X86Host,
     ArmHost,
     /// Without new namespaces, unless the container has SYS_ADMIN.
@@ -44,12 +44,12 @@ pub(crate) const NO_NUMBER: u32 = u32::MAX;
 
 /// The host's CPU architecture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Machine {
+pub enum Architecture {
     X86_64,
     Aarch64,
 }
 
-impl Machine {
+impl Architecture {
     /// Returns the architecture that this binary was built for, or `None` if it has no filter.
     #[must_use]
     pub fn current() -> Option<Self> {
@@ -72,16 +72,16 @@ pub struct Instruction {
 
 /// Compiles the filter for a container with these capabilities.
 #[must_use]
-pub fn compile(machine: Machine, capabilities: u64) -> Vec<Instruction> {
+pub fn compile(machine: Architecture, capabilities: u64) -> Vec<Instruction> {
     assemble(machine, |abi| section(machine, abi, capabilities))
 }
 
 /// Combines the code for each ABI that the machine runs into one filter. Each part starts with the
 /// system call number in the accumulator.
-fn assemble(machine: Machine, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec<Instruction> {
+fn assemble(machine: Architecture, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec<Instruction> {
     let mut program = vec![load(OFFSET_ARCH)];
     match machine {
-        Machine::X86_64 => {
+        Architecture::X86_64 => {
             let (native, x32) = (compiled(Abi::X86_64), compiled(Abi::X32));
             let mut both = vec![load(OFFSET_NUMBER)];
             both.extend(branch_at_least(X32_BIT, native, x32));
@@ -90,7 +90,7 @@ fn assemble(machine: Machine, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec
             compat.extend(compiled(Abi::X86));
             program.extend(branch_equal(AUDIT_ARCH_I386, compat));
         }
-        Machine::Aarch64 => {
+        Architecture::Aarch64 => {
             for (abi, arch) in [(Abi::Aarch64, AUDIT_ARCH_AARCH64), (Abi::Arm, AUDIT_ARCH_ARM)] {
                 let mut all = vec![load(OFFSET_NUMBER)];
                 all.extend(compiled(abi));
@@ -98,7 +98,7 @@ fn assemble(machine: Machine, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec
             }
         }
     }
-    program.push(answer(RETURN_KILL));
+    program.push(ret(RETURN_KILL));
     program
 }
 
@@ -143,14 +143,14 @@ enum Verdict {
     Personality,
 }
 
-fn verdict(row: &Row, machine: Machine, capabilities: u64) -> Verdict {
+fn verdict(row: &Syscall, machine: Architecture, capabilities: u64) -> Verdict {
     let allow_if = |allowed| if allowed { Verdict::Allow } else { Verdict::NotPermitted };
     let is_admin = capabilities & capability::bit("SYS_ADMIN") != 0;
     match row.rule {
         Rule::Always => Verdict::Allow,
-        Rule::Any(set) => allow_if(capabilities & set != 0),
-        Rule::X86Host => allow_if(machine == Machine::X86_64),
-        Rule::ArmHost => allow_if(machine == Machine::Aarch64),
+        Rule::AnyCapability(set) => allow_if(capabilities & set != 0),
+        Rule::X86Host => allow_if(machine == Architecture::X86_64),
+        Rule::ArmHost => allow_if(machine == Architecture::Aarch64),
         Rule::Clone | Rule::Clone3 if is_admin => Verdict::Allow,
         Rule::Clone => Verdict::Clone,
         Rule::Clone3 => Verdict::NotImplemented,
@@ -160,7 +160,7 @@ fn verdict(row: &Row, machine: Machine, capabilities: u64) -> Verdict {
 }
 
 /// Compiles the code for one ABI. It expects the system call number in the accumulator.
-fn section(machine: Machine, abi: Abi, capabilities: u64) -> Vec<Instruction> {
+fn section(machine: Architecture, abi: Abi, capabilities: u64) -> Vec<Instruction> {
     let mut calls: Vec<(u32, Verdict)> = table::SYSCALLS
         .iter()
         .filter(|row| row.numbers[abi as usize] != NO_NUMBER)
@@ -201,7 +201,7 @@ fn is_private(number: u32) -> bool {
 /// Builds a balanced tree of comparisons that finds the range.
 fn search<V>(ranges: &[(u32, V)], leaf: &dyn Fn(&V) -> Vec<Instruction>) -> Vec<Instruction> {
     match ranges {
-        [] => vec![answer(RETURN_EPERM)],
+        [] => vec![ret(RETURN_EPERM)],
         [(_, verdict)] => leaf(verdict),
         _ => {
             let (below, from) = ranges.split_at(ranges.len() / 2);
@@ -213,22 +213,22 @@ fn search<V>(ranges: &[(u32, V)], leaf: &dyn Fn(&V) -> Vec<Instruction>) -> Vec<
 /// Every path through the result ends in a return.
 fn leaf(abi: Abi, verdict: Verdict) -> Vec<Instruction> {
     match verdict {
-        Verdict::Allow => vec![answer(RETURN_ALLOW)],
-        Verdict::NotPermitted => vec![answer(RETURN_EPERM)],
-        Verdict::NotImplemented => vec![answer(RETURN_ENOSYS)],
+        Verdict::Allow => vec![ret(RETURN_ALLOW)],
+        Verdict::NotPermitted => vec![ret(RETURN_EPERM)],
+        Verdict::NotImplemented => vec![ret(RETURN_ENOSYS)],
         Verdict::Clone => vec![
             load(argument_low(0)),
             jump(JUMP_ANY_BIT, CLONE_NAMESPACES, 0, 1),
-            answer(RETURN_EPERM),
-            answer(RETURN_ALLOW),
+            ret(RETURN_EPERM),
+            ret(RETURN_ALLOW),
         ],
         // The kernel takes a family's lower half only, so the upper one must not hide it.
         Verdict::Socket => vec![
             load(argument_low(0)),
             jump(JUMP_EQUAL, AF_ALG, 1, 0),
             jump(JUMP_EQUAL, AF_VSOCK, 0, 1),
-            answer(RETURN_EPERM),
-            answer(RETURN_ALLOW),
+            ret(RETURN_EPERM),
+            ret(RETURN_ALLOW),
         ],
         Verdict::Personality => {
             let mut rest = vec![load(argument_low(0))];
@@ -236,7 +236,7 @@ fn leaf(abi: Abi, verdict: Verdict) -> Vec<Instruction> {
                 let to_allow = (PERSONALITIES.len() - at) as u8;
                 rest.push(jump(JUMP_EQUAL, *value, to_allow, 0));
             }
-            rest.extend([answer(RETURN_EPERM), answer(RETURN_ALLOW)]);
+            rest.extend([ret(RETURN_EPERM), ret(RETURN_ALLOW)]);
             high_word(abi, RETURN_EPERM, &rest)
         }
     }
@@ -247,7 +247,7 @@ fn high_word(abi: Abi, otherwise: u32, rest: &[Instruction]) -> Vec<Instruction>
     if abi.has_32_bit_arguments() {
         return rest.to_vec();
     }
-    let mut all = vec![load(argument_low(0) + 4), jump(JUMP_EQUAL, 0, 1, 0), answer(otherwise)];
+    let mut all = vec![load(argument_low(0) + 4), jump(JUMP_EQUAL, 0, 1, 0), ret(otherwise)];
     all.extend_from_slice(rest);
     all
 }
@@ -275,7 +275,7 @@ const fn load(offset: u32) -> Instruction {
     Instruction { code: 0x20, jump_true: 0, jump_false: 0, value: offset }
 }
 
-const fn answer(value: u32) -> Instruction {
+const fn ret(value: u32) -> Instruction {
     Instruction { code: 0x06, jump_true: 0, jump_false: 0, value }
 }
 

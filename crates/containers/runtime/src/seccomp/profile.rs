@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::{
-    Abi, Instruction, JUMP_AT_LEAST, JUMP_EQUAL, Machine, NO_NUMBER, RETURN_ALLOW, RETURN_ENOSYS,
-    answer, argument_low, assemble, jump, load, ranges, search, skip, table,
+    Abi, Architecture, Instruction, JUMP_AT_LEAST, JUMP_EQUAL, NO_NUMBER, RETURN_ALLOW,
+    RETURN_ENOSYS, argument_low, assemble, jump, load, ranges, ret, search, skip, table,
 };
 use crate::capability;
 
@@ -53,49 +53,49 @@ struct Condition {
 
 /// The machine and the container that a profile is compiled for.
 #[derive(Clone, Copy)]
-pub(crate) struct Host {
-    pub(crate) machine: Machine,
+pub(crate) struct CompileTarget {
+    pub(crate) machine: Architecture,
     pub(crate) capabilities: u64,
     pub(crate) kernel: (u32, u32),
 }
 
-impl Host {
-    fn has(&self, capability: &str) -> bool {
-        let one = capability::resolve(&[capability.to_owned()], &["ALL".to_owned()]);
-        one.is_ok_and(|bits| bits != 0 && self.capabilities & bits == bits)
+impl CompileTarget {
+    fn has_capability(&self, capability: &str) -> bool {
+        let item = capability::resolve(&[capability.to_owned()], &["ALL".to_owned()]);
+        item.is_ok_and(|bits| bits != 0 && self.capabilities & bits == bits)
     }
 
-    fn is_one_of(&self, arches: &[String]) -> bool {
+    fn has_arch(&self, arches: &[String]) -> bool {
         let own = match self.machine {
-            Machine::X86_64 => "amd64",
-            Machine::Aarch64 => "arm64",
+            Architecture::X86_64 => "amd64",
+            Architecture::Aarch64 => "arm64",
         };
         arches.iter().any(|arch| arch == own)
     }
 
-    fn is_from(&self, release: &str) -> bool {
+    fn has_kernel(&self, release: &str) -> bool {
         let mut parts = release.split('.').map(|part| part.parse::<u32>().unwrap_or_default());
         self.kernel >= (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
     }
 
-    fn takes(&self, rule: &Rule) -> bool {
+    fn matches(&self, rule: &Rule) -> bool {
         let (with, without) = (&rule.includes, &rule.excludes);
-        with.caps.iter().all(|cap| self.has(cap))
-            && (with.arches.is_empty() || self.is_one_of(&with.arches))
-            && (with.min_kernel.is_empty() || self.is_from(&with.min_kernel))
-            && !without.caps.iter().any(|cap| self.has(cap))
-            && !self.is_one_of(&without.arches)
-            && (without.min_kernel.is_empty() || !self.is_from(&without.min_kernel))
+        with.caps.iter().all(|cap| self.has_capability(cap))
+            && (with.arches.is_empty() || self.has_arch(&with.arches))
+            && (with.min_kernel.is_empty() || self.has_kernel(&with.min_kernel))
+            && !without.caps.iter().any(|cap| self.has_capability(cap))
+            && !self.has_arch(&without.arches)
+            && (without.min_kernel.is_empty() || !self.has_kernel(&without.min_kernel))
     }
 }
 
 /// Compiles a profile. The error is a message that says what is wrong with it.
-pub(crate) fn compile(text: &[u8], host: Host) -> Result<Vec<Instruction>, String> {
+pub(crate) fn compile(text: &[u8], host: CompileTarget) -> Result<Vec<Instruction>, String> {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     let mut calls: BTreeMap<&str, Vec<(&Rule, u32)>> = BTreeMap::new();
-    for rule in profile.syscalls.iter().filter(|rule| host.takes(rule)) {
+    for rule in profile.syscalls.iter().filter(|rule| host.matches(rule)) {
         let does = action(&rule.action, rule.errno_ret)?;
         let old = (!rule.name.is_empty()).then_some(&rule.name);
         for name in rule.names.iter().chain(old) {
@@ -124,11 +124,11 @@ fn section(
             continue;
         }
         let plain = rules.iter().rev().find(|(rule, _)| conditions(rule).is_empty());
-        let mut code = vec![answer(plain.map_or(default, |(_, does)| *does))];
+        let mut code = vec![ret(plain.map_or(default, |(_, does)| *does))];
         for (rule, does) in rules.iter().rev().filter(|(rule, _)| !conditions(rule).is_empty()) {
-            let mut block = vec![answer(*does)];
+            let mut block = vec![ret(*does)];
             for argument in conditions(rule).iter().rev() {
-                block = when(argument, block)?;
+                block = match_argument(argument, block)?;
             }
             block.append(&mut code);
             code = block;
@@ -140,11 +140,11 @@ fn section(
     for row in table::SYSCALLS {
         let number = row.numbers[abi as usize];
         if number != NO_NUMBER {
-            decided.entry(number).or_insert_with(|| vec![answer(default)]);
+            decided.entry(number).or_insert_with(|| vec![ret(default)]);
         }
     }
     let newer = if default == RETURN_ALLOW { default } else { RETURN_ENOSYS };
-    let all = ranges(decided.into_iter().collect(), &vec![answer(default)], &vec![answer(newer)]);
+    let all = ranges(decided.into_iter().collect(), &vec![ret(default)], &vec![ret(newer)]);
     Ok(search(&all, &|code: &Vec<Instruction>| code.clone()))
 }
 
@@ -153,7 +153,7 @@ fn conditions(rule: &Rule) -> &[Argument] {
 }
 
 /// Runs `then` if the argument matches, and skips it otherwise.
-fn when(argument: &Argument, then: Vec<Instruction>) -> Result<Vec<Instruction>, String> {
+fn match_argument(argument: &Argument, then: Vec<Instruction>) -> Result<Vec<Instruction>, String> {
     if argument.index > 5 {
         return Err(format!("args: index {} is above 5", argument.index));
     }
@@ -212,7 +212,8 @@ fn action(name: &str, errno: Option<u32>) -> Result<u32, String> {
 
 fn numbers(name: &str) -> Option<&'static [u32; 5]> {
     let known = table::SYSCALLS.iter().find(|row| row.name == name).map(|row| &row.numbers);
-    let other = || OTHERS.iter().find(|(other, _)| *other == name).map(|(_, numbers)| numbers);
+    let other =
+        || UNLISTED_SYSCALLS.iter().find(|(other, _)| *other == name).map(|(_, numbers)| numbers);
     known.or_else(other)
 }
 
@@ -221,7 +222,7 @@ const JUMP_GREATER: u16 = 0x25;
 const X32: u32 = 0x4000_0000;
 
 /// The system calls that Docker's default never allows, with their numbers in the order of [`Abi`].
-const OTHERS: &[(&str, [u32; 5])] = &[
+const UNLISTED_SYSCALLS: &[(&str, [u32; 5])] = &[
     ("add_key", [248, 286, X32 + 248, 217, 309]),
     ("io_uring_enter", [426, 426, X32 + 426, 426, 426]),
     ("io_uring_register", [427, 427, X32 + 427, 427, 427]),

@@ -90,7 +90,7 @@ fn docker_profile() -> Vec<DockerRule> {
 }
 
 /// The architectures whose calls the table knows.
-fn is_ours(rule: &DockerRule) -> bool {
+fn is_supported_arch(rule: &DockerRule) -> bool {
     let ours = ["amd64", "arm64"];
     let arches = &rule.includes.arches;
     arches.is_empty() || arches.iter().any(|arch| ours.contains(&arch.as_str()))
@@ -123,14 +123,14 @@ fn cap_bit(name: &str) -> u64 {
 }
 
 /// Returns the seccomp action that libseccomp derives from the profile for one system call.
-fn docker_says(
+fn docker_action(
     rules: &[DockerRule],
     name: &str,
-    (machine, abi): (Machine, Abi),
+    (machine, abi): (Architecture, Abi),
     capabilities: u64,
     argument: u64,
 ) -> u32 {
-    let host = if machine == Machine::X86_64 { "amd64" } else { "arm64" };
+    let host = if machine == Architecture::X86_64 { "amd64" } else { "arm64" };
     // The one difference: docker's filter compares 64 bits of a family, the kernel uses 32.
     let is_narrow = abi.has_32_bit_arguments() || name == "socket";
     let argument = if is_narrow { argument & 0xffff_ffff } else { argument };
@@ -172,12 +172,12 @@ const ARGUMENTS: &[u64] = &[
     0xffff_ffff_ffff_ffff,
 ];
 
-const TARGETS: [(Machine, Abi, u32); 5] = [
-    (Machine::X86_64, Abi::X86_64, AUDIT_ARCH_X86_64),
-    (Machine::X86_64, Abi::X86, AUDIT_ARCH_I386),
-    (Machine::X86_64, Abi::X32, AUDIT_ARCH_X86_64),
-    (Machine::Aarch64, Abi::Aarch64, AUDIT_ARCH_AARCH64),
-    (Machine::Aarch64, Abi::Arm, AUDIT_ARCH_ARM),
+const TARGETS: [(Architecture, Abi, u32); 5] = [
+    (Architecture::X86_64, Abi::X86_64, AUDIT_ARCH_X86_64),
+    (Architecture::X86_64, Abi::X86, AUDIT_ARCH_I386),
+    (Architecture::X86_64, Abi::X32, AUDIT_ARCH_X86_64),
+    (Architecture::Aarch64, Abi::Aarch64, AUDIT_ARCH_AARCH64),
+    (Architecture::Aarch64, Abi::Arm, AUDIT_ARCH_ARM),
 ];
 
 /// None, all, docker's default, and each that a rule asks for alone.
@@ -192,7 +192,7 @@ fn capability_sets() -> Vec<u64> {
 }
 
 #[test]
-fn every_call_gets_dockers_answer() {
+fn every_call_gets_dockers_action() {
     let rules = docker_profile();
     let mut compared = 0u32;
     for capabilities in capability_sets() {
@@ -204,7 +204,7 @@ fn every_call_gets_dockers_answer() {
                 for argument0 in ARGUMENTS {
                     let call = Call { number, arch, argument0: *argument0 };
                     let expected =
-                        docker_says(&rules, row.name, (machine, abi), capabilities, *argument0);
+                        docker_action(&rules, row.name, (machine, abi), capabilities, *argument0);
                     assert_eq!(
                         evaluate(&program, call),
                         expected,
@@ -239,9 +239,9 @@ fn every_number_that_is_not_listed_is_refused() {
 }
 
 #[test]
-fn another_machines_calls_end_the_process() {
+fn calls_of_a_foreign_architecture_kill_the_process() {
     for (machine, foreign) in
-        [(Machine::X86_64, AUDIT_ARCH_AARCH64), (Machine::Aarch64, AUDIT_ARCH_X86_64)]
+        [(Architecture::X86_64, AUDIT_ARCH_AARCH64), (Architecture::Aarch64, AUDIT_ARCH_X86_64)]
     {
         let call = Call { number: 0, arch: foreign, argument0: 0 };
         assert_eq!(evaluate(&compile(machine, u64::MAX), call), RETURN_KILL);
@@ -251,7 +251,7 @@ fn another_machines_calls_end_the_process() {
 #[test]
 fn programs_fit_the_kernels_limit_and_only_jump_inside() {
     for capabilities in capability_sets() {
-        for machine in [Machine::X86_64, Machine::Aarch64] {
+        for machine in [Architecture::X86_64, Architecture::Aarch64] {
             let program = compile(machine, capabilities);
             assert!(program.len() <= 4096, "{} instructions", program.len());
             for (at, instruction) in program.iter().enumerate() {
@@ -267,7 +267,7 @@ fn programs_fit_the_kernels_limit_and_only_jump_inside() {
 
 #[test]
 fn the_table_knows_every_call_of_the_profile() {
-    for rule in docker_profile().iter().filter(|rule| is_ours(rule)) {
+    for rule in docker_profile().iter().filter(|rule| is_supported_arch(rule)) {
         for name in &rule.names {
             let known = table::SYSCALLS.iter().any(|row| row.name == name);
             // The only call that neither x86 nor arm has.
@@ -283,7 +283,7 @@ fn dockers_profile_as_a_file_gives_the_same_filter() {
     let text = include_bytes!("../../tests/data/seccomp-default.json");
     for capabilities in [0, u64::MAX, 0xa804_25fb] {
         for (machine, abi, arch) in TARGETS {
-            let host = profile::Host { machine, capabilities, kernel: KERNEL };
+            let host = profile::CompileTarget { machine, capabilities, kernel: KERNEL };
             let (own, written) = (compile(machine, capabilities), profile::compile(text, host));
             let written = written.unwrap();
             for row in table::SYSCALLS.iter().filter(|r| r.numbers[abi as usize] != NO_NUMBER) {
@@ -301,7 +301,8 @@ fn dockers_profile_as_a_file_gives_the_same_filter() {
 
 #[test]
 fn arguments_are_compared_as_whole_numbers() {
-    let host = profile::Host { machine: Machine::X86_64, capabilities: 0, kernel: KERNEL };
+    let host =
+        profile::CompileTarget { machine: Architecture::X86_64, capabilities: 0, kernel: KERNEL };
     let values = [0, 1, 5, 6, 0xffff_ffff, 0x1_0000_0005, 0x2_0000_0000, u64::MAX];
     type Holds = fn(u64, u64) -> bool;
     let comparisons: [(&str, Holds); 6] = [
@@ -331,17 +332,18 @@ fn arguments_are_compared_as_whole_numbers() {
 
 #[test]
 fn a_profile_that_would_let_something_through_is_refused() {
-    let host = profile::Host { machine: Machine::X86_64, capabilities: 0, kernel: KERNEL };
-    let refusal = |text: &str| profile::compile(text.as_bytes(), host).unwrap_err();
+    let host =
+        profile::CompileTarget { machine: Architecture::X86_64, capabilities: 0, kernel: KERNEL };
+    let rejection = |text: &str| profile::compile(text.as_bytes(), host).unwrap_err();
     let deny = |name: &str| {
         format!(
             r#"{{"defaultAction": "SCMP_ACT_ALLOW",
                  "syscalls": [{{"names": ["{name}"], "action": "SCMP_ACT_ERRNO"}}]}}"#
         )
     };
-    assert!(refusal(&deny("no_such_call")).contains("`no_such_call` is not known"));
+    assert!(rejection(&deny("no_such_call")).contains("`no_such_call` is not known"));
     assert!(profile::compile(deny("keyctl").as_bytes(), host).is_ok());
-    assert!(refusal(r#"{"defaultAction": "ALLOW"}"#).contains("unknown action `ALLOW`"));
-    assert!(refusal("{}").contains("unknown action"));
-    assert!(refusal("[").contains("line 1"));
+    assert!(rejection(r#"{"defaultAction": "ALLOW"}"#).contains("unknown action `ALLOW`"));
+    assert!(rejection("{}").contains("unknown action"));
+    assert!(rejection("[").contains("line 1"));
 }

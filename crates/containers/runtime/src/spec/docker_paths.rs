@@ -6,31 +6,31 @@
 
 use std::path::{Path, PathBuf};
 
-use super::mounts::Sources;
+use super::mounts::MountSources;
 
 /// The paths under which stack files mount Docker's socket.
-const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
-const ROOT: &str = "/var/lib/docker";
+const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+const DOCKER_ROOT: &str = "/var/lib/docker";
 
 /// One of Shoal's paths, mounted in place of Docker's.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FolderMount {
+pub(super) struct SubstituteMount {
     pub(super) source: PathBuf,
     /// The path below the mount's target.
-    pub(super) at: &'static str,
+    pub(super) subpath: &'static str,
     /// Mount it read-only, whatever the user asked for.
     pub(super) read_only: bool,
 }
 
 /// Returns the mounts that replace the missing path `source`: first the one for the path itself,
 /// then those inside it. The result is empty if there is no substitute.
-pub(super) fn stand_in(source: &str, sources: &dyn Sources) -> Vec<FolderMount> {
-    let shown = |source, at, read_only| FolderMount { source, at, read_only };
-    if SOCKETS.contains(&source) {
-        return vec![shown(sources.api(), "", false)];
+pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<SubstituteMount> {
+    let shown = |source, subpath, read_only| SubstituteMount { source, subpath, read_only };
+    if DOCKER_SOCKETS.contains(&source) {
+        return vec![shown(sources.api_socket(), "", false)];
     }
-    let Ok(below) = Path::new(source).strip_prefix(ROOT) else { return Vec::new() };
-    let (data, view) = (sources.data(), sources.data().join(VIEW));
+    let Ok(below) = Path::new(source).strip_prefix(DOCKER_ROOT) else { return Vec::new() };
+    let (data, view) = (sources.data_dir(), sources.data_dir().join(LOG_LINKS_DIR));
     let logs = || data.join(crate::CONTAINERS_DIR);
     match below.to_str() {
         Some("") => vec![
@@ -48,15 +48,15 @@ pub(super) fn stand_in(source: &str, sources: &dyn Sources) -> Vec<FolderMount> 
 }
 
 /// A subdirectory of the data directory.
-pub(crate) const VIEW: &str = "docker";
+pub(crate) const LOG_LINKS_DIR: &str = "docker";
 
 #[cfg(test)]
 mod tests {
-    use super::super::mounts::tests::Here;
+    use super::super::mounts::tests::FakeSources;
     use super::*;
 
     #[test]
-    fn dockers_paths_are_the_nodes_own() {
+    fn dockers_paths_map_to_shoals() {
         for (source, expected) in [
             ("/var/run/docker.sock", vec![("/dev/null", "")]),
             ("/run/docker.sock", vec![("/dev/null", "")]),
@@ -78,9 +78,9 @@ mod tests {
             ("/var/lib/docker/overlay2", vec![]),
             ("/var/lib/dockers", vec![]),
         ] {
-            let found = stand_in(source, &Here);
+            let found = substitute(source, &FakeSources);
             let found: Vec<(&str, &str)> =
-                found.iter().map(|shown| (shown.source.to_str().unwrap(), shown.at)).collect();
+                found.iter().map(|shown| (shown.source.to_str().unwrap(), shown.subpath)).collect();
             assert_eq!(found, expected, "{source}");
         }
     }

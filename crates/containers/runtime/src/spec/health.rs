@@ -4,16 +4,16 @@
 //! The shim runs the check.
 
 use base::Nanos;
-use shim::launch::HealthPlan;
+use shim::launch::HealthCheckConfig;
 use types::Healthcheck;
 
 /// Returns `None` if there is no health check. As in Docker, a command in shell form is run by the
 /// image's `shell` (moby, `daemon/health.go`, `getShell`).
-pub(super) fn plan(
+pub(super) fn resolve(
     own: Option<&Healthcheck>,
     image: Option<&Healthcheck>,
     shell: &[String],
-) -> Option<HealthPlan> {
+) -> Option<HealthCheckConfig> {
     let nothing = Healthcheck::default();
     let (own, image) = (own.unwrap_or(&nothing), image.unwrap_or(&nothing));
     let test = if own.test.is_empty() { &image.test } else { &own.test };
@@ -33,7 +33,7 @@ pub(super) fn plan(
             .unwrap_or(0)
     };
     let retries = [own.retries, image.retries, RETRIES].into_iter().find(|count| *count > 0);
-    Some(HealthPlan {
+    Some(HealthCheckConfig {
         args,
         interval_ms: time(|check| check.interval, INTERVAL_MS),
         timeout_ms: time(|check| check.timeout, TIMEOUT_MS),
@@ -54,13 +54,13 @@ mod tests {
 
     fn check(words: &[&str], interval: u64) -> Healthcheck {
         let test = words.iter().map(|word| (*word).to_owned()).collect();
-        Healthcheck { test, interval: Nanos::joined(interval, 0), ..Healthcheck::default() }
+        Healthcheck { test, interval: Nanos::from_parts(interval, 0), ..Healthcheck::default() }
     }
 
     #[test]
     fn the_service_wins_over_the_image_and_both_over_the_defaults() {
         let image = check(&["CMD-SHELL", "curl -f x || exit 1"], 7_000);
-        let plan = |own: Option<&Healthcheck>| super::plan(own, Some(&image), &[]);
+        let plan = |own: Option<&Healthcheck>| super::resolve(own, Some(&image), &[]);
         let of_image = plan(None).unwrap();
         assert_eq!(of_image.args, ["/bin/sh", "-c", "curl -f x || exit 1"]);
         assert_eq!(
@@ -68,12 +68,12 @@ mod tests {
             (7_000, 30_000, 3)
         );
         let bash = ["/bin/bash", "-c"].map(str::to_owned);
-        let of_image = super::plan(None, Some(&image), &bash).unwrap();
+        let of_image = super::resolve(None, Some(&image), &bash).unwrap();
         assert_eq!(of_image.args, ["/bin/bash", "-c", "curl -f x || exit 1"]);
         let own = plan(Some(&check(&["CMD", "true"], 0))).unwrap();
         assert_eq!((own.args, own.interval_ms), (vec!["true".to_owned()], 7_000));
         assert_eq!(plan(Some(&check(&[], 9))).unwrap().interval_ms, 9);
         assert_eq!(plan(Some(&check(&["NONE"], 0))), None);
-        assert_eq!(super::plan(None, None, &[]), None);
+        assert_eq!(super::resolve(None, None, &[]), None);
     }
 }

@@ -17,17 +17,17 @@ use super::{MountPlan, SpecContext, limits};
 use crate::apparmor;
 
 /// The privileges and security settings of a service's containers.
-pub(crate) struct Confinement {
+pub(crate) struct Isolation {
     pub(crate) privileged: bool,
     pub(crate) no_new_privileges: bool,
     /// If `false`, every system call is allowed.
-    pub(crate) filtered: bool,
+    pub(crate) has_seccomp: bool,
     /// `None`: the one that every container has.
     apparmor: Option<String>,
     pub(super) selinux: String,
 }
 
-impl Confinement {
+impl Isolation {
     pub(crate) fn new(spec: &ContainerSpec) -> Result<Self, RuntimeError> {
         let none = Privileges::default();
         let own = spec.privileges.as_ref().unwrap_or(&none);
@@ -48,7 +48,7 @@ impl Confinement {
         Ok(Self {
             privileged,
             no_new_privileges: own.no_new_privileges,
-            filtered: match own.seccomp_mode.as_str() {
+            has_seccomp: match own.seccomp_mode.as_str() {
                 // `--privileged` only drops the default profile, as in Docker.
                 "custom" => true,
                 "unconfined" => false,
@@ -73,10 +73,10 @@ impl Confinement {
     pub(super) fn linux(
         &self,
         config: &ContainerConfig,
-        place: &SpecContext<'_>,
-        wanted: &MountPlan,
+        context: &SpecContext<'_>,
+        mounts: &MountPlan,
     ) -> Result<Linux, RuntimeError> {
-        let mut resources = limits::resources(config, place.swap_limit);
+        let mut resources = limits::resources(config, context.swap_limit);
         let (devices, rules) = self.devices(&config.spec)?;
         resources.devices = rules;
         let paths = |list: &[&str]| list.iter().map(PathBuf::from).collect::<Vec<_>>();
@@ -89,11 +89,11 @@ impl Confinement {
         };
         Ok(Linux {
             sysctl: config.spec.sysctls.clone(),
-            namespaces: namespaces(config, place.unified),
-            cgroups_path: place.cgroup.to_owned(),
+            namespaces: namespaces(config, context.unified),
+            cgroups_path: context.cgroup.to_owned(),
             resources,
             devices,
-            rootfs_propagation: wanted.propagation.clone(),
+            rootfs_propagation: mounts.propagation.clone(),
             masked_paths,
             readonly_paths,
         })
@@ -115,7 +115,7 @@ impl Confinement {
             devices.extend(find_devices(&whole).into_iter().map(|(device, _)| device));
             return Ok((devices, vec![DeviceRule { allow: true, ..all }]));
         }
-        let console = rule(true, "c", Some(5), Some(1), "rwm");
+        let console = device_rule(true, "c", Some(5), Some(1), "rwm");
         let mut rules = vec![all, console];
         for mapping in &spec.host.devices {
             let found = find_devices(mapping);
@@ -162,7 +162,7 @@ fn namespaces(config: &ContainerConfig, unified: bool) -> Vec<Namespace> {
     own.chain([Namespace { kind: Network, path }]).collect()
 }
 
-fn rule(
+fn device_rule(
     allow: bool,
     kind: &str,
     major: Option<i64>,
@@ -181,7 +181,7 @@ fn parse_rule(text: &str) -> Option<DeviceRule> {
         "*" => Some(None),
         digits => digits.parse().ok().map(Some),
     };
-    Some(rule(true, kind, number(major)?, number(minor)?, access))
+    Some(device_rule(true, kind, number(major)?, number(minor)?, access))
 }
 
 /// Returns the device that a mapping names, or all devices below a directory.
@@ -199,9 +199,9 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
     while let Some((from, to)) = left.pop() {
         let Ok(meta) = fs::metadata(&from) else { continue };
         let kind = meta.file_type();
-        if kind.is_dir() && !HOSTS_OWN.iter().any(|own| from.ends_with(own)) {
+        if kind.is_dir() && !HOST_ONLY_DEVICES.iter().any(|own| from.ends_with(own)) {
             let entries = fs::read_dir(&from).into_iter().flatten().flatten();
-            let entries = entries.filter(|entry| is_of_all(&entry.path()));
+            let entries = entries.filter(|entry| is_shared_device(&entry.path()));
             left.extend(entries.map(|entry| (entry.path(), to.join(entry.file_name()))));
         } else if kind.is_char_device() || kind.is_block_device() {
             let letter = if kind.is_char_device() { "c" } else { "b" };
@@ -216,7 +216,7 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
                 uid: Some(meta.uid()),
                 gid: Some(meta.gid()),
             };
-            found.push((device, rule(true, letter, Some(major), Some(minor), access)));
+            found.push((device, device_rule(true, letter, Some(major), Some(minor), access)));
         }
     }
     found
@@ -225,7 +225,7 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
 /// Returns `true` if a path below `/dev` means the same to every process. `stdin` and similar links
 /// do not, because they lead to the streams of the calling process, here the daemon. The console is
 /// excluded because it is the host's.
-fn is_of_all(path: &Path) -> bool {
+fn is_shared_device(path: &Path) -> bool {
     let leads_out = |to: PathBuf| to.is_absolute() && !to.starts_with("/dev");
     !path.ends_with("console") && !fs::read_link(path).is_ok_and(leads_out)
 }
@@ -241,7 +241,7 @@ fn thermal_counters(cpus: &Path) -> Vec<PathBuf> {
 }
 
 /// The entries of `/dev` that are never passed in, because a container has its own.
-const HOSTS_OWN: [&str; 5] = ["pts", "shm", "fd", "mqueue", ".udev"];
+const HOST_ONLY_DEVICES: [&str; 5] = ["pts", "shm", "fd", "mqueue", ".udev"];
 
 pub(crate) const APPARMOR: &str = "/sys/kernel/security/apparmor";
 const SELINUX: &str = "/sys/fs/selinux/enforce";
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thermal_counters_of_all_processors_are_masked() {
+    fn thermal_counters_of_all_cpus_are_masked() {
         let cpus = tempfile::tempdir().unwrap();
         for dir in ["cpu0/thermal_throttle", "cpu12/thermal_throttle", "cpu3/cache", "cpufreq"] {
             fs::create_dir_all(cpus.path().join(dir)).unwrap();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_gives_no_streams_of_the_daemon() {
+    fn a_device_directory_excludes_the_daemons_streams() {
         let dir = tempfile::tempdir().unwrap();
         let link = |to: &str, name: &str| {
             std::os::unix::fs::symlink(to, dir.path().join(name)).unwrap();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn only_cgroup_v1_is_seen_as_the_host_sees_it() {
+    fn only_cgroup_v1_shares_the_hosts_cgroup_namespace() {
         for (privileged, unified, own) in
             [(false, false, true), (false, true, true), (true, false, false), (true, true, true)]
         {
@@ -315,8 +315,8 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_dockers_text() {
-        let expected = rule(true, "c", Some(10), None, "rw");
+    fn device_rules_use_dockers_syntax() {
+        let expected = device_rule(true, "c", Some(10), None, "rw");
         assert_eq!(parse_rule("c 10:* rw"), Some(expected));
         assert_eq!(parse_rule("c 10 rw"), None);
     }

@@ -14,7 +14,7 @@ use crate::HostFeatures;
 
 /// The limits of a standalone container, with Docker's names and units. Zero means unset.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Limits {
+pub struct ResourceLimits {
     pub memory: i64,
     pub memory_reservation: i64,
     /// Memory and swap together; -1 is no limit.
@@ -37,7 +37,7 @@ pub struct Limits {
     pub write_iops: Vec<(String, u64)>,
 }
 
-impl Limits {
+impl ResourceLimits {
     /// Returns the OCI resources, without device rules.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {
@@ -53,7 +53,7 @@ impl Limits {
             cpus: self.cpuset_cpus.clone(),
             mems: self.cpuset_mems.clone(),
         };
-        set_share_of_time(&mut cpu, positive(self.nano_cpus).unwrap_or(0));
+        set_cpu_quota(&mut cpu, positive(self.nano_cpus).unwrap_or(0));
         let twice = (self.memory > 0).then(|| self.memory.saturating_mul(2));
         let memory = Memory {
             limit: set(self.memory),
@@ -66,11 +66,11 @@ impl Limits {
             |DeviceRate { major, minor, rate }| DeviceWeight { major, minor, weight: rate };
         let block_io = BlockIo {
             weight: (self.blkio_weight > 0).then_some(self.blkio_weight),
-            weights: by_numbers(&self.blkio_weight_devices)?.into_iter().map(weight).collect(),
-            read_bps: by_numbers(&self.read_bps)?,
-            write_bps: by_numbers(&self.write_bps)?,
-            read_iops: by_numbers(&self.read_iops)?,
-            write_iops: by_numbers(&self.write_iops)?,
+            weights: resolve_devices(&self.blkio_weight_devices)?.into_iter().map(weight).collect(),
+            read_bps: resolve_devices(&self.read_bps)?,
+            write_bps: resolve_devices(&self.write_bps)?,
+            read_iops: resolve_devices(&self.read_iops)?,
+            write_iops: resolve_devices(&self.write_iops)?,
         };
         Ok(Resources {
             devices: Vec::new(),
@@ -82,18 +82,18 @@ impl Limits {
     }
 }
 
-fn by_numbers(devices: &[(String, u64)]) -> Result<Vec<DeviceRate>, RuntimeError> {
-    let one = |(path, rate): &(String, u64)| {
+fn resolve_devices(devices: &[(String, u64)]) -> Result<Vec<DeviceRate>, RuntimeError> {
+    let item = |(path, rate): &(String, u64)| {
         let missing =
             |error| refused("limit a device", format!("stat {path}: {}", os_text(&error)));
         let device = std::fs::metadata(path).map_err(missing)?.rdev();
         Ok(DeviceRate { major: libc::major(device), minor: libc::minor(device), rate: *rate })
     };
-    devices.iter().map(one).collect()
+    devices.iter().map(item).collect()
 }
 
 /// Converts nanoseconds of CPU time per second into microseconds per period.
-fn set_share_of_time(cpu: &mut Cpu, nanos: u64) {
+fn set_cpu_quota(cpu: &mut Cpu, nanos: u64) {
     if nanos > 0 {
         let quota = (nanos / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_QUOTA_MIN_US);
         cpu.quota = Some(i64::try_from(quota).unwrap_or(i64::MAX));
@@ -109,7 +109,7 @@ pub(super) fn resources(config: &ContainerConfig, swap_limit: bool) -> Resources
         mems: host.cpuset_mems.clone(),
         ..Cpu::default()
     };
-    set_share_of_time(&mut cpu, limits.cpu_nanos);
+    set_cpu_quota(&mut cpu, limits.cpu_nanos);
     let pids =
         (limits.pids > 0).then(|| Pids { limit: i64::try_from(limits.pids).unwrap_or(i64::MAX) });
     Resources {
@@ -134,12 +134,12 @@ fn memory(config: &ContainerConfig, swap_limit: bool) -> Memory {
 
 pub(super) fn rlimits(ulimits: &[Ulimit]) -> Vec<Rlimit> {
     let amount = |number: i64| u64::try_from(number).unwrap_or(u64::MAX);
-    let one = |limit: &Ulimit| Rlimit {
+    let item = |limit: &Ulimit| Rlimit {
         kind: format!("RLIMIT_{}", limit.name.to_uppercase()),
         soft: amount(limit.soft),
         hard: amount(limit.hard),
     };
-    ulimits.iter().map(one).collect()
+    ulimits.iter().map(item).collect()
 }
 
 const CPU_PERIOD_US: u64 = 100_000;

@@ -4,9 +4,9 @@
 //! The user and the working directory are resolved later by the shim, which can see the image's
 //! files. The seccomp filter is not included, because it is compiled once for many containers.
 
-mod confine;
-mod dockers;
+mod docker_paths;
 mod health;
+mod isolation;
 mod limits;
 mod mounts;
 
@@ -16,19 +16,19 @@ use std::path::{Path, PathBuf};
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::invalid;
 use registry::{ExecutionConfig, ImageConfig};
-use shim::launch::{HealthPlan, ImageUse, SharedSource, VolumeUse};
-use shim::oci::{Config, Process, Root};
+use shim::launch::{HealthCheckConfig, ImageMount, SharedSource, VolumeSetup};
+use shim::oci::{OciConfig, OciProcess, OciRoot};
 
-pub(crate) use self::confine::{APPARMOR, Confinement, find_devices};
-pub use self::confine::{MASKED_PATHS, READONLY_PATHS};
-pub(crate) use self::dockers::VIEW;
-pub use self::limits::Limits;
-pub(crate) use self::mounts::{MountPlan, Sources, all as all_mounts, inside};
+pub(crate) use self::docker_paths::LOG_LINKS_DIR;
+pub(crate) use self::isolation::{APPARMOR, Isolation, find_devices};
+pub use self::isolation::{MASKED_PATHS, READONLY_PATHS};
+pub use self::limits::ResourceLimits;
+pub(crate) use self::mounts::{MountPlan, MountSources, all_mounts, clean_path};
 use crate::capability;
 
 /// The container's main process, with the image's defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Program {
+pub(crate) struct ProcessConfig {
     pub(crate) args: Vec<String>,
     pub(crate) env: Vec<String>,
     pub(crate) workdir: PathBuf,
@@ -38,7 +38,7 @@ pub(crate) struct Program {
     pub(crate) capabilities: u64,
     /// The paths of the image's `VOLUME` instructions.
     pub(crate) volumes: Vec<PathBuf>,
-    pub(crate) health: Option<HealthPlan>,
+    pub(crate) health: Option<HealthCheckConfig>,
 }
 
 /// The paths and host features that the configuration depends on.
@@ -56,17 +56,17 @@ pub(crate) struct SpecContext<'a> {
 /// The OCI configuration, and the preparation that its mounts need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ResolvedSpec {
-    pub(crate) config: Config,
-    pub(crate) volumes: Vec<VolumeUse>,
-    pub(crate) images: Vec<ImageUse>,
+    pub(crate) config: OciConfig,
+    pub(crate) volumes: Vec<VolumeSetup>,
+    pub(crate) images: Vec<ImageMount>,
     pub(crate) shared: Vec<SharedSource>,
 }
 
 /// Fills in the image's defaults, following Docker's rules.
-pub(crate) fn resolve_program(
+pub(crate) fn resolve_process(
     config: &ContainerConfig,
     image: &ImageConfig,
-) -> Result<Program, RuntimeError> {
+) -> Result<ProcessConfig, RuntimeError> {
     let spec = &config.spec;
     let defaults = image.config.clone().unwrap_or_default();
     let args = command_line(config, &defaults);
@@ -97,13 +97,13 @@ pub(crate) fn resolve_program(
         true => capability::resolve(&["ALL".into()], &[]),
         false => capability::resolve(&spec.cap_add, &spec.cap_drop),
     };
-    Ok(Program {
+    Ok(ProcessConfig {
         capabilities: capabilities
             .map_err(|name| invalid("capabilities", format!("{name:?} is not a capability")))?,
         env: environment(config, &defaults),
         args,
         workdir,
-        health: health::plan(
+        health: health::resolve(
             spec.healthcheck.as_ref(),
             defaults.healthcheck.as_ref(),
             defaults.shell.as_deref().unwrap_or_default(),
@@ -169,36 +169,36 @@ pub(crate) fn merge_environment(entries: impl Iterator<Item = String>) -> Vec<St
 /// Builds the configuration that the shim then completes.
 pub(crate) fn build_spec(
     config: &ContainerConfig,
-    program: &Program,
-    place: &SpecContext<'_>,
-    wanted: MountPlan,
+    program: &ProcessConfig,
+    context: &SpecContext<'_>,
+    mounts: MountPlan,
 ) -> Result<ResolvedSpec, RuntimeError> {
     let spec = &config.spec;
-    let confinement = Confinement::new(spec)?;
-    let process = Process {
+    let confinement = Isolation::new(spec)?;
+    let process = OciProcess {
         terminal: spec.tty,
         args: program.args.clone(),
         env: program.env.clone(),
         cwd: program.workdir.clone(),
-        capabilities: Some(capability::sets(program.capabilities)),
+        capabilities: Some(capability::to_oci_sets(program.capabilities)),
         rlimits: limits::rlimits(&spec.ulimits),
         no_new_privileges: confinement.no_new_privileges,
         oom_score_adj: Some(i32::try_from(spec.oom_score_adj).unwrap_or_default()),
         apparmor_profile: confinement.apparmor(),
         selinux_label: confinement.selinux.clone(),
-        ..Process::default()
+        ..OciProcess::default()
     };
     let own_names = spec.host.uts_mode != "host";
-    let config = Config {
+    let config = OciConfig {
         oci_version: "1.0.2".into(),
-        root: Root { path: place.dir.join(shim::files::ROOTFS), readonly: spec.read_only },
+        root: OciRoot { path: context.dir.join(shim::files::ROOTFS), readonly: spec.read_only },
         hostname: if own_names { spec.hostname.clone() } else { String::new() },
         process,
-        mounts: mounts::all(config, place.dir, &wanted),
-        linux: confinement.linux(config, place, &wanted)?,
-        ..Config::default()
+        mounts: mounts::all_mounts(config, context.dir, &mounts),
+        linux: confinement.linux(config, context, &mounts)?,
+        ..OciConfig::default()
     };
-    let MountPlan { volumes, images, shared, .. } = wanted;
+    let MountPlan { volumes, images, shared, .. } = mounts;
     Ok(ResolvedSpec { config, volumes, images, shared })
 }
 
@@ -265,17 +265,17 @@ mod tests {
                 args: list(args),
                 ..ContainerSpec::default()
             });
-            let program = resolve_program(&config, &image(&["ep"], &["cmd"])).unwrap();
-            assert_eq!(program.args, expected);
+            let process = resolve_process(&config, &image(&["ep"], &["cmd"])).unwrap();
+            assert_eq!(process.args, expected);
         }
     }
 
     #[test]
     fn the_service_wins_over_the_image() {
         let image = image(&["ep"], &[]);
-        let program = resolve_program(&ContainerConfig::default(), &image).unwrap();
-        assert_eq!((program.user.as_str(), program.stop_signal), ("app", libc::SIGQUIT));
-        assert_eq!(program.workdir, Path::new("/srv"));
+        let process = resolve_process(&ContainerConfig::default(), &image).unwrap();
+        assert_eq!((process.user.as_str(), process.stop_signal), ("app", libc::SIGQUIT));
+        assert_eq!(process.workdir, Path::new("/srv"));
         let config = with(ContainerSpec {
             env: vec!["B=3".into(), "A".into(), "C=a=b".into()],
             user: "0".into(),
@@ -284,10 +284,10 @@ mod tests {
             hostname: "h".into(),
             ..ContainerSpec::default()
         });
-        let program = resolve_program(&config, &image).unwrap();
-        assert_eq!(program.env, ["PATH=/bin", "HOSTNAME=h", "B=3", "C=a=b"]);
-        assert_eq!((program.user.as_str(), program.stop_signal), ("0", libc::SIGINT));
-        assert_eq!(program.workdir, Path::new("/w"));
+        let process = resolve_process(&config, &image).unwrap();
+        assert_eq!(process.env, ["PATH=/bin", "HOSTNAME=h", "B=3", "C=a=b"]);
+        assert_eq!((process.user.as_str(), process.stop_signal), ("0", libc::SIGINT));
+        assert_eq!(process.workdir, Path::new("/w"));
     }
 
     #[test]
@@ -298,12 +298,12 @@ mod tests {
             ("command", ContainerSpec { args: vec!["a\0b".into()], ..Default::default() }),
         ];
         for (name, spec) in cases {
-            match resolve_program(&with(spec), &image(&["ep"], &[])) {
+            match resolve_process(&with(spec), &image(&["ep"], &[])) {
                 Err(RuntimeError::Invalid { field, .. }) => assert_eq!(field, name),
                 other => panic!("{name}: {other:?}"),
             }
         }
-        let empty = resolve_program(&ContainerConfig::default(), &ImageConfig::default());
+        let empty = resolve_process(&ContainerConfig::default(), &ImageConfig::default());
         assert!(matches!(empty, Err(RuntimeError::Invalid { field: "command", .. })));
     }
 

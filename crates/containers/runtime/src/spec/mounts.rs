@@ -7,16 +7,16 @@ use std::path::{Component, Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::{invalid, io_failed, refused};
-use shim::data_files;
-use shim::launch::{ImageUse, SharedSource, VolumeUse};
+use shim::launch::{ImageMount, SharedSource, VolumeSetup};
 use shim::oci::Mount as OciMount;
+use shim::secrets;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
-use super::dockers::stand_in;
+use super::docker_paths::substitute;
 use crate::kernel;
 
 /// Finds the volumes and images that mounts refer to.
-pub(crate) trait Sources {
+pub(crate) trait MountSources {
     /// Returns a volume's name and directory, and creates it if necessary. Without a name, it
     /// creates an anonymous volume.
     fn volume(
@@ -27,16 +27,16 @@ pub(crate) trait Sources {
     /// Returns the layers of an image.
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError>;
     /// Returns the path of this node's API socket.
-    fn api(&self) -> PathBuf;
-    fn data(&self) -> PathBuf;
+    fn api_socket(&self) -> PathBuf;
+    fn data_dir(&self) -> PathBuf;
 }
 
 /// The mounts that a service configures, with the volumes and images that they use.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MountPlan {
     mounts: Vec<OciMount>,
-    pub(crate) volumes: Vec<VolumeUse>,
-    pub(crate) images: Vec<ImageUse>,
+    pub(crate) volumes: Vec<VolumeSetup>,
+    pub(crate) images: Vec<ImageMount>,
     pub(crate) shared: Vec<SharedSource>,
     /// The named volumes. `anonymous` lists those that are removed with the container.
     pub(crate) named: Vec<String>,
@@ -51,7 +51,7 @@ impl MountPlan {
         config: &ContainerConfig,
         dir: &Path,
         data: &[PathBuf],
-        sources: &dyn Sources,
+        sources: &dyn MountSources,
     ) -> Result<Self, RuntimeError> {
         let mut wanted = Self::default();
         for mount in &config.spec.mounts {
@@ -71,15 +71,16 @@ impl MountPlan {
         &mut self,
         mount: &Mount,
         dir: &Path,
-        sources: &dyn Sources,
+        sources: &dyn MountSources,
     ) -> Result<(), RuntimeError> {
-        let target = inside(Path::new(&mount.target));
+        let target = clean_path(Path::new(&mount.target));
         let at = dir.join("mounts").join(self.mounts.len().to_string());
         let (source, mut options) = match mount.kind {
             MountKind::Bind => self.bind(mount, &at, sources)?,
             MountKind::Volume => self.volume(mount, &at, sources)?,
             MountKind::Tmpfs => {
-                let options = memory(mount.tmpfs.as_ref().unwrap_or(&TmpfsOptions::default()));
+                let options =
+                    tmpfs_options(mount.tmpfs.as_ref().unwrap_or(&TmpfsOptions::default()));
                 self.push("tmpfs", "tmpfs".into(), target, options, mount.read_only);
                 return Ok(());
             }
@@ -87,8 +88,8 @@ impl MountPlan {
                 let layers = sources.image(&mount.source)?;
                 let subpath = mount.image.as_ref().map(|image| image.subpath.clone());
                 let subpath = PathBuf::from(subpath.unwrap_or_default());
-                self.images.push(ImageUse { layers, at: at.clone(), subpath });
-                (at.display().to_string(), words("rbind,rprivate,ro"))
+                self.images.push(ImageMount { layers, at: at.clone(), subpath });
+                (at.display().to_string(), split_options("rbind,rprivate,ro"))
             }
         };
         if mount.read_only {
@@ -114,13 +115,13 @@ impl MountPlan {
         &mut self,
         mount: &Mount,
         at: &Path,
-        sources: &dyn Sources,
+        sources: &dyn MountSources,
     ) -> Result<(String, Vec<String>), RuntimeError> {
         let none = BindOptions::default();
         let options = mount.bind.as_ref().unwrap_or(&none);
         let shown = match Path::new(&mount.source).exists() {
             true => Vec::new(),
-            false => stand_in(&mount.source, sources),
+            false => substitute(&mount.source, sources),
         };
         let source = shown.first().map_or(Path::new(&mount.source), |shown| &shown.source);
         if options.create_mountpoint && !source.exists() {
@@ -149,10 +150,10 @@ impl MountPlan {
             path = at.display().to_string();
         }
         for inside in shown.iter().skip(1) {
-            let target = Path::new(&mount.target).join(inside.at);
+            let target = Path::new(&mount.target).join(inside.subpath);
             let read_only = inside.read_only || mount.read_only;
             let source = inside.source.display().to_string();
-            self.push("bind", source, target, words("rbind,rprivate"), read_only);
+            self.push("bind", source, target, split_options("rbind,rprivate"), read_only);
         }
         let bind = if options.non_recursive { "bind" } else { "rbind" };
         Ok((path, vec![bind.to_owned(), propagation.to_owned()]))
@@ -162,33 +163,33 @@ impl MountPlan {
         &mut self,
         mount: &Mount,
         at: &Path,
-        sources: &dyn Sources,
+        sources: &dyn MountSources,
     ) -> Result<(String, Vec<String>), RuntimeError> {
         let options = mount.volume.clone().unwrap_or_default();
         let name = Some(mount.source.as_str()).filter(|name| !name.is_empty());
         let (named, path) = sources.volume(name, &options)?;
         let list = if name.is_some() { &mut self.named } else { &mut self.anonymous };
         list.push(named);
-        let in_folder = !options.subpath.is_empty();
+        let in_dir = !options.subpath.is_empty();
         let mut source = path.display().to_string();
-        let fill = !options.no_copy && !in_folder;
-        if fill || in_folder {
-            self.volumes.push(VolumeUse {
+        let fill = !options.no_copy && !in_dir;
+        if fill || in_dir {
+            self.volumes.push(VolumeSetup {
                 path,
                 fill,
-                target: inside(Path::new(&mount.target)),
+                target: clean_path(Path::new(&mount.target)),
                 subpath: PathBuf::from(&options.subpath),
-                at: if in_folder { at.to_owned() } else { PathBuf::new() },
+                at: if in_dir { at.to_owned() } else { PathBuf::new() },
             });
         }
-        if in_folder {
+        if in_dir {
             source = at.display().to_string();
         }
-        Ok((source, words("rbind,rprivate")))
+        Ok((source, split_options("rbind,rprivate")))
     }
 }
 
-fn words(text: &str) -> Vec<String> {
+fn split_options(text: &str) -> Vec<String> {
     text.split(',').map(str::to_owned).collect()
 }
 
@@ -196,7 +197,7 @@ fn words(text: &str) -> Vec<String> {
 fn read_only(bind: Option<&BindOptions>) -> Result<&'static str, RuntimeError> {
     let none = BindOptions::default();
     let options = bind.unwrap_or(&none);
-    let can = kernel::protects_mounts_below();
+    let can = kernel::supports_recursive_readonly();
     if options.read_only_force_recursive && !can {
         let problem = "what is mounted below a source can be protected since Linux 5.12";
         return Err(refused("mount read-only", problem));
@@ -204,8 +205,8 @@ fn read_only(bind: Option<&BindOptions>) -> Result<&'static str, RuntimeError> {
     Ok(if can && !options.read_only_non_recursive { "rro" } else { "ro" })
 }
 
-fn memory(tmpfs: &TmpfsOptions) -> Vec<String> {
-    let mut options = words("noexec,nosuid,nodev");
+fn tmpfs_options(tmpfs: &TmpfsOptions) -> Vec<String> {
+    let mut options = split_options("noexec,nosuid,nodev");
     options.push(format!("mode={:o}", if tmpfs.mode == 0 { 0o1777 } else { tmpfs.mode }));
     options.extend((tmpfs.size_bytes > 0).then(|| format!("size={}", tmpfs.size_bytes)));
     options.extend(tmpfs.options.iter().map(|pair| pair.join("=")));
@@ -213,7 +214,11 @@ fn memory(tmpfs: &TmpfsOptions) -> Vec<String> {
 }
 
 /// Returns all mounts of a container.
-pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> Vec<OciMount> {
+pub(crate) fn all_mounts(
+    config: &ContainerConfig,
+    dir: &Path,
+    wanted: &MountPlan,
+) -> Vec<OciMount> {
     let spec = &config.spec;
     let mut all: Vec<OciMount> = FILESYSTEMS.iter().map(filesystem).collect();
     let shared = Path::new(SHARED_MEMORY);
@@ -235,7 +240,7 @@ pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
             mount.options.push(format!("size={}", spec.host.shm_size));
         }
         if let Some(source) = foreign.as_ref().filter(|_| mount.destination == shared) {
-            let options = words("rbind,rprivate");
+            let options = split_options("rbind,rprivate");
             *mount = OciMount {
                 kind: "bind".into(),
                 source: source.clone(),
@@ -249,10 +254,10 @@ pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
         kind: "bind".into(),
         source: dir.join(name).display().to_string(),
         // As docker's, they are as read-only as the rest.
-        options: words(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
+        options: split_options(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
     };
-    all.extend(images::init::HOST_FILES.map(file));
-    all.extend(files(config, dir));
+    all.extend(images::init_layer::HOST_FILES.map(file));
+    all.extend(secret_and_config_mounts(config, dir));
     all.retain(|mount| !wanted.mounts.iter().any(|own| own.destination == mount.destination));
     let mut own = wanted.mounts.clone();
     // What lies inside another mount comes after it.
@@ -267,7 +272,7 @@ pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
 
 /// Resolves `..` in a container's path without going above its root, like Go's `filepath.Join`,
 /// which Docker uses.
-pub(crate) fn inside(path: &Path) -> PathBuf {
+pub(crate) fn clean_path(path: &Path) -> PathBuf {
     let mut clean = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -280,18 +285,18 @@ pub(crate) fn inside(path: &Path) -> PathBuf {
 }
 
 /// Returns the mounts of secrets and configs, in the order in which they are given.
-fn files(config: &ContainerConfig, dir: &Path) -> Vec<OciMount> {
+fn secret_and_config_mounts(config: &ContainerConfig, dir: &Path) -> Vec<OciMount> {
     let spec = &config.spec;
     let secrets = spec.secrets.iter().map(|file| (SECRETS, file));
     let all = secrets.chain(spec.configs.iter().map(|file| ("/", file)));
     let mount = |(number, (folder, file)): (usize, (&str, &FileReference))| OciMount {
         // A target that is a path of its own replaces the folder.
-        destination: inside(&Path::new(folder).join(&file.target)),
+        destination: clean_path(&Path::new(folder).join(&file.target)),
         kind: "bind".into(),
-        source: data_files::path(dir, number as u32).display().to_string(),
+        source: secrets::path(dir, number as u32).display().to_string(),
         // A script may be one: docker mounts them again without `noexec`
         // (`daemon/container_operations_unix.go`, `remountSecretDir`).
-        options: words("bind,rprivate,ro,nosuid,nodev"),
+        options: split_options("bind,rprivate,ro,nosuid,nodev"),
     };
     all.enumerate().map(mount).collect()
 }
@@ -299,7 +304,7 @@ fn files(config: &ContainerConfig, dir: &Path) -> Vec<OciMount> {
 fn filesystem((target, kind, options): &(&str, &str, &str)) -> OciMount {
     let source = if *target == SHARED_MEMORY { "shm" } else { kind };
     let (kind, source) = ((*kind).to_owned(), source.to_owned());
-    OciMount { destination: target.into(), kind, source, options: words(options) }
+    OciMount { destination: target.into(), kind, source, options: split_options(options) }
 }
 
 const SECRETS: &str = "/run/secrets";
@@ -318,13 +323,13 @@ const FILESYSTEMS: &[(&str, &str, &str)] = &[
 
 #[cfg(test)]
 pub(super) mod tests {
-    use types::{ContainerSpec, DataId};
+    use types::{ContainerSpec, SecretOrConfigId};
 
     use super::*;
 
-    pub(in super::super) struct Here;
+    pub(in super::super) struct FakeSources;
 
-    impl Sources for Here {
+    impl MountSources for FakeSources {
         fn volume(
             &self,
             name: Option<&str>,
@@ -339,24 +344,24 @@ pub(super) mod tests {
             Ok(vec!["l/1".into()])
         }
 
-        fn api(&self) -> PathBuf {
+        fn api_socket(&self) -> PathBuf {
             "/dev/null".into()
         }
 
-        fn data(&self) -> PathBuf {
+        fn data_dir(&self) -> PathBuf {
             "/d".into()
         }
     }
 
     #[test]
-    fn targets_lead_no_further_up_than_the_root() {
+    fn targets_cannot_escape_the_root() {
         for (given, want) in [
             ("/run/secrets/../secret", "/run/secret"),
             ("/a/./b//c/", "/a/b/c"),
             ("/../../etc/x", "/etc/x"),
             ("/", "/"),
         ] {
-            assert_eq!(inside(Path::new(given)), Path::new(want), "{given}");
+            assert_eq!(clean_path(Path::new(given)), Path::new(want), "{given}");
         }
     }
 
@@ -377,9 +382,9 @@ pub(super) mod tests {
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
         let config = ContainerConfig { spec, ..ContainerConfig::default() };
         let data = ["/srv".into(), "/var/lib/x".into()];
-        let wanted = MountPlan::new(&config, Path::new("/c"), &data, &Here).unwrap();
+        let wanted = MountPlan::new(&config, Path::new("/c"), &data, &FakeSources).unwrap();
         assert_eq!((wanted.named.len(), wanted.anonymous.len()), (2, 1));
-        let all = all(&config, Path::new("/c"), &wanted);
+        let all = all_mounts(&config, Path::new("/c"), &wanted);
         let targets: Vec<String> =
             all.iter().map(|mount| mount.destination.display().to_string()).collect();
         assert_eq!(
@@ -404,7 +409,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_source_that_is_not_there_is_named() {
+    fn a_missing_source_is_named_in_the_error() {
         let mounts = vec![Mount {
             kind: MountKind::Bind,
             source: "/no/such".into(),
@@ -413,14 +418,14 @@ pub(super) mod tests {
         }];
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
         let config = ContainerConfig { spec, ..ContainerConfig::default() };
-        let error = MountPlan::new(&config, Path::new("/c"), &[], &Here).unwrap_err();
+        let error = MountPlan::new(&config, Path::new("/c"), &[], &FakeSources).unwrap_err();
         assert!(error.to_string().contains("bind source path does not exist: /no/such"));
     }
 
     #[test]
-    fn what_is_given_can_be_executed_and_is_read_only_with_the_rest() {
+    fn mounts_allow_execution_and_honour_read_only() {
         let script = FileReference {
-            id: DataId::MIN,
+            id: SecretOrConfigId::MIN,
             name: "go".into(),
             target: "/go.sh".into(),
             uid: "0".into(),
@@ -435,7 +440,7 @@ pub(super) mod tests {
                 ..ContainerSpec::default()
             };
             let config = ContainerConfig { spec, ..ContainerConfig::default() };
-            let all = all(&config, Path::new("/c"), &MountPlan::default());
+            let all = all_mounts(&config, Path::new("/c"), &MountPlan::default());
             let has = |target: &str, word: &str| {
                 let mount = all.iter().find(|mount| mount.destination == Path::new(target));
                 mount.unwrap().options.iter().any(|option| option == word)

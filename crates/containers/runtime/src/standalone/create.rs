@@ -11,23 +11,25 @@ use std::path::Path;
 use std::sync::Arc;
 
 use images::StoredImage;
-use images::init::{Lower, PathKind};
+use images::init_layer::{LowerLayers, PathKind};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use registry::ImageConfig;
 use shim::files;
-use shim::launch::{Launch, More};
-use shim::oci::{Config, Process, Root};
-use types::{MountKind, container_id_of};
+use shim::launch::{LaunchExtras, LaunchRecord};
+use shim::oci::{OciConfig, OciProcess, OciRoot};
+use types::{MountKind, container_id_for_name};
 
-use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
+use super::{INIT_LAYER, RecordedSources, StandaloneConfig, program};
 use crate::Inner;
-use crate::create::{check_id, make_layer, new_record};
-use crate::record::{ContainerRecord, Owner, RECORD, SETTINGS, STANDALONE_FORMAT, Standalone};
-use crate::spec::{MountPlan, all_mounts, inside};
+use crate::create::{check_id, create_writable_layer, new_record};
+use crate::record::{
+    ContainerRecord, Owner, RECORD_FILE, SETTINGS_FILE, STANDALONE_FORMAT, StandaloneRecord,
+};
+use crate::spec::{MountPlan, all_mounts, clean_path};
 
 /// Blocks.
-pub(super) fn make(
+pub(super) fn create(
     inner: &Arc<Inner>,
     config: &StandaloneConfig,
     settings: &[u8],
@@ -40,11 +42,11 @@ pub(super) fn make(
     let image = inner.images.get(&config.container.spec.image)?;
     let draft = Draft::new(inner, config, &image)?;
     let (staging, dir) = (inner.images.ingest_path()?, inner.container_dir(id));
-    let made = make_layer(&staging, &config.container, &draft.record)
+    let created = create_writable_layer(&staging, &config.container, &draft.record)
         .and_then(|()| draft.prepare_files(inner, &image, &staging))
         .and_then(|()| draft.write(&staging, settings).map_err(io_failed(STEP, &staging)))
         .and_then(|()| fs::rename(&staging, &dir).map_err(io_failed(STEP, &dir)));
-    made.inspect_err(|_| inner.images.discard(&staging))?;
+    created.inspect_err(|_| inner.images.discard(&staging))?;
     if config.durable {
         inner.sync_containers().inspect_err(|_| inner.images.discard(&dir))?;
     }
@@ -55,8 +57,8 @@ pub(super) fn make(
 /// The files of a container that has not been written to disk yet.
 struct Draft {
     record: ContainerRecord,
-    launch: Launch,
-    spec: Config,
+    launch: LaunchRecord,
+    spec: OciConfig,
 }
 
 impl Draft {
@@ -66,9 +68,9 @@ impl Draft {
         image: &StoredImage,
     ) -> Result<Self, RuntimeError> {
         let (container, dir) = (&config.container, inner.container_dir(&config.container.id));
-        let own = own_fields(inner, config, image)?;
+        let own = standalone_record(inner, config, image)?;
         let program = program(container, &own)?;
-        let sources = HeldSources { inner, images: &own.images };
+        let sources = RecordedSources { inner, images: &own.images };
         let wanted = MountPlan::new(container, &dir, &[], &sources)?;
         let mut record = ContainerRecord {
             format: STANDALONE_FORMAT,
@@ -78,30 +80,36 @@ impl Draft {
         };
         record.shown.image.clone_from(&config.image_name);
         if !config.cgroup_parent.is_empty() {
-            record.cgroup =
-                inside(Path::new(&config.cgroup_parent)).join(container_id_of(&record.id));
+            record.cgroup = clean_path(Path::new(&config.cgroup_parent))
+                .join(container_id_for_name(&record.id));
         }
-        let spec = Config {
-            root: Root { path: dir.join(files::ROOTFS), readonly: container.spec.read_only },
+        let spec = OciConfig {
+            root: OciRoot { path: dir.join(files::ROOTFS), readonly: container.spec.read_only },
             mounts: all_mounts(container, &dir, &wanted),
-            process: Process {
+            process: OciProcess {
                 args: program.args,
                 env: program.env,
                 cwd: program.workdir,
-                ..Process::default()
+                ..OciProcess::default()
             },
-            ..Config::default()
+            ..OciConfig::default()
         };
         let mut layers = inner.images.layer_links(&image.layers)?;
         layers.push(dir.join(INIT_LAYER).display().to_string());
         let MountPlan { volumes, images, shared, .. } = wanted;
-        let launch = Launch {
+        let launch = LaunchRecord {
             format: files::FORMAT,
             layers_dir: inner.images.layers_dir(),
             layers,
             user: program.user,
-            more: More { volumes, images, shared, volatile: !config.durable, ..More::default() },
-            ..Launch::default()
+            more: LaunchExtras {
+                volumes,
+                images,
+                shared,
+                volatile: !config.durable,
+                ..LaunchExtras::default()
+            },
+            ..LaunchRecord::default()
         };
         Ok(Self { record, launch, spec })
     }
@@ -115,7 +123,7 @@ impl Draft {
         staging: &Path,
     ) -> Result<(), RuntimeError> {
         let (init, step) = (staging.join(INIT_LAYER), io_failed(STEP, staging));
-        let lower = Lower::make_init(&inner.images, &image.layers, &init).map_err(&step)?;
+        let lower = LowerLayers::create_init(&inner.images, &image.layers, &init).map_err(&step)?;
         let workdir = &self.spec.process.cwd;
         if lower.kind(workdir).map_err(&step)? == PathKind::Other {
             let problem = format!("Cannot mkdir: {} is not a directory", workdir.display());
@@ -131,8 +139,10 @@ impl Draft {
         if volumes.is_empty() {
             return Ok(());
         }
-        let mut launch =
-            Launch { more: More { volumes, ..More::default() }, ..self.launch.clone() };
+        let mut launch = LaunchRecord {
+            more: LaunchExtras { volumes, ..LaunchExtras::default() },
+            ..self.launch.clone()
+        };
         launch.layers.pop();
         launch.layers.push(init.display().to_string());
         shim::view::fill_volumes(staging, &launch).map_err(|error| failed("fill a volume", &error))
@@ -142,8 +152,8 @@ impl Draft {
         let documents = [
             (files::SPEC, serde_json::to_vec(&self.spec)?),
             (files::LAUNCH, serde_json::to_vec(&self.launch)?),
-            (SETTINGS, settings.to_vec()),
-            (RECORD, serde_json::to_vec(&self.record)?),
+            (SETTINGS_FILE, settings.to_vec()),
+            (RECORD_FILE, serde_json::to_vec(&self.record)?),
         ];
         documents.iter().try_for_each(|(name, bytes)| fs::write(dir.join(name), bytes))?;
         if self.record.is_durable() {
@@ -154,18 +164,18 @@ impl Draft {
     }
 }
 
-fn own_fields(
+fn standalone_record(
     inner: &Inner,
     config: &StandaloneConfig,
     image: &StoredImage,
-) -> Result<Standalone, RuntimeError> {
+) -> Result<StandaloneRecord, RuntimeError> {
     let spec = &config.container.spec;
     let mut images = BTreeMap::from([(image.id.clone(), image.layers.clone())]);
     for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
         images.insert(mount.source.clone(), inner.images.get(&mount.source)?.layers);
     }
     let defaults = ImageConfig::parse(image.config_json.as_bytes())?.config;
-    Ok(Standalone {
+    Ok(StandaloneRecord {
         run: 0,
         durable: config.durable,
         stdin_once: config.stdin_once,

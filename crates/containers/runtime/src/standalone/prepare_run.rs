@@ -12,60 +12,60 @@ use std::sync::{Arc, PoisonError};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{io_failed, refused};
 use shim::files;
-use shim::launch::Launch;
-use shim::oci::{Config, ConsoleSize, Namespace, NamespaceKind, Resources};
+use shim::launch::LaunchRecord;
+use shim::oci::{ConsoleSize, Namespace, NamespaceKind, OciConfig, Resources};
 use shim::process::ProcessIdentity;
-use types::container_id_of;
+use types::container_id_for_name;
 
-use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
+use super::{INIT_LAYER, RecordedSources, StandaloneConfig, program};
 use crate::container::Container;
-use crate::create::{build, make_dir};
-use crate::operate::SHIM_END_LIMIT;
-use crate::record::{ContainerRecord, Owner, Standalone};
-use crate::spec::{MountPlan, Sources};
-use crate::{Inner, hostfiles};
+use crate::create::{build, create_dir};
+use crate::lifecycle::SHIM_EXIT_TIMEOUT;
+use crate::record::{ContainerRecord, Owner, StandaloneRecord};
+use crate::spec::{MountPlan, MountSources};
+use crate::{Inner, etc_files};
 
 pub(super) const STEP: &str = "prepare the container";
 
 /// Replaces the run `last` with run number `run`. Blocks.
-pub(super) fn arm(
+pub(super) fn prepare_run(
     inner: &Arc<Inner>,
     last: &Container,
     mut config: StandaloneConfig,
     run: u64,
 ) -> Result<(), RuntimeError> {
-    let own = check_turn(last, run)?;
+    let own = check_run_number(last, run)?;
     let (dir, step) = (&last.dir, io_failed(STEP, &last.dir));
     let network = config.network_of.as_ref().map(|id| inner.existing(id)).transpose()?;
-    let donors = find_donors(inner, &config)?;
+    let namespaces = find_shared_namespaces(inner, &config)?;
     if let Some(network) = &network {
         let name = fs::read_to_string(network.dir.join("hostname")).map_err(&step)?;
         name.trim_end().clone_into(&mut config.container.spec.hostname);
     }
     let container = &config.container;
     let program = program(container, own)?;
-    let sources = HeldSources { inner, images: &own.images };
+    let sources = RecordedSources { inner, images: &own.images };
     let wanted = MountPlan::new(container, dir, &[], &sources)?;
     inner.volumes.mount_named(&wanted.named)?;
     let record = ContainerRecord {
         name: container.name.clone(),
         boot_id: inner.boot_id.clone(),
-        owner: Owner::User(Standalone { run, ..own.clone() }),
+        owner: Owner::User(StandaloneRecord { run, ..own.clone() }),
         ..last.record.clone()
     };
     let mut layers = sources.image(&record.image_id)?;
     layers.push(dir.join(INIT_LAYER).display().to_string());
     let (mut launch, mut spec) = build(inner, container, layers, &program, &record, wanted)?;
     (launch.more.run, launch.more.volatile) = (run, !own.durable);
-    launch.more.shims_group = Some(inner.options.instance_group().join(shim::SHIMS_GROUP));
+    launch.more.shims_group = Some(inner.options.instance_cgroup().join(shim::SHIMS_CGROUP));
     // Filled when it was made: one that was emptied since stays empty.
     launch.more.volumes.iter_mut().for_each(|volume| volume.fill = false);
-    complete(inner, &config, &mut spec)?;
-    join(donors, &mut launch, &mut spec);
-    clear(last, run)?;
+    add_standalone_settings(inner, &config, &mut spec)?;
+    join_namespaces(namespaces, &mut launch, &mut spec);
+    remove_shim_files(last, run)?;
     match network {
         Some(network) => share_host_files(&network.dir, dir),
-        None => hostfiles::write_all(dir, container, &config.domainname),
+        None => etc_files::write_all(dir, container, &config.domainname),
     }
     .map_err(&step)?;
     for (name, bytes) in
@@ -76,11 +76,11 @@ pub(super) fn arm(
     record.save(dir)?;
     last.shared.name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&record.name);
     inner.replace(last.next_run(inner, record));
-    last.end_waiting();
+    last.wake_waiters();
     Ok(())
 }
 
-fn check_turn(last: &Container, run: u64) -> Result<&Standalone, RuntimeError> {
+fn check_run_number(last: &Container, run: u64) -> Result<&StandaloneRecord, RuntimeError> {
     let own = last.record.standalone().ok_or_else(|| refused(STEP, "it belongs to a task"))?;
     if last.phase().is_alive() {
         return Err(refused(STEP, "it is running"));
@@ -92,22 +92,22 @@ fn check_turn(last: &Container, run: u64) -> Result<&Standalone, RuntimeError> {
 }
 
 /// Removes the previous shim's files, which would be mistaken for those of the next.
-fn clear(last: &Container, run: u64) -> Result<(), RuntimeError> {
+fn remove_shim_files(last: &Container, run: u64) -> Result<(), RuntimeError> {
     let step = io_failed(STEP, &last.run_dir);
     if last.record.run() > 0 {
-        last.wait_for_shim(SHIM_END_LIMIT)?;
-        last.kill_group()?;
+        last.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
+        last.kill_cgroup()?;
         let mut traces = [files::STATE, files::LOCK].map(|name| last.run_dir.join(name)).to_vec();
         traces.push(last.dir.join(files::SHIM_LOG));
         if last.record.run() == run {
             traces.extend([&last.dir, &last.run_dir].map(|dir| dir.join(files::EXIT)));
         }
-        traces.iter().try_for_each(|path| remove_if_there(path)).map_err(&step)?;
+        traces.iter().try_for_each(|path| remove_if_exists(path)).map_err(&step)?;
     }
-    make_dir(&last.run_dir).map_err(step)
+    create_dir(&last.run_dir).map_err(step)
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -116,17 +116,17 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 
 /// Hard-links the files. They are only ever written in place, so both containers see every change.
 fn share_host_files(from: &Path, dir: &Path) -> io::Result<()> {
-    images::init::HOST_FILES.iter().try_for_each(|name| {
-        remove_if_there(&dir.join(name))?;
+    images::init_layer::HOST_FILES.iter().try_for_each(|name| {
+        remove_if_exists(&dir.join(name))?;
         fs::hard_link(from.join(name), dir.join(name))
     })
 }
 
 /// Adds the settings that a task's container does not have.
-fn complete(
+fn add_standalone_settings(
     inner: &Inner,
     config: &StandaloneConfig,
-    spec: &mut Config,
+    spec: &mut OciConfig,
 ) -> Result<(), RuntimeError> {
     let linux = &mut spec.linux;
     let devices = std::mem::take(&mut linux.resources.devices);
@@ -135,15 +135,15 @@ fn complete(
     if config.private_cgroup_namespace {
         linux.namespaces.push(Namespace { kind: NamespaceKind::Cgroup, path: None });
     }
-    for (asked, paths) in [
+    for (requested, paths) in [
         (&config.masked_paths, &mut linux.masked_paths),
         (&config.readonly_paths, &mut linux.readonly_paths),
     ] {
-        if let Some(asked) = asked {
-            *paths = asked.iter().map(PathBuf::from).collect();
+        if let Some(requested) = requested {
+            *paths = requested.iter().map(PathBuf::from).collect();
         }
     }
-    if linux.makes(NamespaceKind::Uts) {
+    if linux.creates(NamespaceKind::Uts) {
         spec.domainname.clone_from(&config.domainname);
     }
     spec.annotations.clone_from(&config.annotations);
@@ -153,42 +153,50 @@ fn complete(
 }
 
 /// A namespace of another running container that this run joins.
-struct Donor {
+struct SharedNamespace {
     namespace: Namespace,
     process: ProcessIdentity,
 }
 
-fn find_donors(inner: &Inner, config: &StandaloneConfig) -> Result<Vec<Donor>, RuntimeError> {
+fn find_shared_namespaces(
+    inner: &Inner,
+    config: &StandaloneConfig,
+) -> Result<Vec<SharedNamespace>, RuntimeError> {
     let host = &config.container.spec.host;
-    let mut donors = Vec::new();
+    let mut namespaces = Vec::new();
     for (id, kind, file, word) in [
         (config.network_of.as_deref(), NamespaceKind::Network, "net", "network"),
         (host.ipc_mode.strip_prefix("container:"), NamespaceKind::Ipc, "ipc", "IPC"),
         (host.pid_mode.strip_prefix("container:"), NamespaceKind::Pid, "pid", "PID"),
     ] {
         let Some(id) = id else { continue };
-        let refusal = |reason: &str| {
-            let id = container_id_of(id);
+        let rejection = |reason: &str| {
+            let id = container_id_for_name(id);
             refused(STEP, format!("failed to join {word} namespace: container {id}{reason}"))
         };
-        let donor = inner.existing(id)?;
-        let process = donor.running(STEP).ok().and_then(|pid| ProcessIdentity::observe(pid).ok());
-        let process = process.filter(|process| donor.has_process(process.pid));
-        let process = process.ok_or_else(|| refusal(" is not running"))?;
+        let shared = inner.existing(id)?;
+        let process =
+            shared.require_running(STEP).ok().and_then(|pid| ProcessIdentity::observe(pid).ok());
+        let process = process.filter(|process| shared.has_process(process.pid));
+        let process = process.ok_or_else(|| rejection(" is not running"))?;
         if kind == NamespaceKind::Ipc
-            && !donor.record.standalone().is_some_and(|own| own.shares_ipc)
+            && !shared.record.standalone().is_some_and(|own| own.shares_ipc)
         {
             let hint = "use IpcMode:shareable for the donor container";
-            return Err(refusal(&format!(": non-shareable IPC (hint: {hint})")));
+            return Err(rejection(&format!(": non-shareable IPC (hint: {hint})")));
         }
         let path = Some(format!("/proc/{}/ns/{file}", process.pid).into());
-        donors.push(Donor { namespace: Namespace { kind, path }, process });
+        namespaces.push(SharedNamespace { namespace: Namespace { kind, path }, process });
     }
-    Ok(donors)
+    Ok(namespaces)
 }
 
-fn join(donors: Vec<Donor>, launch: &mut Launch, spec: &mut Config) {
-    for Donor { namespace, process } in donors {
+fn join_namespaces(
+    namespaces: Vec<SharedNamespace>,
+    launch: &mut LaunchRecord,
+    spec: &mut OciConfig,
+) {
+    for SharedNamespace { namespace, process } in namespaces {
         if namespace.kind == NamespaceKind::Ipc {
             launch.more.shm_of = Some(process.clone());
         }

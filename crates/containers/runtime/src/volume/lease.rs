@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 use base::Millis;
 use futures::future::BoxFuture;
 use interfaces::volumes::VolumeLease;
-use shim::proto::Request;
+use shim::proto::ShimRequest;
 
 use crate::ContainerRuntime;
 use crate::container::{Container, Phase};
@@ -55,11 +55,11 @@ impl Container {
     async fn send_volume_lease(&self) {
         if self.phase() == Phase::Created {
             // A shim that is being started has the previous deadlines.
-            drop(self.shared.turn.lock().await);
+            drop(self.shared.operation_lock.lock().await);
         }
         let request = {
             let state = self.volume_lease();
-            Request::KillAt { at_ms: state.kill_ms(), pause_ms: state.pause_ms() }
+            ShimRequest::KillAt { at_ms: state.kill_ms(), pause_ms: state.pause_ms() }
         };
         self.request(request).await;
     }
@@ -116,6 +116,6 @@ impl ContainerRuntime {
     #[must_use]
     pub fn are_writers_held(&self, name: &str) -> bool {
         let all = self.with_volume(name);
-        all.iter().all(|one| !one.phase().is_alive() || one.volume_lease().is_paused)
+        all.iter().all(|item| !item.phase().is_alive() || item.volume_lease().is_paused)
     }
 }

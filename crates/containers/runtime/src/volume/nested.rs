@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use shim::files;
-use shim::launch::Launch;
+use shim::launch::LaunchRecord;
 
 use crate::ContainerRuntime;
 
@@ -25,7 +25,8 @@ impl ContainerRuntime {
             }
             // This is called every second, and a container's mounts never change.
             if container.volume_mounts.get().is_none() {
-                let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH));
+                let launch =
+                    safefs::read_record::<LaunchRecord>(&container.dir.join(files::LAUNCH));
                 if let Ok(Some(launch)) = launch {
                     let _ = container.volume_mounts.set(launch.more.volumes);
                 }

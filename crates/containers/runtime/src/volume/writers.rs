@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ::replication::{Changes, Touched, Writers};
+use ::replication::{DirectoryWriters, MetadataChanges, WrittenRanges};
 use base::Millis;
-use local_volumes::{Watch, mapped_files};
+use local_volumes::{WriteWatch, mapped_files};
 use nix::time::{ClockId, clock_gettime};
-use shim::proto::{Decoder, Report, Request};
+use shim::proto::{FrameDecoder, ShimReport, ShimRequest};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::ContainerRuntime;
@@ -29,27 +29,27 @@ use crate::container::{Container, Phase};
 pub struct VolumeWriters {
     runtime: ContainerRuntime,
     name: String,
-    watch: io::Result<Watch>,
+    watch: io::Result<WriteWatch>,
     /// The file system that the directory was on when the watch began.
     device: Option<u64>,
     /// Files that were mapped at the last freeze.
     mapped: BTreeSet<u64>,
-    holds: Vec<Hold>,
+    holds: Vec<FreezeHandle>,
     /// The volumes of the last freeze, and their containers at that time.
     frozen_volumes: Vec<String>,
     phases: Vec<(String, Phase)>,
-    began: Instant,
-    prolonged: Instant,
+    frozen_at: Instant,
+    extended_at: Instant,
 }
 
 /// The writers of several volumes. The first member holds the freeze for all of them.
-struct Together<'a>(Vec<&'a mut VolumeWriters>);
+struct WriterGroup<'a>(Vec<&'a mut VolumeWriters>);
 
 /// A connection to a shim. Closing it thaws the container.
 #[derive(Debug)]
-struct Hold {
+struct FreezeHandle {
     stream: UnixStream,
-    decoder: Decoder,
+    decoder: FrameDecoder,
     /// Blocks a pause by the user, and freezes by other readers.
     _turn: OwnedMutexGuard<()>,
 }
@@ -68,25 +68,25 @@ impl ContainerRuntime {
             mapped: BTreeSet::new(),
             holds: Vec::new(),
             phases: Vec::new(),
-            began: Instant::now(),
-            prolonged: Instant::now(),
+            frozen_at: Instant::now(),
+            extended_at: Instant::now(),
         }
     }
 
-    fn watch_volume(&self, name: &str) -> io::Result<Watch> {
+    fn watch_volume(&self, name: &str) -> io::Result<WriteWatch> {
         self.inner.volumes.track_writes(name, &self.inner.options.instance_id)
     }
 
     /// Sorted by ID, so that two freezes lock the containers in the same order.
     fn with_any_volume(&self, names: &[String]) -> Vec<Arc<Container>> {
         let mut all = self.inner.all_containers();
-        all.retain(|one| one.record.volumes.iter().any(|volume| names.contains(volume)));
+        all.retain(|item| item.record.volumes.iter().any(|volume| names.contains(volume)));
         all
     }
 
     /// Fails if a standalone container uses the volume.
-    pub fn check_volume_of_tasks(&self, name: &str) -> io::Result<()> {
-        match self.with_volume(name).iter().find(|one| one.record.standalone().is_some()) {
+    pub fn check_no_standalone_user(&self, name: &str) -> io::Result<()> {
+        match self.with_volume(name).iter().find(|item| item.record.standalone().is_some()) {
             Some(own) => Err(io::Error::other(format!("container {} has the volume", own.name()))),
             None => Ok(()),
         }
@@ -94,8 +94,8 @@ impl ContainerRuntime {
 
     /// Also fails, with `ResourceBusy`, if a running task uses the volume.
     pub fn check_volume_idle(&self, name: &str) -> io::Result<()> {
-        self.check_volume_of_tasks(name)?;
-        match self.with_volume(name).iter().find(|one| one.phase().is_alive()) {
+        self.check_no_standalone_user(name)?;
+        match self.with_volume(name).iter().find(|item| item.phase().is_alive()) {
             Some(alive) => Err(busy(alive, "runs with the volume")),
             None => Ok(()),
         }
@@ -105,15 +105,17 @@ impl ContainerRuntime {
     #[must_use]
     pub fn task_with_volume(&self, name: &str) -> Option<String> {
         let all = self.with_volume(name).into_iter();
-        let tasks = all.filter(|one| one.phase().is_alive() && one.record.standalone().is_none());
-        let started = tasks.filter_map(|one| Some((*one.started_at.get()?, one.record.id.clone())));
+        let tasks =
+            all.filter(|item| item.phase().is_alive() && item.record.standalone().is_none());
+        let started =
+            tasks.filter_map(|item| Some((*item.started_at.get()?, item.record.id.clone())));
         started.min().map(|(_, id)| id)
     }
 
     /// Returns the containers that use the volume, sorted by ID.
     pub(super) fn with_volume(&self, name: &str) -> Vec<Arc<Container>> {
         let mut all = self.inner.all_containers();
-        all.retain(|one| one.record.volumes.iter().any(|volume| volume == name));
+        all.retain(|item| item.record.volumes.iter().any(|volume| volume == name));
         all
     }
 }
@@ -121,8 +123,8 @@ impl ContainerRuntime {
 impl VolumeWriters {
     /// Combines the writers of several volumes, so that one freeze covers them all.
     #[must_use]
-    pub fn together(members: Vec<&mut Self>) -> impl Writers {
-        Together(members)
+    pub fn together(members: Vec<&mut Self>) -> impl DirectoryWriters {
+        WriterGroup(members)
     }
 
     /// Returns why writes cannot be tracked, in which case changed files are read completely.
@@ -133,18 +135,20 @@ impl VolumeWriters {
 
     /// Fails if a container's shim is too old to freeze it or to enforce its lease.
     pub fn check_shims(&self) -> io::Result<()> {
-        let is_old = |one: &&Arc<Container>| {
-            matches!(one.phase(), Phase::Running { .. }) && one.features.load(Ordering::Relaxed) < 2
+        let is_old = |item: &&Arc<Container>| {
+            matches!(item.phase(), Phase::Running { .. })
+                && item.features.load(Ordering::Relaxed) < 2
         };
-        let words = "was started by an earlier release; `shoal service update --force` replaces it";
+        let reason =
+            "was started by an earlier release; `shoal service update --force` replaces it";
         let all = self.runtime.with_volume(&self.name);
-        all.iter().find(is_old).map_or(Ok(()), |old| Err(busy(old, words)))
+        all.iter().find(is_old).map_or(Ok(()), |old| Err(busy(old, reason)))
     }
 
     /// Of the containers that have been started.
     fn phases(&self) -> Vec<(String, Phase)> {
         let all = self.runtime.with_any_volume(&self.frozen_volumes).into_iter();
-        let all = all.map(|one| (one.record.id.clone(), one.phase()));
+        let all = all.map(|item| (item.record.id.clone(), item.phase()));
         all.filter(|(_, phase)| *phase != Phase::Created).collect()
     }
 
@@ -157,17 +161,17 @@ impl VolumeWriters {
         Ok(device)
     }
 
-    fn changes(&mut self) -> io::Result<Changes> {
+    fn changes(&mut self) -> io::Result<WrittenRanges> {
         let device = self.follow_device()?;
-        let taken = self.watch.as_ref().map(Watch::take);
+        let taken = self.watch.as_ref().map(WriteWatch::take);
         let mut changes = taken.unwrap_or_default();
         changes.mapped.append(&mut self.mapped);
         // Most programs map no file, and a database has many processes.
         if changes.ranges.is_none() || !changes.mapped.is_empty() {
             let groups = &self.runtime.inner.cgroups;
             let mut frozen = self.runtime.with_volume(&self.name);
-            frozen.retain(|one| one.phase().is_alive());
-            let pids = frozen.iter().flat_map(|one| groups.processes(&one.record.cgroup));
+            frozen.retain(|item| item.phase().is_alive());
+            let pids = frozen.iter().flat_map(|item| groups.processes(&item.record.cgroup));
             let device = changes.is_tracked.then_some(device);
             self.mapped = pids.flat_map(|pid| mapped_files(pid, device)).collect();
             changes.mapped.extend(&self.mapped);
@@ -179,11 +183,14 @@ impl VolumeWriters {
         self.frozen_volumes = names;
         self.phases = self.phases();
         let mut alive = self.runtime.with_any_volume(&self.frozen_volumes);
-        alive.retain(|one| one.phase().is_alive());
-        let mut holds = alive.iter().map(|one| Hold::open(one)).collect::<io::Result<Vec<_>>>()?;
-        (self.began, self.prolonged) = (Instant::now(), Instant::now());
+        alive.retain(|item| item.phase().is_alive());
+        let mut holds =
+            alive.iter().map(|item| FreezeHandle::open(item)).collect::<io::Result<Vec<_>>>()?;
+        (self.frozen_at, self.extended_at) = (Instant::now(), Instant::now());
         // Send all requests before waiting for any response, so the containers freeze in parallel.
-        holds.iter_mut().for_each(|hold| hold.send(&Request::Freeze { until_ms: hold_end() }));
+        holds
+            .iter_mut()
+            .for_each(|hold| hold.send(&ShimRequest::Freeze { until_ms: freeze_deadline() }));
         if let Some(at) = holds.iter_mut().position(|hold| !hold.is_frozen()) {
             return Err(busy(&alive[at], "does not stand still within a second"));
         }
@@ -192,24 +199,24 @@ impl VolumeWriters {
     }
 }
 
-impl Writers for Together<'_> {
-    fn freeze(&mut self) -> io::Result<Changes> {
+impl DirectoryWriters for WriterGroup<'_> {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
         self.0.iter().try_for_each(|member| member.check_shims())?;
         let names = self.0.iter().map(|member| member.name.clone()).collect();
         self.0.first_mut().ok_or(io::ErrorKind::InvalidInput)?.freeze_volumes(names)?;
         self.changes_of(0)
     }
 
-    fn changes_of(&mut self, member: usize) -> io::Result<Changes> {
+    fn changes_of(&mut self, member: usize) -> io::Result<WrittenRanges> {
         self.0.get_mut(member).ok_or(io::ErrorKind::InvalidInput)?.changes()
     }
 
-    fn touched(&mut self, member: usize) -> Touched {
+    fn touched(&mut self, member: usize) -> MetadataChanges {
         self.0.get_mut(member).map(|member| member.touched(0)).unwrap_or_default()
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
-        self.0.first_mut().map_or(Ok(()), |first| first.proceed())
+    fn keep_alive(&mut self) -> io::Result<()> {
+        self.0.first_mut().map_or(Ok(()), |first| first.keep_alive())
     }
 
     fn thaw(&mut self) -> bool {
@@ -217,48 +224,50 @@ impl Writers for Together<'_> {
     }
 }
 
-impl Writers for VolumeWriters {
-    fn freeze(&mut self) -> io::Result<Changes> {
-        Together(vec![self]).freeze()
+impl DirectoryWriters for VolumeWriters {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
+        WriterGroup(vec![self]).freeze()
     }
 
-    fn touched(&mut self, _member: usize) -> Touched {
+    fn touched(&mut self, _member: usize) -> MetadataChanges {
         match (self.follow_device(), &self.watch) {
             (Ok(_), Ok(watch)) => watch.take_touched(&self.runtime.volumes().path(&self.name)),
-            _ => Touched::Untracked,
+            _ => MetadataChanges::Untracked,
         }
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
+    fn keep_alive(&mut self) -> io::Result<()> {
         // After a longer silence the shims have thawed, and will say so.
-        if self.holds.is_empty() || !(HOLD / 4..HOLD).contains(&self.prolonged.elapsed()) {
+        if self.holds.is_empty()
+            || !(FREEZE_LEASE / 4..FREEZE_LEASE).contains(&self.extended_at.elapsed())
+        {
             return Ok(());
         }
-        if self.began.elapsed() > PAUSE_MAX {
+        if self.frozen_at.elapsed() > PAUSE_MAX {
             let problem = format!("its containers would stand still for more than {PAUSE_MAX:?}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
         }
-        self.prolonged = Instant::now();
-        let request = Request::KeepFrozen { until_ms: hold_end() };
+        self.extended_at = Instant::now();
+        let request = ShimRequest::KeepFrozen { until_ms: freeze_deadline() };
         self.holds.iter_mut().for_each(|hold| hold.send(&request));
         Ok(())
     }
 
     fn thaw(&mut self) -> bool {
         // A container that started or exited during the freeze may have written to the volume.
-        let is_same = self.phases().iter().all(|one| self.phases.contains(one));
-        self.holds.iter_mut().for_each(|hold| hold.send(&Request::Thaw));
+        let is_same = self.phases().iter().all(|item| self.phases.contains(item));
+        self.holds.iter_mut().for_each(|hold| hold.send(&ShimRequest::Thaw));
         // Each answers before its turn is given back.
         let broken = self.holds.drain(..).map(|mut hold| hold.is_frozen()).filter(|held| !held);
         broken.count() == 0 && is_same
     }
 }
 
-impl Hold {
+impl FreezeHandle {
     fn open(container: &Container) -> io::Result<Self> {
-        let deadline = Instant::now() + HOLD;
+        let deadline = Instant::now() + FREEZE_LEASE;
         let turn = loop {
-            match Arc::clone(&container.shared.turn).try_lock_owned() {
+            match Arc::clone(&container.shared.operation_lock).try_lock_owned() {
                 Ok(turn) if container.phase() != Phase::Starting => break turn,
                 _ if Instant::now() > deadline => return Err(busy(container, "is being changed")),
                 _ => {}
@@ -273,12 +282,12 @@ impl Hold {
             ))
         });
         let stream = stream.map_err(|_| busy(container, "is ending"))?;
-        stream.set_read_timeout(Some(HOLD))?;
-        Ok(Self { stream, decoder: Decoder::default(), _turn: turn })
+        stream.set_read_timeout(Some(FREEZE_LEASE))?;
+        Ok(Self { stream, decoder: FrameDecoder::default(), _turn: turn })
     }
 
     /// Errors are ignored, because a dead shim is noticed when its response is read.
-    fn send(&mut self, request: &Request) {
+    fn send(&mut self, request: &ShimRequest) {
         let _ = self.stream.write_all(&request.encode());
     }
 
@@ -286,7 +295,7 @@ impl Hold {
         let mut buffer = [0; 4096];
         loop {
             match self.decoder.next_report() {
-                Ok(Some(Report::Frozen(is_so))) => return is_so,
+                Ok(Some(ShimReport::Frozen(is_so))) => return is_so,
                 Ok(Some(_)) => {}
                 Ok(None) => match self.stream.read(&mut buffer) {
                     Ok(0) | Err(_) => return false,
@@ -298,17 +307,17 @@ impl Hold {
     }
 }
 
-fn busy(container: &Container, words: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::ResourceBusy, format!("container {} {words}", container.name()))
+fn busy(container: &Container, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ResourceBusy, format!("container {} {reason}", container.name()))
 }
 
-fn hold_end() -> u64 {
+fn freeze_deadline() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Into::into);
-    Millis::from_duration(now + HOLD).0
+    Millis::from_duration(now + FREEZE_LEASE).0
 }
 
 /// A shim thaws its container this long after the reader's last sign of progress.
-const HOLD: Duration = Duration::from_secs(2);
+const FREEZE_LEASE: Duration = Duration::from_secs(2);
 
 /// Enough to read about 15 GB of untracked files.
 const PAUSE_MAX: Duration = Duration::from_secs(10);

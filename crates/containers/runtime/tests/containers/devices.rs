@@ -1,10 +1,10 @@
 //! Tests CDI devices, and the size limit of the writable layer.
 
-use interfaces::runtime::Runtime;
+use interfaces::runtime::ContainerBackend;
 use testkit::Test;
 use types::DeviceRequest;
 
-use crate::support::{Host, block_on, eventually, shell, with};
+use crate::support::{TestHost, block_on, eventually, shell, with};
 
 pub(crate) const TESTS: &[Test] = &[
     ("devices_are_given_by_name", || block_on(devices_are_given_by_name())),
@@ -48,7 +48,7 @@ containerEdits:
 "#;
 
 async fn devices_are_given_by_name() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let dir = host.dir.path();
     std::fs::create_dir_all(dir.join("lib")).unwrap();
     std::fs::write(dir.join("lib/driver"), "of the driver\n").unwrap();
@@ -89,7 +89,7 @@ async fn devices_are_given_by_name() {
 }
 
 async fn a_layer_has_a_limit() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "dd if=/dev/zero of=/big bs=1M count=64 2>&1 | grep -o 'No space left.*'; \
                   rm /big; echo small > /file && cat /file";
     let config = with(shell("a", script), |c| {
@@ -98,7 +98,7 @@ async fn a_layer_has_a_limit() {
     let (exit, output) = host.run(&config).await;
     assert_eq!((exit.code, output.as_str()), (0, "No space left on device\nsmall\n"));
     // What it has left can still be looked at.
-    let facts = host.runtime.path_facts("a", "/file").await.unwrap();
+    let facts = host.runtime.stat_path("a", "/file").await.unwrap();
     assert_eq!(facts.size, 6);
     host.runtime.remove("a").await.unwrap();
     let ours = host.dir.path().to_str().unwrap().to_owned();

@@ -1,10 +1,10 @@
 //! Tests exec processes, attaching and health checks.
 
-use interfaces::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
-use runtime::{Attach, ExecConfig, Reader, StreamEvent};
+use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, RuntimeError};
+use runtime::{AttachOptions, ExecConfig, OutputReader, StreamEvent};
 use types::Healthcheck;
 
-use crate::support::{Host, block_on, eventually, shell, timeout, with};
+use crate::support::{TestHost, block_on, eventually, shell, timeout, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("a_program_joins_a_container", || block_on(a_program_joins())),
@@ -16,8 +16,8 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("health_is_found_out", || block_on(health_is_found_out())),
 ];
 
-pub(crate) const BOTH: Attach =
-    Attach { stdin: false, stdout: true, stderr: true, recent: true, lossless: true };
+pub(crate) const BOTH: AttachOptions =
+    AttachOptions { stdin: false, stdout: true, stderr: true, recent: true, lossless: true };
 
 pub(crate) fn command(script: &str) -> ExecConfig {
     let args = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
@@ -25,13 +25,13 @@ pub(crate) fn command(script: &str) -> ExecConfig {
 }
 
 /// Reads both output streams of a program until it ends, and returns them with its exit code.
-pub(crate) async fn read(reader: &mut Reader) -> (String, String, i32) {
+pub(crate) async fn read(reader: &mut OutputReader) -> (String, String, i32) {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     loop {
         match timeout(reader.next()).await {
             Some(StreamEvent::Output { stderr: false, bytes }) => out.extend(bytes),
             Some(StreamEvent::Output { stderr: true, bytes }) => err.extend(bytes),
-            Some(StreamEvent::Ended(code)) => {
+            Some(StreamEvent::Exited(code)) => {
                 return (String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap(), code);
             }
             other => panic!("{other:?} after {out:?}"),
@@ -41,7 +41,7 @@ pub(crate) async fn read(reader: &mut Reader) -> (String, String, i32) {
 
 /// Runs a program in a container to its end.
 pub(crate) async fn exec(
-    host: &Host,
+    host: &TestHost,
     container: &str,
     config: ExecConfig,
 ) -> (String, String, i32) {
@@ -51,7 +51,7 @@ pub(crate) async fn exec(
 }
 
 async fn a_program_joins() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("a", "echo inside > /tmp/file; sleep 1000")).await.unwrap();
     eventually("the file is there", async || {
         exec(&host, "a", command("test -s /tmp/file")).await.2 == 0
@@ -74,7 +74,7 @@ async fn a_program_joins() {
     let id = host.runtime.create_exec("a", missing).unwrap();
     let error = host.runtime.start_exec(&id, None).await.unwrap_err();
     assert!(matches!(error, RuntimeError::NotExecutable { code: 127, .. }), "{error}");
-    let state = host.runtime.exec(&id).unwrap().state;
+    let state = host.runtime.inspect_exec(&id).unwrap().state;
     assert!(matches!(&state, ContainerState::Exited(exit) if exit.code == 127), "{state:?}");
     let again = host.runtime.start_exec(&id, None).await.unwrap_err().to_string();
     assert!(again.contains("has already run"), "{again}");
@@ -84,7 +84,7 @@ async fn a_program_joins() {
     host.runtime.start_exec(&id, None).await.unwrap();
     host.stop("a", 0).await;
     eventually("it ends", async || {
-        matches!(host.runtime.exec(&id).unwrap().state, ContainerState::Exited(_))
+        matches!(host.runtime.inspect_exec(&id).unwrap().state, ContainerState::Exited(_))
     })
     .await;
     let error = host.runtime.create_exec("a", command("true")).unwrap_err().to_string();
@@ -92,7 +92,7 @@ async fn a_program_joins() {
 }
 
 async fn exec_takes_what_is_asked_for() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = with(shell("a", "sleep 1000"), |c| c.spec.env = vec!["A=1".into(), "B=2".into()]);
     host.start(&config).await.unwrap();
     let wanted = ExecConfig {
@@ -119,13 +119,13 @@ async fn exec_takes_what_is_asked_for() {
 }
 
 async fn exec_has_a_terminal() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("a", "sleep 1000")).await.unwrap();
     let script = "stty size; echo wrong >&2; read line; echo got $line; \
                   until stty size | grep '40 120'; do sleep 0.05; done";
     let wanted = ExecConfig { tty: true, stdin: true, window: Some((30, 100)), ..command(script) };
     let id = host.runtime.create_exec("a", wanted).unwrap();
-    let attach = Attach { stdin: true, ..BOTH };
+    let attach = AttachOptions { stdin: true, ..BOTH };
     let started = host.runtime.start_exec(&id, Some(attach)).await.unwrap();
     let (mut reader, mut writer) = started.unwrap();
     let Some(StreamEvent::Output { bytes, .. }) = timeout(reader.next()).await else {
@@ -133,42 +133,42 @@ async fn exec_has_a_terminal() {
     };
     assert!(bytes.starts_with(b"30 100\r\n"), "{bytes:?}");
     host.runtime.resize_exec(&id, 40, 120).await.unwrap();
-    writer.type_in(b"word\n").await.unwrap();
+    writer.write(b"word\n").await.unwrap();
     let (out, err, code) = read(&mut reader).await;
     assert!(out.ends_with("got word\r\n40 120\r\n"), "{out:?}");
     assert_eq!((err.as_str(), code), ("", 0), "a terminal has one stream");
 }
 
 async fn input_reaches_a_program() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("a", "sleep 1000")).await.unwrap();
     let id = host.runtime.create_exec("a", ExecConfig { stdin: true, ..command("wc -c") }).unwrap();
-    let attach = Attach { stdin: true, ..BOTH };
+    let attach = AttachOptions { stdin: true, ..BOTH };
     let started = host.runtime.start_exec(&id, Some(attach)).await.unwrap();
     let (mut reader, mut writer) = started.unwrap();
     let many = vec![b'x'; 3 << 20];
-    timeout(writer.type_in(&many)).await.unwrap();
+    timeout(writer.write(&many)).await.unwrap();
     writer.close().await.unwrap();
     let (out, _, code) = read(&mut reader).await;
     assert_eq!((out.trim(), code), ("3145728", 0));
 }
 
 async fn a_container_can_be_attached_to() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "echo early; read line; echo got $line; exit 5";
     let config = with(shell("a", script), |c| c.spec.open_stdin = true);
     host.start(&config).await.unwrap();
     eventually("it has begun", async || host.output("a").await.contains("early")).await;
-    let attach = Attach { stdin: true, ..BOTH };
+    let attach = AttachOptions { stdin: true, ..BOTH };
     let (mut reader, mut writer) = host.runtime.attach("a", attach).await.unwrap();
-    writer.type_in(b"word\n").await.unwrap();
+    writer.write(b"word\n").await.unwrap();
     let (out, _, code) = read(&mut reader).await;
     assert_eq!((out.as_str(), code), ("early\ngot word\n", 5));
     assert_eq!(host.output("a").await, "early\ngot word\n", "the log has it too");
 }
 
 async fn exec_outlives_the_daemon() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     host.start(&shell("a", "sleep 1000")).await.unwrap();
     let script = "while [ ! -e /tmp/go ]; do sleep 0.05; done; echo done > /tmp/done";
     let id = host.runtime.create_exec("a", command(script)).unwrap();
@@ -181,7 +181,7 @@ async fn exec_outlives_the_daemon() {
 }
 
 async fn health_is_found_out() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let check = Healthcheck {
         test: vec!["CMD-SHELL".into(), "echo looked; test -e /tmp/well".into()],
         interval: base::Millis(200).into(),
@@ -192,9 +192,9 @@ async fn health_is_found_out() {
     let config = with(shell("a", "sleep 1000"), |c| c.spec.healthcheck = Some(check.clone()));
     host.start(&config).await.unwrap();
     let mut seen = None;
-    let ill = |counts: HealthCounts| counts.failures_in_row >= counts.retries;
+    let ill = |counts: HealthCounts| counts.consecutive_failures >= counts.retries;
     loop {
-        let counts = timeout(host.runtime.health_changed("a", seen)).await;
+        let counts = timeout(host.runtime.wait_for_health_change("a", seen)).await;
         assert!(!counts.ever_succeeded);
         seen = Some(counts);
         if ill(counts) {
@@ -203,9 +203,9 @@ async fn health_is_found_out() {
     }
     exec(&host, "a", command("touch /tmp/well")).await;
     while !seen.unwrap().ever_succeeded {
-        seen = Some(timeout(host.runtime.health_changed("a", seen)).await);
+        seen = Some(timeout(host.runtime.wait_for_health_change("a", seen)).await);
     }
-    assert_eq!(seen.unwrap().failures_in_row, 0);
+    assert_eq!(seen.unwrap().consecutive_failures, 0);
     let facts = host.runtime.containers().into_iter().find(|facts| facts.id == "a").unwrap();
     let last = facts.checks.last().unwrap();
     assert_eq!((last.code, last.output.as_str()), (0, "looked\n"));
@@ -218,9 +218,9 @@ async fn health_is_found_out() {
     };
     let config = with(shell("slow", "sleep 1000"), |c| c.spec.healthcheck = Some(slow));
     host.start(&config).await.unwrap();
-    let mut counts = timeout(host.runtime.health_changed("slow", None)).await;
+    let mut counts = timeout(host.runtime.wait_for_health_change("slow", None)).await;
     while !ill(counts) {
-        counts = timeout(host.runtime.health_changed("slow", Some(counts))).await;
+        counts = timeout(host.runtime.wait_for_health_change("slow", Some(counts))).await;
     }
     let facts = host.runtime.containers().into_iter().find(|facts| facts.id == "slow").unwrap();
     assert!(facts.checks.last().unwrap().output.contains("exceeded timeout"), "{facts:?}");

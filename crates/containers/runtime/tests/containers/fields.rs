@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use interfaces::runtime::{ContainerConfig, MountedDataFile, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerConfig, MountedSecretOrConfig};
 use runtime::Volume;
 use types::{
-    DataContent, DataId, DeviceMapping, DnsConfig, FileReference, ImageOptions, LogDriver, Mount,
-    MountKind, Privileges, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions,
+    DeviceMapping, DnsConfig, FileReference, ImageOptions, LogDriver, Mount, MountKind, Privileges,
+    SecretOrConfigId, SensitiveBytes, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions,
 };
 
 use crate::support::{
-    Host, IMAGE, append, base_layer, block_on, config_json, eventually, image_archive, shell,
+    IMAGE, TestHost, append, base_layer, block_on, config_json, eventually, image_archive, shell,
     timeout, with,
 };
 
@@ -145,7 +145,7 @@ const EFFECTS: &[(&str, Change, &str, &str)] = &[
 ];
 
 async fn fields_have_their_effect() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     for (name, change, script, expected) in EFFECTS {
         let config = with(shell(name, script), |c| {
             if *name == "uts_mode" {
@@ -166,7 +166,7 @@ async fn fields_have_their_effect() {
 }
 
 async fn privileges_are_given() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "grep CapEff /proc/self/status; mount -t tmpfs x /tmp && echo mounted; \
                   test -e /dev/kmsg && echo devices; test -w /proc/sys/kernel && echo writable";
     let (_, output) = host.run(&shell("plain", script)).await;
@@ -181,7 +181,7 @@ async fn privileges_are_given() {
 }
 
 async fn devices_can_be_given() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config =
         with(shell("given", "stat -c '%t:%T' /dev/own; true < /dev/own && echo open"), |c| {
             c.spec.host.devices = vec![DeviceMapping {
@@ -207,7 +207,7 @@ async fn devices_can_be_given() {
 }
 
 async fn weights_and_swap_are_set() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = with(shell("a", "sleep 1000"), |c| {
         c.spec.host.cpu_shares = 2048;
         c.resources.limits.memory_bytes = 64 << 20;
@@ -230,7 +230,7 @@ async fn weights_and_swap_are_set() {
 }
 
 async fn a_reaper_runs_first() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let left_behind = "sh -c 'sleep 0.2 & echo $!' > /tmp/left; sleep 1; \
                        test -e /proc/$(cat /tmp/left) && echo left; echo $$; exit 3";
     let with_init = with(shell("init", left_behind), |c| c.spec.init = Some(true));
@@ -248,11 +248,11 @@ fn mount(kind: MountKind, source: &str, target: &str) -> Mount {
 }
 
 async fn mounts_of_every_kind() {
-    let host = Host::new().await;
-    let folder = host.dir.path().join("bound");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join("file"), "from the host\n").unwrap();
-    let source = folder.to_str().unwrap();
+    let host = TestHost::new().await;
+    let dir = host.dir.path().join("bound");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("file"), "from the host\n").unwrap();
+    let source = dir.to_str().unwrap();
     let script = "cat /b/file; echo x > /b/new && echo written; \
                   touch /ro/new || echo protected; \
                   stat -f -c '%T' /t; stat -c %a /t; \
@@ -283,7 +283,7 @@ async fn mounts_of_every_kind() {
     let expected =
         ["from the host", "written", "protected", "tmpfs", "700", first, "protected", "kept"];
     assert_eq!(lines, expected, "{output}");
-    assert!(folder.join("new").exists());
+    assert!(dir.join("new").exists());
 
     // The volume outlives its container, and is seen by the next one.
     host.runtime.remove("all").await.unwrap();
@@ -295,7 +295,7 @@ async fn mounts_of_every_kind() {
 }
 
 /// An image with a folder of an owner of its own, which it declares as a volume.
-async fn image_with_data(host: &Host) {
+async fn image_with_data(host: &TestHost) {
     let mut layer = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Directory);
@@ -313,7 +313,7 @@ async fn image_with_data(host: &Host) {
 }
 
 async fn volumes_are_filled() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     image_with_data(&host).await;
     let script = "cat /srv/seed; stat -c '%a %u:%g' /srv";
     let of = |id: &str, script: &str, mounts: Vec<Mount>| {
@@ -353,10 +353,10 @@ async fn volumes_are_filled() {
 }
 
 async fn volumes_with_options() {
-    let host = Host::new().await;
-    let folder = host.dir.path().join("folder");
-    std::fs::create_dir(&folder).unwrap();
-    let (folder, flags) = (folder.to_str().unwrap(), "bind,ro,nosuid,rslave");
+    let host = TestHost::new().await;
+    let dir = host.dir.path().join("folder");
+    std::fs::create_dir(&dir).unwrap();
+    let (dir, flags) = (dir.to_str().unwrap(), "bind,ro,nosuid,rslave");
     for (name, options, script, expected) in [
         (
             "fast",
@@ -366,7 +366,7 @@ async fn volumes_with_options() {
         ),
         (
             "kept",
-            [("type", "none"), ("device", folder), ("o", flags)],
+            [("type", "none"), ("device", dir), ("o", flags)],
             "grep -c '^[^ ]* /v [^ ]* ro,nosuid' /proc/mounts; touch /v/x 2>/dev/null || echo kept",
             "1\nkept\n",
         ),
@@ -380,7 +380,7 @@ async fn volumes_with_options() {
         host.runtime.remove(name).await.unwrap();
         host.runtime
             .volumes()
-            .remove(name, types::last_copy::Permit::named_by_user())
+            .remove(name, types::last_copy::DeletionPermit::named_by_user())
             .await
             .unwrap();
     }
@@ -394,7 +394,7 @@ async fn volumes_with_options() {
 
 fn file(target: &str) -> FileReference {
     FileReference {
-        id: DataId::MIN,
+        id: SecretOrConfigId::MIN,
         name: target.rsplit('/').next().unwrap().into(),
         target: target.into(),
         uid: "1000".into(),
@@ -404,13 +404,13 @@ fn file(target: &str) -> FileReference {
     }
 }
 
-fn given(number: u32, content: &str) -> MountedDataFile {
-    let content = Arc::new(DataContent(content.as_bytes().to_vec()));
-    MountedDataFile { number, uid: 1000, gid: 1001, mode: 0o440, content }
+fn given(number: u32, content: &str) -> MountedSecretOrConfig {
+    let content = Arc::new(SensitiveBytes(content.as_bytes().to_vec()));
+    MountedSecretOrConfig { number, uid: 1000, gid: 1001, mode: 0o440, content }
 }
 
 async fn secrets_are_files_in_memory() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "cat /run/secrets/password; stat -c '%a %u:%g' /run/secrets/password; \
                   stat -f -c %T /run/secrets/password; cat /etc/app.conf; \
                   test -f /etc/empty && ! test -s /etc/empty && echo nothing; \
@@ -426,7 +426,7 @@ async fn secrets_are_files_in_memory() {
     let password = "CORRECT HORSE".to_lowercase();
     let files =
         vec![given(0, &format!("{password}\n")), given(1, &format!("{large}\n")), given(2, "")];
-    host.runtime.give("a", files).await.unwrap();
+    host.runtime.set_secrets_and_configs("a", files).await.unwrap();
     host.runtime.start("a").await.unwrap();
     eventually("all is read", async || host.output("a").await.contains("protected")).await;
     let output = host.output("a").await;
@@ -438,7 +438,7 @@ async fn secrets_are_files_in_memory() {
     // Search the host's disk for what only the container may see.
     let found = found_below(host.dir.path(), password.as_bytes());
     assert_eq!(found, [host.log_of("a")], "where the program itself wrote it");
-    host.runtime.give("a", vec![given(0, "new staple\n")]).await.unwrap();
+    host.runtime.set_secrets_and_configs("a", vec![given(0, "new staple\n")]).await.unwrap();
     assert_eq!(host.wait("a").await.code, 0);
     assert!(host.output("a").await.ends_with("renewed\n"));
 }
@@ -460,7 +460,7 @@ fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
 }
 
 async fn logs_can_be_left_out() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let silent = with(shell("a", "echo lost"), |c| c.log_files = 0);
     let (exit, output) = host.run(&silent).await;
     assert_eq!((exit.code, output.as_str()), (0, ""));
@@ -480,7 +480,7 @@ async fn datagram(socket: &tokio::net::UdpSocket, text: &str) -> String {
 }
 
 async fn lines_are_sent() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let driver = |name: &str, options: &[(&str, &str)]| {
         let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         Some(LogDriver { name: name.to_owned(), options: options.collect() })

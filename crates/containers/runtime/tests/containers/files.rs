@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use types::{Mount, MountKind, VolumeOptions};
 
-use crate::support::{Host, append, block_on, eventually, shell, with};
+use crate::support::{TestHost, append, block_on, eventually, shell, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("files_are_copied_out_and_in", || block_on(files_are_copied())),
@@ -17,7 +17,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 /// Names and contents of an archive from a container.
-pub(crate) async fn copied_out(host: &Host, id: &str, path: &str) -> Vec<(String, String)> {
+pub(crate) async fn copied_out(host: &TestHost, id: &str, path: &str) -> Vec<(String, String)> {
     let pieces: Vec<_> = host.runtime.copy_out(id, path).await.unwrap().collect().await;
     let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.unwrap().to_vec()).collect();
     let mut archive = tar::Archive::new(&bytes[..]);
@@ -58,7 +58,7 @@ pub(crate) const FILE: tar::EntryType = tar::EntryType::Regular;
 const DIR: tar::EntryType = tar::EntryType::Directory;
 
 async fn files_are_copied() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("a", "touch /tmp/ready; sleep 1000")).await.unwrap();
     let files =
         archive(&[(DIR, "d/", ""), (FILE, "d/one", "1"), (tar::EntryType::Link, "d/two", "d/one")]);
@@ -73,17 +73,17 @@ async fn files_are_copied() {
     assert_eq!(found, ["d/", "d/one", "d/two"]);
     let found: Vec<String> = names(copied_out(&host, "a", "/tmp/d/.").await).collect();
     assert_eq!(found, ["./", "./one", "./two"]);
-    assert_eq!(host.runtime.path_facts("a", "/tmp/d/.").await.unwrap().name, ".");
+    assert_eq!(host.runtime.stat_path("a", "/tmp/d/.").await.unwrap().name, ".");
     let whole: Vec<String> = names(copied_out(&host, "a", "/").await).collect();
     assert!(whole.contains(&"/etc/passwd".to_owned()), "{whole:?}");
     let own = whole.iter().filter(|name| name.starts_with("/proc/") || name.starts_with("/sys/"));
     assert_eq!(own.count(), 2, "the kernel's files are no data");
 
-    let facts = host.runtime.path_facts("a", "/tmp/d").await.unwrap();
+    let facts = host.runtime.stat_path("a", "/tmp/d").await.unwrap();
     assert_eq!((facts.name.as_str(), facts.mode), ("d", 0o040_750));
-    let link = host.runtime.path_facts("a", "/bin/sh").await.unwrap();
+    let link = host.runtime.stat_path("a", "/bin/sh").await.unwrap();
     assert_eq!((link.name.as_str(), link.target.as_str()), ("sh", "busybox"));
-    let missing = host.runtime.path_facts("a", "/no/such").await.unwrap_err().to_string();
+    let missing = host.runtime.stat_path("a", "/no/such").await.unwrap_err().to_string();
     assert!(missing.contains("path /no/such in container"), "{missing}");
 
     for (path, entry, problem) in [
@@ -98,13 +98,13 @@ async fn files_are_copied() {
         let mut header = tar::Header::from_byte_slice(&files[..512]).clone();
         header.set_cksum();
         files[..512].copy_from_slice(header.as_bytes());
-        let refused = host.runtime.copy_in("a", path, false, pieces(files)).await.unwrap_err();
-        assert!(refused.to_string().contains(problem), "{refused}");
+        let rejected = host.runtime.copy_in("a", path, false, pieces(files)).await.unwrap_err();
+        assert!(rejected.to_string().contains(problem), "{rejected}");
     }
 }
 
 async fn a_copy_stays_inside() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let outside = host.dir.path().join("outside");
     std::fs::create_dir(&outside).unwrap();
     std::fs::write(outside.join("key"), "of the host").unwrap();
@@ -113,7 +113,7 @@ async fn a_copy_stays_inside() {
         .await
         .unwrap();
     eventually("the links are there", async || {
-        host.runtime.path_facts("a", "/tmp/root").await.is_ok()
+        host.runtime.stat_path("a", "/tmp/root").await.is_ok()
     })
     .await;
     assert!(host.runtime.copy_out("a", "/tmp/link/key").await.is_err());
@@ -128,21 +128,21 @@ async fn a_copy_stays_inside() {
 }
 
 async fn ended_ones_can_be_read() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "echo kept > /tmp/dump; rm /etc/group; exit 3";
     assert_eq!(host.run(&shell("a", script)).await.0.code, 3);
     let dump = copied_out(&host, "a", "/tmp/dump").await;
     assert_eq!(dump, [("dump".to_owned(), "kept\n".to_owned())]);
-    assert!(host.runtime.path_facts("a", "/etc/group").await.is_err(), "it was removed");
-    assert!(host.runtime.path_facts("a", "/etc/passwd").await.is_ok());
-    let refused = host.runtime.copy_in("a", "/tmp", false, pieces(archive(&[]))).await;
-    assert!(refused.unwrap_err().to_string().contains("is not running"));
+    assert!(host.runtime.stat_path("a", "/etc/group").await.is_err(), "it was removed");
+    assert!(host.runtime.stat_path("a", "/etc/passwd").await.is_ok());
+    let rejected = host.runtime.copy_in("a", "/tmp", false, pieces(archive(&[]))).await;
+    assert!(rejected.unwrap_err().to_string().contains("is not running"));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(host.dir.path().to_str().unwrap()), "nothing stays mounted");
 }
 
 async fn ended_ones_keep_their_volumes() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let outside = host.dir.path().join("outside");
     std::fs::create_dir(&outside).unwrap();
     std::fs::write(outside.join("conf"), "of the host").unwrap();
@@ -176,13 +176,13 @@ async fn ended_ones_keep_their_volumes() {
     let above = ["srv/ ", "srv/conf of the host", "srv/data/ ", "srv/data/d/ ", "srv/data/d/x 1"];
     let below = ["srv/data/db db", "srv/deep/ ", "srv/deep/y 2", "srv/own own"];
     assert_eq!(all("/srv").await, [&above[..], &below].concat());
-    assert_eq!(host.runtime.path_facts("a", "/srv/data/db").await.unwrap().size, 3);
-    assert!(host.runtime.path_facts("a", "/srv/data/none").await.is_err());
+    assert_eq!(host.runtime.stat_path("a", "/srv/data/db").await.unwrap().size, 3);
+    assert!(host.runtime.stat_path("a", "/srv/data/none").await.is_err());
     assert!(all("/etc/hosts").await[0].contains("localhost"), "the file that it had");
 }
 
 async fn processes_and_usage_are_read() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("a", "sleep 1234 & i=0; while :; do i=$((i+1)); done")).await.unwrap();
     let busy = async || {
         let usage = host.runtime.usage("a").await.unwrap().unwrap();

@@ -4,12 +4,12 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
-use interfaces::runtime::{ContainerState, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerState};
 use runtime::NewImage;
 use types::Mount;
 
 use crate::files::{FILE, archive};
-use crate::support::{Host, block_on, eventually, shell};
+use crate::support::{TestHost, block_on, eventually, shell};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("a_copy_does_not_follow_a_name_that_becomes_a_symlink", || block_on(copy_meets_a_symlink())),
@@ -25,7 +25,7 @@ fn nest(top: &Path, name: &str, levels: usize) {
 }
 
 async fn copy_meets_a_symlink() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let victim = host.dir.path().join("victim");
     std::fs::write(&victim, "").unwrap();
     let mode = victim.metadata().unwrap().mode();
@@ -49,13 +49,14 @@ async fn copy_meets_a_symlink() {
 }
 
 async fn deep_trees() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let volume = Mount { source: "data".into(), target: "/data".into(), ..Mount::default() };
-    let config = host.make("a", "sleep 1000", |c| c.container.spec.mounts = vec![volume]).await;
-    host.begin(&config, 1).await;
+    let config =
+        host.create_standalone("a", "sleep 1000", |c| c.container.spec.mounts = vec![volume]).await;
+    host.start_run(&config, 1).await;
     let upper = host.data_dir().join("containers/a/upper");
     let runtime = &host.runtime;
-    let ContainerState::Running { pid, .. } = runtime.facts("a").unwrap().state else { panic!() };
+    let ContainerState::Running { pid, .. } = runtime.inspect("a").unwrap().state else { panic!() };
     for dir in ["tmp", "data"] {
         nest(Path::new(&format!("/proc/{pid}/root/{dir}")), &"d".repeat(100), 50);
     }
@@ -72,13 +73,17 @@ async fn deep_trees() {
     }
     host.stop("a", 0).await;
     runtime.remove("a").await.unwrap();
-    runtime.volumes().remove("data", types::last_copy::Permit::named_by_user()).await.unwrap();
+    runtime
+        .volumes()
+        .remove("data", types::last_copy::DeletionPermit::named_by_user())
+        .await
+        .unwrap();
     assert!(!upper.exists() && !runtime.volumes().path("data").exists());
     trash_is_emptied(&host).await;
 }
 
 async fn deep_trash() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     // In memory where possible: on some disks each removed directory takes milliseconds.
     let memory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     nest(memory.path(), "d", 25_000);
@@ -89,7 +94,7 @@ async fn deep_trash() {
     trash_is_emptied(&host).await;
 }
 
-async fn trash_is_emptied(host: &Host) {
+async fn trash_is_emptied(host: &TestHost) {
     let trash = host.data_dir().join("trash");
     eventually("an empty trash", async || trash.read_dir().unwrap().next().is_none()).await;
 }

@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 
 use crate::support::{
-    Host, IMAGE, append, base_layer, block_on, config_json, digest, eventually, image_archive,
+    IMAGE, TestHost, append, base_layer, block_on, config_json, digest, eventually, image_archive,
     shell, with,
 };
 
@@ -57,7 +57,7 @@ fn oci_archive(layers: &[&Vec<u8>], name: &str) -> Vec<u8> {
 }
 
 async fn archives_of_every_form_are_loaded() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let base = base_layer();
     let top = layer(&[("marker", b"on top\n")]);
     let docker = image_archive(&[&base, &top], &["x/docker:1", "x/docker:2"], config_json());
@@ -93,7 +93,7 @@ fn base_size(layer: &[u8]) -> u64 {
 }
 
 async fn layers_are_shared_hidden_and_swept() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let base = base_layer();
     let middle = layer(&[("dir/one", b"1"), ("dir/two", b"2"), ("file", b"x")]);
     let top = layer(&[("dir/.wh.one", b""), (".wh.file", b""), ("dir/three", b"3")]);
@@ -107,7 +107,7 @@ async fn layers_are_shared_hidden_and_swept() {
     assert_eq!(layers(), 4, "the base layer is shared");
     let images = host.runtime.list_images().await.unwrap();
     let apart: u64 = images.iter().map(|image| image.size_bytes).sum();
-    assert_eq!(apart - host.runtime.images().images_size(), base_size(&base), "it counts once");
+    assert_eq!(apart - host.runtime.images().total_size(), base_size(&base), "it counts once");
     let config = with(shell("a", "ls /dir; ls /file"), |c| c.spec.image = "x/y:1".into());
     let (_, output) = host.run(&config).await;
     assert!(output.starts_with("three\ntwo\n"), "{output}");
@@ -136,7 +136,7 @@ async fn layers_are_shared_hidden_and_swept() {
 
 /// Files without their directories, one of which is a link below; the same layer again.
 async fn layers_are_applied_to_those_below() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let mut links = tar::Builder::new(Vec::new());
     append(&mut links, tar::EntryType::Directory, "home", 0o700, b"");
     append(&mut links, tar::EntryType::Directory, "usr/lib64", 0o755, b"");
@@ -159,7 +159,7 @@ async fn layers_are_applied_to_those_below() {
 }
 
 async fn missing_mount_points_are_made() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let mut links = tar::Builder::new(Vec::new());
     for (name, target) in [
         ("etc/resolv.conf", "../run/systemd/resolve/stub-resolv.conf"),
@@ -195,7 +195,7 @@ async fn missing_mount_points_are_made() {
 }
 
 async fn bad_archives_are_refused() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let good = layer(&[("f", b"1")]);
     let other = layer(&[("f", b"2")]);
     let mut lying = config_json();

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use interfaces::runtime::{ContainerConfig, ContainerState, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ContainerConfig, ContainerState, RuntimeError};
 use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use shim::cgroup::Cgroups;
 use shim::files;
 
-use crate::support::{Host, IMAGE, block_on, eventually, probe, shell, timeout, with};
+use crate::support::{IMAGE, TestHost, block_on, eventually, probe, shell, timeout, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("it_is_a_runtime", || block_on(it_is_a_runtime())),
@@ -35,13 +35,13 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 async fn it_is_a_runtime() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let suite = testkit::conformance::runtime::check(&host.runtime, IMAGE, shell);
     timeout(suite).await;
 }
 
 async fn exit_codes_and_output_arrive() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let (exit, output) = host.run(&shell("a", "echo out; echo err >&2; exit 42")).await;
     assert_eq!((exit.code, exit.oom), (42, false));
     assert!(output.contains("out\n") && output.contains("err\n"), "{output:?}");
@@ -53,7 +53,7 @@ async fn exit_codes_and_output_arrive() {
 }
 
 async fn calls_are_idempotent() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = shell("a", "sleep 1000");
     host.start(&config).await.unwrap();
     let pid = host.pid("a").await;
@@ -73,7 +73,7 @@ async fn calls_are_idempotent() {
 }
 
 async fn missing_programs_have_dockers_codes() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     for (id, program, code, words) in [
         ("a", "nope", 127, "exec: \"nope\": executable file not found in $PATH"),
         ("b", "/bin/plain", 126, "exec: \"/bin/plain\": permission denied"),
@@ -97,7 +97,7 @@ async fn missing_programs_have_dockers_codes() {
 }
 
 async fn stop_sends_the_signal_then_kills() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let polite = "trap 'echo bye; exit 43' TERM; echo ready; while :; do sleep 0.1; done";
     host.start(&shell("polite", polite)).await.unwrap();
     eventually("ready", async || host.output("polite").await.contains("ready")).await;
@@ -121,32 +121,32 @@ async fn stop_sends_the_signal_then_kills() {
 }
 
 async fn a_lease_ends_what_nobody_prolongs() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let now = || {
         let since = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
         Millis::from_duration(since.into()).0
     };
     let fenced = |id: &str| {
         with(shell(id, "trap 'exit 9' TERM; while :; do sleep 0.1; done"), |c| {
-            c.spec.labels.insert(types::wishes::ISOLATION_STOP.into(), "15s".into());
+            c.spec.labels.insert(types::labels::ISOLATION_STOP.into(), "15s".into());
         })
     };
     let late = host.start(&fenced("late")).await.unwrap_err().to_string();
     assert!(late.contains("no manager has been heard"), "{late}");
 
     host.runtime.create(&fenced("a")).await.unwrap();
-    host.runtime.prolong("a", Millis(now() + 60_000)).await;
+    host.runtime.extend_isolation_deadline("a", Millis(now() + 60_000)).await;
     host.runtime.start("a").await.unwrap();
     // Whether or not there is a daemon.
     let end = Millis(now() + 1_500);
-    host.runtime.prolong("a", end).await;
+    host.runtime.extend_isolation_deadline("a", end).await;
     host.reopen().await;
     assert_eq!(host.wait("a").await.code, 9);
     assert!(now() >= end.0);
 }
 
 async fn limits_hold_and_oom_is_told_apart() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let limited = |config: ContainerConfig| {
         with(config, |c| {
             c.resources.limits.memory_bytes = 48 * 1024 * 1024;
@@ -162,8 +162,8 @@ async fn limits_hold_and_oom_is_told_apart() {
     let (exit, _) = host.run(&limited(shell("child", child))).await;
     assert_eq!((exit.code, exit.oom), (5, true));
     let (_, output) = host.run(&limited(probe("pids", &["forks", "30"]))).await;
-    let made: u32 = output.trim().parse().unwrap();
-    assert!((5..12).contains(&made), "{made}");
+    let created: u32 = output.trim().parse().unwrap();
+    assert!((5..12).contains(&created), "{created}");
 
     host.start(&limited(shell("files", "sleep 1000"))).await.unwrap();
     let cgroups = Cgroups::detect().unwrap();
@@ -183,7 +183,7 @@ async fn limits_hold_and_oom_is_told_apart() {
 }
 
 async fn the_environment_is_dockers() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = with(
         shell(
             "a",
@@ -263,7 +263,7 @@ impl Drop for Netns {
 }
 
 async fn network_namespace_is_joined() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let netns = Netns::make(host.dir.path().join("netns"), "10.98.76.54");
     let config =
         with(shell("a", "ip -o addr; cat /etc/hosts; cat /proc/sys/net/ipv4/ip_forward"), |c| {
@@ -282,7 +282,7 @@ async fn network_namespace_is_joined() {
 /// Prints what the benchmarks measure for real; only a gross regression fails here, because other
 /// work shares the machine.
 async fn a_start_is_fast() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let mut times = Vec::new();
     for n in 0..20 {
         let config = shell(&format!("c{n}"), "sleep 1000");
@@ -297,7 +297,7 @@ async fn a_start_is_fast() {
 }
 
 async fn a_new_daemon_adopts() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let script = "trap 'exit 9' TERM; echo before; while :; do sleep 0.1; echo on; done";
     host.start(&shell("runs", script)).await.unwrap();
     host.runtime.create(&shell("waits", "true")).await.unwrap();
@@ -318,7 +318,7 @@ async fn a_new_daemon_adopts() {
     assert!(host.runtime.observe().await.unwrap().is_empty());
 }
 
-async fn shim_pid(host: &Host, id: &str) -> i32 {
+async fn shim_pid(host: &TestHost, id: &str) -> i32 {
     let path = host.run_dir().join("containers").join(id).join(files::STATE);
     eventually("the state record", async || path.exists()).await;
     let state: files::StateRecord = safefs::read_record(&path).unwrap().unwrap();
@@ -326,7 +326,7 @@ async fn shim_pid(host: &Host, id: &str) -> i32 {
 }
 
 async fn a_killed_shim_is_lost() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let script = "sleep 1000 & sleep 1000";
     host.start(&shell("watched", script)).await.unwrap();
     host.start(&shell("later", script)).await.unwrap();
@@ -350,7 +350,7 @@ async fn a_killed_shim_is_lost() {
 }
 
 async fn a_reboot_loses_containers_once() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     host.start(&shell("ran", "sleep 1000")).await.unwrap();
     host.runtime.create(&shell("made", "true")).await.unwrap();
     host.run(&shell("done", "exit 4")).await;
@@ -372,14 +372,14 @@ async fn a_reboot_loses_containers_once() {
 }
 
 /// Mounts of this host that can be seen from outside its shims.
-fn mounts(host: &Host) -> usize {
+fn mounts(host: &TestHost) -> usize {
     let dir = host.dir.path().to_str().unwrap();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     mounts.lines().filter(|line| line.contains(dir)).count()
 }
 
 async fn removal_leaves_nothing() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     for id in ["a", "b"] {
         host.start(&shell(id, "echo x; sleep 1000 & sleep 1000")).await.unwrap();
     }
@@ -404,18 +404,18 @@ async fn removal_leaves_nothing() {
 }
 
 async fn groups_go_with_the_last_container() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let cgroups = Cgroups::detect().unwrap();
     for id in ["a", "b"] {
         host.start(&shell(id, "sleep 1000")).await.unwrap();
     }
-    assert!(!host.runtime.release_groups().await.unwrap(), "two containers run");
-    let shims = host.group().join(shim::SHIMS_GROUP);
+    assert!(!host.runtime.release_cgroups().await.unwrap(), "two containers run");
+    let shims = host.group().join(shim::SHIMS_CGROUP);
     eventually("shims are in their group", async || cgroups.processes(&shims).len() == 2).await;
     host.runtime.remove("a").await.unwrap();
-    assert!(!host.runtime.release_groups().await.unwrap(), "one container runs");
+    assert!(!host.runtime.release_cgroups().await.unwrap(), "one container runs");
     host.runtime.remove("b").await.unwrap();
-    assert!(host.runtime.release_groups().await.unwrap());
+    assert!(host.runtime.release_cgroups().await.unwrap());
     assert!(cgroups.dirs(&host.group()).is_empty(), "{:?}", cgroups.dirs(&host.group()));
     // And what comes afterwards runs.
     let (exit, _) = host.run(&shell("c", "exit 3")).await;
@@ -423,7 +423,7 @@ async fn groups_go_with_the_last_container() {
 }
 
 async fn what_has_no_record_is_ended() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     host.start(&shell("orphan", "sleep 1000")).await.unwrap();
     let pid = host.pid("orphan").await;
     safefs::remove(&host.data_dir().join("containers/orphan")).unwrap();
@@ -435,15 +435,15 @@ async fn what_has_no_record_is_ended() {
 }
 
 async fn two_daemons_do_not_touch_each_other() {
-    let (one, mut two) = (Host::new().await, Host::new().await);
-    for host in [&one, &two] {
+    let (item, mut two) = (TestHost::new().await, TestHost::new().await);
+    for host in [&item, &two] {
         host.start(&shell("same", "sleep 1000")).await.unwrap();
     }
-    let pid = one.pid("same").await;
+    let pid = item.pid("same").await;
     assert_ne!(pid, two.pid("same").await);
     two.runtime.remove("same").await.unwrap();
     two.reopen().await;
-    assert_eq!(one.pid("same").await, pid);
+    assert_eq!(item.pid("same").await, pid);
     assert!(Path::new(&format!("/proc/{pid}")).exists());
 }
 
@@ -455,7 +455,7 @@ fn pss_kb(pid: i32) -> u64 {
 }
 
 async fn a_burst_of_containers_starts() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&shell("alone", "sleep 1000")).await.unwrap();
     let alone = shim_pid(&host, "alone").await;
     // Without optimisation the program's relocated data alone is a megabyte and a half.

@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
 
 use futures::StreamExt;
-use interfaces::runtime::{LogOptions, LogStream, Runtime};
+use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
 use types::LogDriver;
 
-use crate::support::{Host, block_on, eventually, shell, timeout, with};
+use crate::support::{TestHost, block_on, eventually, shell, timeout, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("tail_since_and_until_select", || block_on(tail_since_and_until_select())),
@@ -17,7 +17,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 async fn tail_since_and_until_select() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "for i in 1 2 3; do echo line $i; sleep 0.05; done; echo last >&2";
     host.run(&shell("a", script)).await;
     let all = host.lines("a", LogOptions::default()).await;
@@ -39,7 +39,7 @@ async fn tail_since_and_until_select() {
 }
 
 async fn following_sees_every_line() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = with(
         shell(
             "a",
@@ -78,7 +78,7 @@ async fn following_sees_every_line() {
 }
 
 async fn receivers_miss_nothing() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("tcp://{}", receiver.local_addr().unwrap());
     let config = with(shell("a", "for i in $(seq 300); do echo \"line $i;\"; done"), |c| {

@@ -25,13 +25,13 @@ fn clone(flags: u64) {
         // SAFETY: ends the child without running anything of the parent.
         unsafe { libc::_exit(0) }
     }
-    answer(pid);
+    print_result(pid);
 }
 
 /// Any call with zeros as arguments.
 fn syscall(number: i64) {
     // SAFETY: only numbers whose effect with zeros is an error or nothing are asked for.
-    answer(unsafe { libc::syscall(number, 0, 0, 0, 0, 0, 0) });
+    print_result(unsafe { libc::syscall(number, 0, 0, 0, 0, 0, 0) });
 }
 
 /// Makes a character device and opens it.
@@ -40,11 +40,12 @@ fn device(major: u32, minor: u32) {
     // SAFETY: the path is a string that ends with zero.
     unsafe {
         libc::unlink(path.as_ptr());
-        let made = libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o600, libc::makedev(major, minor));
+        let created =
+            libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o600, libc::makedev(major, minor));
         print!("mknod ");
-        answer(made.into());
+        print_result(created.into());
         print!("open ");
-        answer(libc::open(path.as_ptr(), libc::O_RDONLY | libc::O_NONBLOCK).into());
+        print_result(libc::open(path.as_ptr(), libc::O_RDONLY | libc::O_NONBLOCK).into());
     }
 }
 
@@ -56,7 +57,7 @@ fn allocate(megabytes: usize) {
 
 /// Forks children that stay; prints how many it got.
 fn forks(wanted: u32) {
-    let mut made = 0;
+    let mut created = 0;
     for _ in 0..wanted {
         // SAFETY: this process has one thread; the child only sleeps.
         let pid = unsafe { libc::fork() };
@@ -67,12 +68,12 @@ fn forks(wanted: u32) {
                 libc::_exit(0)
             }
         }
-        made += i32::from(pid > 0);
+        created += i32::from(pid > 0);
     }
-    println!("{made}");
+    println!("{created}");
 }
 
-fn answer(result: i64) {
+fn print_result(result: i64) {
     match result {
         result if result >= 0 => println!("ok"),
         _ => println!("{}", std::io::Error::last_os_error().raw_os_error().unwrap_or(0)),

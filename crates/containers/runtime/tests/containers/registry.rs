@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use interfaces::runtime::{
-    ImageRecord, PullItem, RegistryAuth as Credentials, Runtime, RuntimeError,
+    ContainerBackend, ImageRecord, PullItem, RegistryAuth as Credentials, RuntimeError,
 };
 use reqwest::{Method, Response, Url};
 
 use crate::support::{
-    Host, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,
+    TestHost, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,
     timeout, with,
 };
 use crate::transfer::{check_app, load_app, remove_outlines};
@@ -217,13 +217,13 @@ fn noise_layer(bytes: usize) -> Vec<u8> {
     layer.into_inner().unwrap()
 }
 
-async fn pull(host: &Host, reference: &str) -> Result<ImageRecord, RuntimeError> {
+async fn pull(host: &TestHost, reference: &str) -> Result<ImageRecord, RuntimeError> {
     let mut images = collect_images(host.runtime.pull_image(reference, None)).await?;
     Ok(images.pop().expect("the last item is the record"))
 }
 
 async fn images_are_pulled_and_run(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let manifest = registry.push("a/b:1", &[base_layer(), small_layer("pulled\n")]).await;
     let name = registry.name("a/b:1");
     let stream = host.runtime.pull_image(&name, None);
@@ -249,7 +249,7 @@ async fn images_are_pulled_and_run(registry: Registry) {
 }
 
 /// Returns the last status of each layer, sorted.
-async fn push(host: &Host, reference: &str) -> Vec<String> {
+async fn push(host: &TestHost, reference: &str) -> Vec<String> {
     let mut last = std::collections::BTreeMap::new();
     for item in
         timeout(host.runtime.images().push_image(reference, None).unwrap().collect::<Vec<_>>())
@@ -265,7 +265,7 @@ async fn push(host: &Host, reference: &str) -> Vec<String> {
 }
 
 async fn pushed_images_run_elsewhere(registry: Registry) {
-    let (from, to, name) = (Host::new().await, Host::new().await, registry.name("app:1"));
+    let (from, to, name) = (TestHost::new().await, TestHost::new().await, registry.name("app:1"));
     let id = load_app(&from, &name).await;
     remove_outlines(&from);
     assert_eq!(push(&from, &name).await, ["Pushed"; 3]);
@@ -276,24 +276,24 @@ async fn pushed_images_run_elsewhere(registry: Registry) {
 }
 
 async fn pulled_layers_are_not_sent_again(registry: Registry) {
-    let (host, name) = (Host::new().await, registry.name("app:1"));
+    let (host, name) = (TestHost::new().await, registry.name("app:1"));
     let (base, own) = (noise_layer(100_000), small_layer("own"));
     registry.push("base:1", std::slice::from_ref(&base)).await;
     pull(&host, &registry.name("base:1")).await.unwrap();
     let archive = crate::support::image_archive(&[&base, &own], &[&name], config_json());
     let id = host.load(archive).await.unwrap().remove(0).id;
     assert_eq!(push(&host, &name).await, ["Mounted from base", "Pushed"]);
-    assert_eq!(pull(&Host::new().await, &name).await.unwrap().id, id);
+    assert_eq!(pull(&TestHost::new().await, &name).await.unwrap().id, id);
 }
 
 async fn a_mirror_is_asked_first(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     registry.push("library/mirrored:1", &[base_layer()]).await;
     let dir = tempfile::tempdir().unwrap();
     let instance = format!("{}-mirror", host.instance);
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mirrors = [nobody, registry.port].map(|port| format!("http://127.0.0.1:{port}"));
-    let options = runtime::Options {
+    let options = runtime::RuntimeOptions {
         registry_mirrors: mirrors.to_vec(),
         ..crate::support::options(dir.path(), &instance)
     };
@@ -306,7 +306,7 @@ async fn a_mirror_is_asked_first(registry: Registry) {
 
 /// The platform of this machine is taken, also out of an index inside an index.
 async fn an_index_chooses_for_this_machine(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let other = registry.push("a/list:other", &[small_layer("wrong\n")]).await;
     let own = registry.push("a/list:own", &[small_layer("right\n")]).await;
     let arch = config_json()["architecture"].as_str().unwrap().to_owned();
@@ -333,7 +333,7 @@ async fn an_index_chooses_for_this_machine(registry: Registry) {
 }
 
 /// Forwards connections, and breaks each one after this many bytes of response.
-fn bad_line(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
+fn flaky_proxy(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let breaks = Arc::new(AtomicUsize::new(0));
@@ -363,17 +363,17 @@ fn bad_line(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
 }
 
 async fn a_broken_line_is_resumed(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let layer = noise_layer(3_000_000);
     registry.push("big:1", std::slice::from_ref(&layer)).await;
-    let (port, breaks) = bad_line(registry.port, 700_000);
+    let (port, breaks) = flaky_proxy(registry.port, 700_000);
     let image = pull(&host, &format!("127.0.0.1:{port}/big:1")).await.unwrap();
     assert!(breaks.load(Ordering::SeqCst) >= 4, "{breaks:?}");
     assert_eq!(image.size_bytes, 3_000_000);
 }
 
 async fn a_changed_layer_is_refused(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let layer = small_layer("good\n");
     registry.push("c:1", std::slice::from_ref(&layer)).await;
     let blob = registry.blob(&digest(&gzip(&layer)));
@@ -388,7 +388,7 @@ async fn a_changed_layer_is_refused(registry: Registry) {
 }
 
 async fn a_private_registry_wants_the_password(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     registry.push("team/app:1", &[small_layer("private\n")]).await;
     let name = registry.name("team/app:1");
     let password = |password: &str| {
@@ -410,7 +410,7 @@ async fn a_private_registry_wants_the_password(registry: Registry) {
 }
 
 async fn what_no_registry_has_is_named(registry: Registry) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     for name in ["nothing:1", "a/b/c:latest"] {
         let name = registry.name(name);
         match pull(&host, &name).await.unwrap_err() {

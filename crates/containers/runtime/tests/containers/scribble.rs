@@ -11,7 +11,7 @@ use std::ptr::null_mut;
 
 /// The methods, which also name their files. The disk completes `async` writes even during a
 /// freeze.
-pub(crate) const WAYS: [&str; 19] = [
+pub(crate) const WRITE_METHODS: [&str; 19] = [
     "plain",
     "append",
     "direct",
@@ -49,7 +49,7 @@ struct Scribbler {
 /// Prints each way once that the kernel has taken.
 pub(crate) fn run() -> ! {
     std::env::set_current_dir("/v").unwrap();
-    WAYS.iter().for_each(|way| fs::write(way, vec![1; FILE_BYTES]).unwrap());
+    WRITE_METHODS.iter().for_each(|way| fs::write(way, vec![1; FILE_BYTES]).unwrap());
     let kept = map(open("map-kept", 0).as_raw_fd(), FILE_BYTES, 0, libc::PROT_WRITE);
     let (block, source) = (Box::new(Block([0; BLOCK])), open("source", 0));
     let (mut scribbler, mut dice) = (Scribbler { block, source, kept, aio: 0 }, 7u64);
@@ -57,7 +57,7 @@ pub(crate) fn run() -> ! {
     unsafe { libc::syscall(libc::SYS_io_setup, 1, &raw mut scribbler.aio) };
     let mut taken = std::collections::BTreeSet::new();
     loop {
-        for way in WAYS {
+        for way in WRITE_METHODS {
             dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             scribbler.block.0.fill((dice >> 56) as u8);
             scribbler.source.write_all_at(&scribbler.block.0, 0).unwrap();

@@ -3,10 +3,11 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use interfaces::runtime::{ContainerConfig, MountedDataFile, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerConfig, MountedSecretOrConfig};
 
 use crate::support::{
-    Host, append, base_layer, block_on, config_json, eventually, image_archive, probe, shell, with,
+    TestHost, append, base_layer, block_on, config_json, eventually, image_archive, probe, shell,
+    with,
 };
 
 pub(crate) const TESTS: &[crate::Test] = &[
@@ -40,7 +41,7 @@ fn field<'a>(output: &'a str, name: &str) -> &'a str {
 }
 
 async fn default_privileges() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let (_, output) = host.run(&status("root")).await;
     for (name, value) in [
         ("CapInh", "0000000000000000"),
@@ -71,7 +72,7 @@ async fn default_privileges() {
 }
 
 async fn clone_is_filtered() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let (eperm, enosys) = (libc::EPERM, libc::ENOSYS);
     let cases = [
         ("plain", 0, "ok".to_owned()),
@@ -94,7 +95,7 @@ async fn clone_is_filtered() {
 }
 
 async fn unlisted_calls_are_refused() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     for (id, number, expected) in [
         ("reboot", libc::SYS_reboot, libc::EPERM),
         ("mount", libc::SYS_mount, libc::EPERM),
@@ -113,7 +114,7 @@ async fn unlisted_calls_are_refused() {
 }
 
 async fn devices_cannot_be_opened() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     // /dev/mem, the first terminal, the first serial line and loop control.
     for (id, major, minor) in
         [("mem", "1", "1"), ("tty1", "4", "1"), ("serial", "4", "64"), ("loop", "10", "237")]
@@ -136,7 +137,7 @@ async fn apparmor_confines() {
         testkit::skip("this kernel has no AppArmor");
         return;
     }
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     // Only the profile keeps such a container from mounting.
     let script = "cat /proc/self/attr/current; mount -t tmpfs none /tmp || echo refused";
     let mounts = with(shell("mounts", script), |c| c.spec.cap_add = vec!["SYS_ADMIN".into()]);
@@ -152,7 +153,7 @@ async fn apparmor_confines() {
 }
 
 async fn our_binary_is_out_of_reach() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let binary = std::env::current_exe().unwrap();
     let before = std::fs::metadata(&binary).unwrap();
     let config = with(shell("self", ""), |c| {
@@ -174,7 +175,7 @@ async fn our_binary_is_out_of_reach() {
 }
 
 async fn kernel_files_are_masked() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "cat /proc/kcore | head -c 1 | wc -c; cat /proc/timer_list | wc -c; \
                   echo 1 > /proc/sys/kernel/panic || echo refused; \
                   echo b > /proc/sysrq-trigger || echo refused; \
@@ -185,12 +186,12 @@ async fn kernel_files_are_masked() {
 }
 
 async fn others_are_hidden() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let socket = host.run_dir().join("shoal.sock");
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let owner = with(shell("owner", "cat /run/secrets/key; sleep 1000"), |c| {
         c.spec.secrets = vec![types::FileReference {
-            id: types::DataId::MIN,
+            id: types::SecretOrConfigId::MIN,
             name: "key".into(),
             target: "/run/secrets/key".into(),
             uid: "0".into(),
@@ -200,9 +201,9 @@ async fn others_are_hidden() {
         }];
     });
     host.runtime.create(&owner).await.unwrap();
-    let content = std::sync::Arc::new(types::DataContent(b"hunter2\n".to_vec()));
-    let secret = MountedDataFile { number: 0, uid: 0, gid: 0, mode: 0o444, content };
-    host.runtime.give("owner", vec![secret]).await.unwrap();
+    let content = std::sync::Arc::new(types::SensitiveBytes(b"hunter2\n".to_vec()));
+    let secret = MountedSecretOrConfig { number: 0, uid: 0, gid: 0, mode: 0o444, content };
+    host.runtime.set_secrets_and_configs("owner", vec![secret]).await.unwrap();
     host.runtime.start("owner").await.unwrap();
     eventually("the secret", async || host.output("owner").await == "hunter2\n").await;
     let paths = [
@@ -220,7 +221,7 @@ async fn others_are_hidden() {
 }
 
 async fn limits_cannot_be_raised() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let script = "for g in /sys/fs/cgroup /sys/fs/cgroup/*; do \
                     [ -e $g/cgroup.procs ] && echo 0 > $g/cgroup.procs && echo OPEN $g; \
                     for limit in memory.limit_in_bytes memory.max; do \
@@ -229,14 +230,14 @@ async fn limits_cannot_be_raised() {
                   done; touch /sys/fs/cgroup/x && echo WRITTEN; echo done";
     let config = with(shell("limited", script), |c| c.resources.limits.memory_bytes = 64 << 20);
     let (_, output) = host.run(&config).await;
-    let said: Vec<&str> = output.lines().filter(|line| !line.contains("Read-only")).collect();
-    assert_eq!(said, ["done"], "{output}");
+    let message: Vec<&str> = output.lines().filter(|line| !line.contains("Read-only")).collect();
+    assert_eq!(message, ["done"], "{output}");
 }
 
 /// By default the C library takes users from wherever the image's `nsswitch.conf` says, and loads
 /// the library for it: this one leaves a mark when it is loaded.
 async fn nothing_of_the_image_is_loaded() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let mut layer = tar::Builder::new(Vec::new());
     let file = tar::EntryType::Regular;
     append(
@@ -294,7 +295,7 @@ fn marking_library() -> Option<Vec<u8>> {
 
 /// Covers a daemon that an administrator has started from their own shell.
 async fn groups_stay_outside() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     nix::unistd::setgroups(&[0, 4, 27].map(nix::unistd::Gid::from_raw)).unwrap();
     let groups = |output: &str| -> Vec<String> {
         let line = output.lines().find_map(|line| line.strip_prefix("Groups:"));

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use base::Nanos;
-use interfaces::runtime::{ContainerState, Health, LogOptions, Runtime};
-use runtime::{Attach, ContainerEvent, Limits, RuntimeEvent, StandaloneConfig};
+use interfaces::runtime::{ContainerBackend, ContainerState, Health, LogOptions};
+use runtime::{AttachOptions, ContainerEvent, ResourceLimits, RuntimeEvent, StandaloneConfig};
 use shim::cgroup::Cgroups;
 use types::{Healthcheck, LogDriver};
 
 use crate::exec::{BOTH, command, exec, read};
-use crate::support::{Host, IMAGE, block_on, eventually, shell, timeout};
+use crate::support::{IMAGE, TestHost, block_on, eventually, shell, timeout};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("standalone_runs_keep_layer_and_logs", || block_on(runs_keep_layer_and_logs())),
@@ -25,10 +25,10 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("standalone_log_drivers_get_lines_once", || block_on(log_drivers_get_lines_once())),
 ];
 
-impl Host {
+impl TestHost {
     /// Creates a standalone container that runs a script. It is not durable, which makes the tests
     /// faster.
-    pub(crate) async fn make(
+    pub(crate) async fn create_standalone(
         &self,
         id: &str,
         script: &str,
@@ -42,34 +42,34 @@ impl Host {
         change(&mut config);
         let image = self.runtime.find_image(&config.image_name).await.unwrap().unwrap();
         config.container.spec.image = image.id;
-        self.runtime.make(&config, b"first".to_vec()).await.unwrap();
+        self.runtime.create_standalone(&config, b"first".to_vec()).await.unwrap();
         config
     }
 
-    pub(crate) async fn begin(&self, config: &StandaloneConfig, run: u64) {
-        self.runtime.arm(config, run).await.unwrap();
+    pub(crate) async fn start_run(&self, config: &StandaloneConfig, run: u64) {
+        self.runtime.prepare_run(config, run).await.unwrap();
         self.runtime.start(&config.container.id).await.unwrap();
     }
 
     /// The output of one whole run, which succeeds.
     pub(crate) async fn run_once(&self, config: &StandaloneConfig, run: u64) -> String {
-        self.runtime.arm(config, run).await.unwrap();
+        self.runtime.prepare_run(config, run).await.unwrap();
         let started = self.runtime.start_attached(&config.container.id, vec![BOTH]).await;
         let (out, err, code) = read(&mut started.unwrap()[0].0).await;
         assert_eq!((err.as_str(), code), ("", 0), "{out}");
         out
     }
 
-    fn seen(&self, id: &str) -> (u64, ContainerState) {
-        self.runtime.facts(id).map(|facts| (facts.run, facts.state)).unwrap()
+    fn run_and_state(&self, id: &str) -> (u64, ContainerState) {
+        self.runtime.inspect(id).map(|facts| (facts.run, facts.state)).unwrap()
     }
 }
 
 async fn runs_keep_layer_and_logs() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let script = "echo x >> /count; wc -l < /count";
-    let kept = host.make("kept", script, |c| c.durable = true).await;
-    let volatile = host.make("volatile", script, |_| ()).await;
+    let kept = host.create_standalone("kept", script, |c| c.durable = true).await;
+    let volatile = host.create_standalone("volatile", script, |_| ()).await;
     assert!(host.runtime.start("kept").await.is_err());
     let follow = LogOptions { follow: true, ..LogOptions::default() };
     assert_eq!(host.lines("kept", follow).await, []);
@@ -77,17 +77,21 @@ async fn runs_keep_layer_and_logs() {
     for config in [&kept, &volatile] {
         let id = &config.container.id;
         assert_eq!(host.run_once(config, 1).await, "1\n");
-        assert!(host.runtime.arm(config, 1).await.is_err(), "it has begun");
-        host.runtime.arm(config, 2).await.unwrap();
+        assert!(host.runtime.prepare_run(config, 1).await.is_err(), "it has begun");
+        host.runtime.prepare_run(config, 2).await.unwrap();
         host.reopen().await;
-        assert_eq!(host.seen(id), (2, ContainerState::Created), "the exit is that of run 1");
+        assert_eq!(
+            host.run_and_state(id),
+            (2, ContainerState::Created),
+            "the exit is that of run 1"
+        );
         assert_eq!(host.run_once(config, 2).await, "2\n");
         assert_eq!(host.output(id).await, "1\n2\n");
     }
     host.runtime.save_settings("kept", b"second".to_vec()).await.unwrap();
     host.runtime.rename("kept", "other").await.unwrap();
     host.runtime.remove("volatile").await.unwrap();
-    let before = host.runtime.facts("kept").unwrap();
+    let before = host.runtime.inspect("kept").unwrap();
     assert!(before.standalone && before.started_at.is_some() && before.name == "other");
     host.reopen().await;
     assert_eq!(host.runtime.containers(), [before]);
@@ -97,9 +101,9 @@ async fn runs_keep_layer_and_logs() {
 }
 
 async fn runs_of_another_boot_are_lost() {
-    let mut host = Host::new().await;
-    let ran = host.make("ran", "echo x >> /count; wc -l < /count", |_| ()).await;
-    host.make("new", "true", |_| ()).await;
+    let mut host = TestHost::new().await;
+    let ran = host.create_standalone("ran", "echo x >> /count; wc -l < /count", |_| ()).await;
+    host.create_standalone("new", "true", |_| ()).await;
     host.run_once(&ran, 1).await;
     let lock = std::fs::File::open(host.run_dir().join("containers/ran/lock")).unwrap();
     lock.lock().unwrap();
@@ -111,38 +115,40 @@ async fn runs_of_another_boot_are_lost() {
     std::fs::remove_file(host.data_dir().join("containers/ran/exit.json")).unwrap();
     safefs::remove(&host.run_dir().join("containers")).unwrap();
     host.reopen().await;
-    assert_eq!(host.seen("new"), (0, ContainerState::Created));
-    assert_eq!(host.seen("ran"), (1, ContainerState::Lost));
+    assert_eq!(host.run_and_state("new"), (0, ContainerState::Created));
+    assert_eq!(host.run_and_state("ran"), (1, ContainerState::Lost));
     assert_eq!(host.run_once(&ran, 2).await, "2\n");
 }
 
 async fn failed_runs_are_armed_again() {
-    let mut host = Host::new().await;
+    let mut host = TestHost::new().await;
     let mut config = host
-        .make("a", "id -u", |c| {
+        .create_standalone("a", "id -u", |c| {
             c.container.spec.user = "nosuch".into();
             c.limits.read_bps = vec![("/dev/nosuch".into(), 1)];
         })
         .await;
-    let error = host.runtime.arm(&config, 1).await.unwrap_err().to_string();
+    let error = host.runtime.prepare_run(&config, 1).await.unwrap_err().to_string();
     assert!(error.ends_with("stat /dev/nosuch: no such file or directory"), "{error}");
-    config.limits = Limits::default();
-    host.runtime.arm(&config, 1).await.unwrap();
+    config.limits = ResourceLimits::default();
+    host.runtime.prepare_run(&config, 1).await.unwrap();
     let error = host.runtime.start_attached("a", vec![BOTH]).await.unwrap_err().to_string();
     assert!(error.contains("unable to find user nosuch"), "{error}");
     config.container.spec.user = "app".into();
-    host.runtime.arm(&config, 1).await.unwrap();
+    host.runtime.prepare_run(&config, 1).await.unwrap();
     host.reopen().await;
-    assert_eq!(host.seen("a"), (1, ContainerState::Created));
+    assert_eq!(host.run_and_state("a"), (1, ContainerState::Created));
     let (exit, out) = tokio::join!(biased; host.wait("a"), host.run_once(&config, 1));
     assert_eq!((exit.code, out.as_str()), (0, "1000\n"));
 }
 
 async fn clients_lose_no_output() {
-    let host = Host::new().await;
-    let config = host.make("a", "head -c 400000 /dev/zero", |c| c.container.log_files = 0).await;
-    host.runtime.arm(&config, 1).await.unwrap();
-    let wanted = Attach { stdout: true, ..Attach::default() };
+    let host = TestHost::new().await;
+    let config = host
+        .create_standalone("a", "head -c 400000 /dev/zero", |c| c.container.log_files = 0)
+        .await;
+    host.runtime.prepare_run(&config, 1).await.unwrap();
+    let wanted = AttachOptions { stdout: true, ..AttachOptions::default() };
     let clients = host.runtime.start_attached("a", vec![wanted; 3]).await.unwrap();
     // Nobody reads until the container is gone.
     host.wait("a").await;
@@ -153,63 +159,64 @@ async fn clients_lose_no_output() {
 }
 
 async fn input_ends_only_if_asked() {
-    let host = Host::new().await;
-    let typing = Attach { stdin: true, ..BOTH };
+    let host = TestHost::new().await;
+    let typing = AttachOptions { stdin: true, ..BOTH };
     for (id, stdin_once, expected) in [("once", true, "1\n"), ("open", false, "1\n2\n")] {
         let config = host
-            .make(id, "head -n 2", |c| {
+            .create_standalone(id, "head -n 2", |c| {
                 (c.stdin_once, c.container.spec.open_stdin) = (stdin_once, true)
             })
             .await;
-        host.runtime.arm(&config, 1).await.unwrap();
+        host.runtime.prepare_run(&config, 1).await.unwrap();
         let (mut reader, mut writer) =
             host.runtime.start_attached(id, vec![typing]).await.unwrap().remove(0);
-        writer.type_in(b"1\n").await.unwrap();
+        writer.write(b"1\n").await.unwrap();
         writer.close().await.unwrap();
         if !stdin_once {
-            writer.type_in(b"2\n").await.unwrap();
+            writer.write(b"2\n").await.unwrap();
         }
         assert_eq!(read(&mut reader).await.0, expected);
     }
 }
 
 async fn pause_outlives_the_daemon() {
-    let mut host = Host::new().await;
-    let config = host.make("a", "trap 'exit 3' TERM; echo up; sleep 1000 & wait", |_| ()).await;
+    let mut host = TestHost::new().await;
+    let config =
+        host.create_standalone("a", "trap 'exit 3' TERM; echo up; sleep 1000 & wait", |_| ()).await;
     let (cgroups, group) = (Cgroups::detect().unwrap(), host.group().join("a"));
     assert!(host.runtime.pause("a").await.is_err());
-    host.begin(&config, 1).await;
+    host.start_run(&config, 1).await;
     eventually("the trap is set", async || host.output("a").await == "up\n").await;
     host.runtime.pause("a").await.unwrap();
     host.reopen().await;
-    assert!(host.runtime.facts("a").unwrap().paused && cgroups.is_frozen(&group));
+    assert!(host.runtime.inspect("a").unwrap().paused && cgroups.is_frozen(&group));
     assert!(host.runtime.create_exec("a", command("true")).is_err());
     host.runtime.unpause("a").await.unwrap();
     assert_eq!(exec(&host, "a", command("echo on")).await.0, "on\n");
     host.runtime.pause("a").await.unwrap();
     assert_eq!(host.stop("a", 60_000).await.code, 3);
-    host.begin(&config, 2).await;
+    host.start_run(&config, 2).await;
     host.runtime.pause("a").await.unwrap();
     timeout(host.runtime.remove("a")).await.unwrap();
     assert!(cgroups.dirs(&group).is_empty());
 }
 
 async fn limits_change_while_it_runs() {
-    let host = Host::new().await;
-    let limits = |mib: i64, pids| Limits {
+    let host = TestHost::new().await;
+    let limits = |mib: i64, pids| ResourceLimits {
         memory: mib << 20,
         pids,
         nano_cpus: mib * 10_000_000,
-        ..Limits::default()
+        ..ResourceLimits::default()
     };
     let parent = host.group().join("parent");
     let config = host
-        .make("a", "sleep 1000", |c| {
+        .create_standalone("a", "sleep 1000", |c| {
             (c.limits, c.cgroup_parent) = (limits(32, 20), parent.display().to_string())
         })
         .await;
-    host.begin(&config, 1).await;
-    let dirs = Cgroups::detect().unwrap().dirs(&parent.join(types::container_id_of("a")));
+    host.start_run(&config, 1).await;
+    let dirs = Cgroups::detect().unwrap().dirs(&parent.join(types::container_id_for_name("a")));
     let files = match host.runtime.host_features().unified {
         true => ["memory.max", "cpu.max", "pids.max"],
         false => ["memory.limit_in_bytes", "cpu.cfs_quota_us", "pids.max"],
@@ -229,24 +236,24 @@ async fn limits_change_while_it_runs() {
 }
 
 async fn namespaces_are_shared() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let donor = host
-        .make("donor", "sleep 1000", |c| {
+        .create_standalone("donor", "sleep 1000", |c| {
             c.container.spec.host.ipc_mode = "shareable".into();
             (c.container.spec.hostname, c.domainname) = ("web".into(), "example.org".into());
         })
         .await;
     let joiner = host
-        .make("joiner", "sleep 1000", |c| {
+        .create_standalone("joiner", "sleep 1000", |c| {
             c.network_of = Some("donor".into());
             c.container.spec.host.ipc_mode = "container:donor".into();
             c.container.spec.host.pid_mode = "container:donor".into();
         })
         .await;
-    let error = host.runtime.arm(&joiner, 1).await.unwrap_err().to_string();
+    let error = host.runtime.prepare_run(&joiner, 1).await.unwrap_err().to_string();
     assert!(error.ends_with("is not running"), "{error}");
-    host.begin(&donor, 1).await;
-    host.begin(&joiner, 1).await;
+    host.start_run(&donor, 1).await;
+    host.start_run(&joiner, 1).await;
     host.runtime.set_hosts("donor", &[([192, 0, 2, 7].into(), "web".into())]).await.unwrap();
     exec(&host, "donor", command("echo shared > /dev/shm/x")).await;
     let look = "cat /dev/shm/x; hostname; grep 192 /etc/hosts; \
@@ -260,25 +267,27 @@ async fn namespaces_are_shared() {
 
 async fn events_come_before_waiters() {
     use ContainerEvent::{Created, ExecExited, Exited, Removed, Started};
-    let host = Host::new().await;
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let list = Arc::clone(&told);
+    let host = TestHost::new().await;
+    let reported = Arc::new(Mutex::new(Vec::new()));
+    let list = Arc::clone(&reported);
     host.runtime.on_event(move |event| {
         if let RuntimeEvent::Container(facts, event) = event {
             let is_running = matches!(facts.state, ContainerState::Running { .. });
             list.lock().unwrap().push((event, is_running));
         }
     });
-    let taken = || std::mem::take(&mut *told.lock().unwrap());
+    let taken = || std::mem::take(&mut *reported.lock().unwrap());
     let test = vec!["CMD-SHELL".into(), "true".into()];
     let check = Healthcheck { test, interval: Nanos(20_000_000), ..Healthcheck::default() };
-    let config = host.make("a", "sleep 1000", |c| c.container.spec.healthcheck = Some(check)).await;
-    host.begin(&config, 1).await;
-    eventually("two checks", async || host.runtime.facts("a").unwrap().checks.len() > 1).await;
-    let healthy = ContainerEvent::Health(Health::Good);
+    let config = host
+        .create_standalone("a", "sleep 1000", |c| c.container.spec.healthcheck = Some(check))
+        .await;
+    host.start_run(&config, 1).await;
+    eventually("two checks", async || host.runtime.inspect("a").unwrap().checks.len() > 1).await;
+    let healthy = ContainerEvent::Health(Health::Healthy);
     assert_eq!(taken(), [(Created, false), (Started, true), (healthy, true)]);
     let exec = host.runtime.create_exec("a", command("exit 4")).unwrap();
-    assert_eq!(host.runtime.facts("a").unwrap().exec_ids, [exec.as_str()]);
+    assert_eq!(host.runtime.inspect("a").unwrap().exec_ids, [exec.as_str()]);
     read(&mut host.runtime.start_exec(&exec, Some(BOTH)).await.unwrap().unwrap().0).await;
     assert_eq!(taken(), [(ExecExited { exec, code: 4 }, true)]);
     host.runtime.remove("a").await.unwrap();
@@ -286,13 +295,15 @@ async fn events_come_before_waiters() {
 }
 
 async fn log_drivers_get_lines_once() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let receiver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = format!("udp://{}", receiver.local_addr().unwrap());
     let driver =
         LogDriver { name: "syslog".into(), options: [("syslog-address".into(), address)].into() };
     let config = host
-        .make("a", "echo x >> /count; wc -l < /count", |c| c.container.log_driver = Some(driver))
+        .create_standalone("a", "echo x >> /count; wc -l < /count", |c| {
+            c.container.log_driver = Some(driver)
+        })
         .await;
     for run in 1..=3 {
         host.run_once(&config, run).await;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use interfaces::runtime::{ContainerState, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerState};
 use runtime::NewImage;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -12,7 +12,7 @@ use types::Mount;
 
 use crate::exec::{command, exec};
 use crate::files::{FILE, archive, copied_out, pieces};
-use crate::support::{Host, base_layer, block_on, config_json, image_archive};
+use crate::support::{TestHost, base_layer, block_on, config_json, image_archive};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("standalone_copies_reach_a_stopped_one", || block_on(copies_reach_a_stopped_one())),
@@ -35,8 +35,8 @@ async fn bytes(stream: impl Stream<Item = std::io::Result<Bytes>>) -> Vec<u8> {
 }
 
 /// A host with the image `small`, which is quick to write out.
-async fn host_with_small_image() -> Host {
-    let host = Host::new().await;
+async fn host_with_small_image() -> TestHost {
+    let host = TestHost::new().await;
     let more = archive(&[(FILE, "old/deep/file", "1")]);
     host.load(image_archive(&[&base_layer(), &more], &["small:latest"], config_json()))
         .await
@@ -45,9 +45,9 @@ async fn host_with_small_image() -> Host {
 }
 
 async fn copies_reach_a_stopped_one() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let config = host
-        .make("a", "cat f /data/f; stat -c %u f", |c| {
+        .create_standalone("a", "cat f /data/f; stat -c %u f", |c| {
             let spec = &mut c.container.spec;
             (spec.user, spec.workdir) = ("app".into(), "/work".into());
             spec.mounts =
@@ -70,15 +70,15 @@ async fn copies_reach_a_stopped_one() {
 }
 
 async fn starts_wait_for_a_copy() {
-    let host = Host::new().await;
-    let config = host.make("a", "cat /late", |_| ()).await;
-    host.runtime.arm(&config, 1).await.unwrap();
+    let host = TestHost::new().await;
+    let config = host.create_standalone("a", "cat /late", |_| ()).await;
+    host.runtime.prepare_run(&config, 1).await.unwrap();
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let late = Box::pin(futures::stream::once(async { Ok(receiver.await.unwrap()) }));
     let send = async {
         // Another container's whole run is time enough for a start that would not wait.
-        host.run_once(&host.make("b", "true", |_| ()).await, 1).await;
-        assert_eq!(host.runtime.facts("a").unwrap().state, ContainerState::Created);
+        host.run_once(&host.create_standalone("b", "true", |_| ()).await, 1).await;
+        assert_eq!(host.runtime.inspect("a").unwrap().state, ContainerState::Created);
         sender.send(archive(&[(FILE, "late", "here")]).into()).unwrap();
     };
     let copy = host.runtime.copy_in("a", "/", false, late);
@@ -105,7 +105,7 @@ async fn changes_are_its_own() {
         && std::process::Command::new("mkfs.ext4").arg("-V").output().is_ok();
     for (id, size) in [("plain", None), ("limited", can_limit.then_some("32m"))] {
         let config = host
-            .make(id, "sleep 1000", |c| {
+            .create_standalone(id, "sleep 1000", |c| {
                 (c.image_name, c.durable) = ("small".into(), size.is_some());
                 c.container
                     .spec
@@ -115,12 +115,12 @@ async fn changes_are_its_own() {
             })
             .await;
         assert_eq!(host.runtime.changes(id).await.unwrap(), []);
-        host.begin(&config, 1).await;
+        host.start_run(&config, 1).await;
         assert_eq!(host.runtime.changes(id).await.unwrap(), []);
         exec(&host, id, command(CHANGE)).await;
         host.stop(id, 0).await;
         assert_eq!(host.runtime.changes(id).await.unwrap(), expected);
-        host.begin(&config, 2).await;
+        host.start_run(&config, 2).await;
         assert_eq!(host.runtime.changes(id).await.unwrap(), expected);
         assert_eq!(host.runtime.layer_size(id).await, 5);
     }
@@ -128,7 +128,8 @@ async fn changes_are_its_own() {
 
 async fn commits_are_saved_and_loaded() {
     let host = host_with_small_image().await;
-    host.run_once(&host.make("a", CHANGE, |c| c.image_name = "small".into()).await, 1).await;
+    host.run_once(&host.create_standalone("a", CHANGE, |c| c.image_name = "small".into()).await, 1)
+        .await;
     let config = json!({ "Env": ["A=1"], "Hostname": "a", "User": "" });
     let new = NewImage { config, changes: vec!["ENV B=$A".into()], ..named("one") };
     let image = host.runtime.commit("a", new).await.unwrap();
@@ -139,11 +140,11 @@ async fn commits_are_saved_and_loaded() {
     host.runtime.commit("a", named("two")).await.unwrap();
     let saved =
         bytes(host.runtime.images().save_images(&["one".into(), "two".into()]).unwrap()).await;
-    let other = Host::new().await;
+    let other = TestHost::new().await;
     other.load(saved).await.unwrap();
     for (host, name) in [(&host, "one"), (&other, "one"), (&other, "two")] {
         let look = "cat /new; ls /old/deep; test ! -e /etc/group";
-        let config = host.make(name, look, |c| c.image_name = name.into()).await;
+        let config = host.create_standalone(name, look, |c| c.image_name = name.into()).await;
         assert_eq!(host.run_once(&config, 1).await, "1234\n");
     }
 }
@@ -164,12 +165,12 @@ async fn serve(status: &'static str, body: Vec<u8>) -> String {
 async fn exports_are_imported() {
     let host = host_with_small_image().await;
     let config = host
-        .make("a", "sleep 1000", |c| {
+        .create_standalone("a", "sleep 1000", |c| {
             (c.image_name, c.container.spec.mounts) =
                 ("small".into(), vec![volume("data", "/data")])
         })
         .await;
-    host.begin(&config, 1).await;
+    host.start_run(&config, 1).await;
     exec(&host, "a", command("echo own > /new; touch /data/x")).await;
     let running = bytes(host.runtime.export("a").await.unwrap()).await;
     host.stop("a", 0).await;
@@ -193,6 +194,7 @@ async fn exports_are_imported() {
         .download(&serve("200 OK", packed.finish().unwrap()).await)
         .await;
     host.runtime.images().import_image(body.unwrap(), named("flat")).await.unwrap();
-    let config = host.make("b", "cat /new; ls /data", |c| c.image_name = "flat".into()).await;
+    let config =
+        host.create_standalone("b", "cat /new; ls /data", |c| c.image_name = "flat".into()).await;
     assert_eq!(host.run_once(&config, 1).await, "own\n");
 }

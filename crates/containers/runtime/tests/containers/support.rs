@@ -10,10 +10,10 @@ use base::Millis;
 use bytes::Bytes;
 use futures::StreamExt;
 use interfaces::runtime::{
-    ContainerConfig, ContainerState, Exit, ImageRecord, LogOptions, LogStream, PullItem, Runtime,
-    RuntimeError,
+    ContainerBackend, ContainerConfig, ContainerExit, ContainerState, ImageRecord, LogOptions,
+    LogStream, PullItem, RuntimeError,
 };
-use runtime::{ContainerRuntime, Options};
+use runtime::{ContainerRuntime, RuntimeOptions};
 use shim::cgroup::Cgroups;
 use types::ContainerSpec;
 
@@ -21,13 +21,13 @@ use types::ContainerSpec;
 pub(crate) const IMAGE: &str = "test/busybox:latest";
 
 /// A runtime and its directories. Everything is removed on drop, even after a panic.
-pub(crate) struct Host {
+pub(crate) struct TestHost {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) instance: String,
     pub(crate) runtime: ContainerRuntime,
 }
 
-impl Host {
+impl TestHost {
     /// A fresh daemon with the test image.
     pub(crate) async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -79,14 +79,14 @@ impl Host {
     }
 
     /// Runs to the end: how it ended and what it printed.
-    pub(crate) async fn run(&self, config: &ContainerConfig) -> (Exit, String) {
+    pub(crate) async fn run(&self, config: &ContainerConfig) -> (ContainerExit, String) {
         self.start(config).await.unwrap();
         let exit = self.wait(&config.id).await;
         let output = self.output(&config.id).await;
         (exit, output)
     }
 
-    pub(crate) async fn wait(&self, id: &str) -> Exit {
+    pub(crate) async fn wait(&self, id: &str) -> ContainerExit {
         match timeout(self.runtime.wait(id)).await.unwrap() {
             ContainerState::Exited(exit) => exit,
             other => panic!("{id}: {other:?}"),
@@ -125,13 +125,13 @@ impl Host {
         self.data_dir().join("containers").join(id).join(shim::files::LOG)
     }
 
-    pub(crate) async fn stop(&self, id: &str, grace_ms: u64) -> Exit {
+    pub(crate) async fn stop(&self, id: &str, grace_ms: u64) -> ContainerExit {
         timeout(self.runtime.stop(id, Millis(grace_ms))).await.unwrap();
         self.wait(id).await
     }
 }
 
-impl Drop for Host {
+impl Drop for TestHost {
     fn drop(&mut self) {
         let cgroups = Cgroups::detect().unwrap();
         let limit = Duration::from_secs(20);
@@ -147,8 +147,8 @@ impl Drop for Host {
     }
 }
 
-pub(crate) fn options(dir: &Path, instance: &str) -> Options {
-    Options {
+pub(crate) fn options(dir: &Path, instance: &str) -> RuntimeOptions {
+    RuntimeOptions {
         data_dir: dir.join("data"),
         run_dir: dir.join("run"),
         instance_id: instance.to_owned(),

@@ -3,12 +3,12 @@
 use std::fs;
 
 use futures::StreamExt;
-use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use runtime::ImageOffer;
 use tar::EntryType::Regular;
 
 use crate::support::{
-    Host, append, base_layer, block_on, config_json, digest, image_archive, shell, with,
+    TestHost, append, base_layer, block_on, config_json, digest, image_archive, shell, with,
 };
 
 pub(crate) const TESTS: &[crate::Test] = &[
@@ -21,7 +21,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 /// An image whose top layer removes a file of the one below, and names no directory.
-pub(crate) async fn load_app(host: &Host, name: &str) -> String {
+pub(crate) async fn load_app(host: &TestHost, name: &str) -> String {
     let layer = |files: [(&str, &str); 2]| {
         let mut layer = tar::Builder::new(Vec::new());
         for (path, text) in files {
@@ -35,13 +35,13 @@ pub(crate) async fn load_app(host: &Host, name: &str) -> String {
     host.load(archive).await.unwrap().remove(0).id
 }
 
-pub(crate) async fn check_app(host: &Host, name: &str) {
+pub(crate) async fn check_app(host: &TestHost, name: &str) {
     let config = with(shell("app", "cat /app/*; echo"), |config| config.spec.image = name.into());
     assert_eq!(host.run(&config).await.1, "bc\n");
 }
 
 /// Makes the layers like those that earlier releases unpacked.
-pub(crate) fn remove_outlines(host: &Host) {
+pub(crate) fn remove_outlines(host: &TestHost) {
     let layers = fs::read_dir(host.data_dir().join("layers")).unwrap().flatten();
     assert!(
         layers.filter(|layer| fs::remove_file(layer.path().join("outline")).is_ok()).count() > 1
@@ -49,27 +49,27 @@ pub(crate) fn remove_outlines(host: &Host) {
 }
 
 async fn only_missing_layers_travel() {
-    let (from, to) = (Host::new().await, Host::new().await);
+    let (from, to) = (TestHost::new().await, TestHost::new().await);
     let id = load_app(&from, "my/app:1").await;
     let pinned = format!("my/app@{id}");
     from.runtime.images().add_image_digest(&id, &pinned).await.unwrap();
     let offer = from.runtime.images().offer_image("my/app:1").await.unwrap();
     assert!(offer.config_json.contains(&offer.layers[2].digest));
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     let fetch = |at| {
-        asked.push(at);
+        requested.push(at);
         let layer = from.runtime.images().send_layer(&id, at);
         async { Ok(layer.await.unwrap()) }
     };
-    let taken = to.runtime.images().take_image(offer.clone(), fetch).await.unwrap();
-    assert_eq!(asked, [1, 2]);
+    let taken = to.runtime.images().receive_image(offer.clone(), fetch).await.unwrap();
+    assert_eq!(requested, [1, 2]);
     assert_eq!(Some(taken), from.runtime.find_image(&id).await.unwrap());
     assert_eq!(to.runtime.images().offer_image(&id).await.unwrap().layers[1..], offer.layers[1..]);
     check_app(&to, &pinned).await;
 }
 
 async fn another_layer_than_offered_is_refused() {
-    let (from, to) = (Host::new().await, Host::new().await);
+    let (from, to) = (TestHost::new().await, TestHost::new().await);
     let id = load_app(&from, "my/app:1").await;
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let mut other_config = offer.clone();
@@ -84,7 +84,8 @@ async fn another_layer_than_offered_is_refused() {
         (other_layer, format!("cannot reproduce layer {wanted}")),
     ] {
         let fetch = |_| async { Ok(from.runtime.images().send_layer(&id, 2).await.unwrap()) };
-        let error: RuntimeError = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
+        let error: RuntimeError =
+            to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(&message), "{error}");
     }
     assert_eq!(to.runtime.find_image(&id).await.unwrap(), None);
@@ -92,19 +93,19 @@ async fn another_layer_than_offered_is_refused() {
 }
 
 async fn a_node_that_cannot_reproduce_a_layer_is_no_source() {
-    let (from, to) = (Host::new().await, Host::new().await);
+    let (from, to) = (TestHost::new().await, TestHost::new().await);
     let id = load_app(&from, "my/app:1").await;
     remove_outlines(&from);
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let fetch = |_| async { panic!("the layer is known to differ, so it is not fetched") };
-    let error = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
+    let error = to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
     assert!(error.to_string().contains("cannot reproduce layer"), "{error}");
     let sent: Vec<_> = from.runtime.images().send_layer(&id, 2).await.unwrap().collect().await;
     assert!(matches!(sent[..], [Err(_)]), "{sent:?}");
 }
 
 async fn a_digest_needs_its_manifest() {
-    let (from, to) = (Host::new().await, Host::new().await);
+    let (from, to) = (TestHost::new().await, TestHost::new().await);
     let id = load_app(&from, "my/app:1").await;
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let manifest =
@@ -121,13 +122,13 @@ async fn a_digest_needs_its_manifest() {
     for (offer, message) in
         [(claimed.clone(), "no manifest shows"), (disguised, "is not an image configuration")]
     {
-        let error = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
+        let error = to.runtime.images().receive_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(message), "{error}");
     }
     assert_eq!(to.runtime.find_image(&pinned).await.unwrap(), None);
 
     let manifests = serde_json::from_value(serde_json::json!([[manifest]])).unwrap();
-    to.runtime.images().take_image(ImageOffer { manifests, ..claimed }, fetch).await.unwrap();
+    to.runtime.images().receive_image(ImageOffer { manifests, ..claimed }, fetch).await.unwrap();
     assert!(
         to.runtime.images().offer_image(&pinned).await.unwrap().proves(&pinned),
         "it is passed on"

@@ -8,15 +8,15 @@ use std::time::Duration;
 use std::{fs, io};
 
 use base::Millis;
-use interfaces::runtime::{ContainerConfig, Runtime};
+use interfaces::runtime::{ContainerBackend, ContainerConfig};
 use nix::time::{ClockId, clock_gettime};
-use replication::{Changes, Scanner, Writers};
+use replication::{DirectoryWriters, Scanner, WrittenRanges};
 use runtime::VolumeWriters;
 use shim::cgroup::Cgroups;
 use types::{Mount, MountKind};
 
-use crate::scribble::{FILE_BYTES, WAYS};
-use crate::support::{Host, block_on, eventually, probe, shell, with};
+use crate::scribble::{FILE_BYTES, WRITE_METHODS};
+use crate::support::{TestHost, block_on, eventually, probe, shell, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("volume_freezes_end_by_themselves", || block_on(freezes_end_by_themselves())),
@@ -35,7 +35,7 @@ fn with_volume(config: ContainerConfig) -> ContainerConfig {
 }
 
 async fn freezes_end_by_themselves() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     host.start(&with_volume(shell("a", "sleep 600"))).await.unwrap();
     let is_frozen = || Cgroups::detect().unwrap().is_frozen(&host.group().join("a"));
     let mut writers = host.runtime.volume_writers("data");
@@ -44,7 +44,7 @@ async fn freezes_end_by_themselves() {
 
     writers.freeze().unwrap();
     eventually("the thaw, though the reader hangs", async || !is_frozen()).await;
-    writers.proceed().unwrap();
+    writers.keep_alive().unwrap();
     assert!(!writers.thaw(), "the program has run meanwhile");
 
     writers.freeze().unwrap();
@@ -66,7 +66,7 @@ fn killed_at(kill_at: Millis) -> interfaces::volumes::VolumeLease {
 }
 
 async fn leases_kill_also_the_frozen() {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let now = || Millis::from_duration(clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap().into());
     for id in ["late", "lifted"] {
         host.runtime.create(&shell(id, "sleep 600")).await.unwrap();
@@ -84,25 +84,25 @@ async fn leases_kill_also_the_frozen() {
 }
 
 /// Reads all files at the end of each freeze.
-struct Witness {
+struct CheckedWriters {
     writers: VolumeWriters,
-    folder: PathBuf,
+    dir: PathBuf,
     files: BTreeMap<PathBuf, Vec<u8>>,
     /// Freezes at which the ranges were known.
     tracked: u32,
 }
 
-impl Writers for Witness {
-    fn freeze(&mut self) -> io::Result<Changes> {
+impl DirectoryWriters for CheckedWriters {
+    fn freeze(&mut self) -> io::Result<WrittenRanges> {
         self.writers.freeze().inspect(|changes| self.tracked += u32::from(changes.ranges.is_some()))
     }
 
-    fn proceed(&mut self) -> io::Result<()> {
-        self.writers.proceed()
+    fn keep_alive(&mut self) -> io::Result<()> {
+        self.writers.keep_alive()
     }
 
     fn thaw(&mut self) -> bool {
-        let files = fs::read_dir(&self.folder).unwrap().flatten();
+        let files = fs::read_dir(&self.dir).unwrap().flatten();
         let read =
             |file: fs::DirEntry| Some((file.file_name().into(), fs::read(file.path()).ok()?));
         self.files = files.filter_map(read).collect();
@@ -114,14 +114,14 @@ impl Writers for Witness {
 struct Disk(PathBuf);
 
 impl Disk {
-    fn mount(host: &Host, kind: &str) -> Option<Self> {
+    fn mount(host: &TestHost, kind: &str) -> Option<Self> {
         let (image, place) = (host.dir.path().join("disk"), host.data_dir().join("volumes"));
         let mut mount = Command::new("/bin/busybox");
         mount.args(["mount", "-t", kind]);
         if kind != "tmpfs" {
             fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
-            let made = Command::new(format!("/sbin/mkfs.{kind}")).arg("-q").arg(&image).status();
-            assert!(made.ok()?.success());
+            let created = Command::new(format!("/sbin/mkfs.{kind}")).arg("-q").arg(&image).status();
+            assert!(created.ok()?.success());
             mount.args(["-o", "loop"]);
         }
         mount.args([&image, &place]).status().unwrap().success().then_some(Self(place))
@@ -135,7 +135,7 @@ impl Drop for Disk {
 }
 
 async fn rounds_see_all_ways(kind: &str) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let Some(_disk) = Disk::mount(&host, kind) else {
         return testkit::skip(format!("this machine cannot make and mount {kind}"));
     };
@@ -144,19 +144,18 @@ async fn rounds_see_all_ways(kind: &str) {
     config.spec.privileges = serde_json::from_str(r#"{"Seccomp":{"Mode":"unconfined"}}"#).unwrap();
     host.start(&config).await.unwrap();
     eventually("all ways", async || host.output("a").await.contains("anew")).await;
-    let (writers, folder) =
-        (host.runtime.volume_writers("data"), host.runtime.volumes().path("data"));
+    let (writers, dir) = (host.runtime.volume_writers("data"), host.runtime.volumes().path("data"));
     let is_tracked = kind != "tmpfs";
     assert_eq!(writers.untracked().is_none(), is_tracked, "{:?}", writers.untracked());
-    let (mut scanner, mut copy) = (Scanner::new(folder.clone()), BTreeMap::<u64, Vec<u8>>::new());
-    let mut witness = Witness { writers, folder, files: BTreeMap::new(), tracked: 0 };
+    let (mut scanner, mut copy) = (Scanner::new(dir.clone()), BTreeMap::<u64, Vec<u8>>::new());
+    let mut witness = CheckedWriters { writers, dir, files: BTreeMap::new(), tracked: 0 };
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(25, |text| text.parse().unwrap());
     for left in (0..rounds).rev() {
         tokio::time::sleep(Duration::from_millis(25)).await;
         if left == 0 {
             assert_eq!(host.stop("a", 0).await.code, 137, "{}", host.output("a").await);
         }
-        let round = scanner.round(&mut witness, &mut |object, at, bytes| {
+        let round = scanner.capture(&mut witness, &mut |object, at, bytes| {
             let (file, end) = (copy.entry(object).or_default(), at as usize + bytes.len());
             file.resize(file.len().max(end), 0xff);
             file[at as usize..end].copy_from_slice(bytes);
@@ -173,34 +172,34 @@ async fn rounds_see_all_ways(kind: &str) {
             let is_same = own[..entry.size as usize] == witness.files[&path];
             assert!(is_same || left > 0 && entry.name.starts_with(b"async"), "{path:?} differs");
         }
-        scanner.check_some().unwrap();
-        assert_eq!(scanner.missed(), None);
+        scanner.audit_next_blocks().unwrap();
+        assert_eq!(scanner.missed_write(), None);
     }
     assert_eq!(witness.tracked > rounds / 2, is_tracked, "{} rounds had ranges", witness.tracked);
     let taken = host.output("a").await;
-    let refused: Vec<_> =
-        WAYS.iter().filter(|way| !taken.lines().any(|one| one == **way)).collect();
-    println!("ways that {kind} refuses: {refused:?}");
-    assert!(!is_tracked || refused.iter().all(|way| ["clone", "async-uring"].contains(way)));
+    let rejected: Vec<_> =
+        WRITE_METHODS.iter().filter(|way| !taken.lines().any(|item| item == **way)).collect();
+    println!("ways that {kind} refuses: {rejected:?}");
+    assert!(!is_tracked || rejected.iter().all(|way| ["clone", "async-uring"].contains(way)));
 }
 
 /// Direct reads are not writes, a truncation affects only the end of a file, and a large directory
 /// stays right without being listed in the pause.
 async fn tracker_is_precise(kind: &str) {
-    let host = Host::new().await;
+    let host = TestHost::new().await;
     let Some(_disk) = Disk::mount(&host, kind) else {
         return testkit::skip(format!("this machine cannot make and mount {kind}"));
     };
     host.run(&with_volume(shell("a", "true"))).await;
-    let folder = host.runtime.volumes().path("data");
+    let dir = host.runtime.volumes().path("data");
     let run = |script: &str| {
-        let status = Command::new("sh").args(["-ec", script]).current_dir(&folder).status();
+        let status = Command::new("sh").args(["-ec", script]).current_dir(&dir).status();
         assert!(status.unwrap().success(), "{script}");
     };
     run(
         "head -c 4194304 /dev/urandom >table; mkdir -p many/below; cd many; seq 2500 | xargs touch",
     );
-    let inode = folder.join("table").metadata().unwrap().ino();
+    let inode = dir.join("table").metadata().unwrap().ino();
     let mut writers = host.runtime.volume_writers("data");
     let mut written = |script: &str| {
         run(script);
@@ -219,7 +218,7 @@ async fn tracker_is_precise(kind: &str) {
     assert!(cut.iter().any(|range| range.start <= 4_000_000 && range.end >= 4_194_304), "{cut:?}");
     assert!(cut.iter().all(|range| range.end <= 8_192 || range.start > 3_900_000), "{cut:?}");
 
-    let mut scanner = Scanner::new(folder.clone());
+    let mut scanner = Scanner::new(dir.clone());
     for script in [
         "true",
         "chmod 600 many/1; touch -d 2001-01-01 many/2; truncate -s 9 many/3; rm many/4",
@@ -228,10 +227,10 @@ async fn tracker_is_precise(kind: &str) {
         "mkdir -p ../../new/dir; echo x >../../new/dir/file; mv ../../new .; mv moved/below ../..",
     ] {
         run(script);
-        let round = scanner.round(&mut writers, &mut |_, _, _| Ok(())).unwrap();
+        let round = scanner.capture(&mut writers, &mut |_, _, _| Ok(())).unwrap();
         assert!(round.listed < 10, "{script}: {round:?}");
-        let mut fresh = Scanner::new(folder.clone());
-        fresh.round(&mut replication::NoWriters, &mut |_, _, _| Ok(())).unwrap();
+        let mut fresh = Scanner::new(dir.clone());
+        fresh.capture(&mut replication::NoWriters, &mut |_, _, _| Ok(())).unwrap();
         assert!(scanner.tree() == fresh.tree(), "{script}");
     }
 }

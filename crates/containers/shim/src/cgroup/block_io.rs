@@ -7,7 +7,7 @@ use crate::oci::{BlockIo, DeviceRate};
 type Writes = Vec<(&'static str, String)>;
 
 /// Returns the writes for cgroup v1. `exists` says whether the cgroup has a file.
-pub(super) fn split(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
+pub(super) fn v1_writes(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
     let files = match exists("blkio.weight") {
         true => ["blkio.weight", "blkio.weight_device"],
         false => ["blkio.bfq.weight", "blkio.bfq.weight_device"],
@@ -20,7 +20,7 @@ pub(super) fn split(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
 }
 
 /// Returns the writes for cgroup v2. BFQ uses the range of v1, and `io.weight` one from 1 to 10000.
-pub(super) fn unified(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
+pub(super) fn v2_writes(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
     let mut all = match exists("io.bfq.weight") {
         true => weights(limits, ["io.bfq.weight"; 2], |weight| weight),
         false => weights(limits, ["io.weight"; 2], |w| 1 + (w.clamp(10, 1000) - 10) * 9999 / 990),
@@ -69,9 +69,9 @@ mod tests {
         };
         let rate = "blkio.throttle.write_iops_device 8:16 200";
         let bfq = ["blkio.bfq.weight 1000", "blkio.bfq.weight_device 8:0 10", rate];
-        assert_eq!(lines(split(&limits, |_| false)), bfq);
+        assert_eq!(lines(v1_writes(&limits, |_| false)), bfq);
         let scaled = ["io.weight 10000", "io.weight 8:0 1", "io.max 8:16 wiops=200"];
-        assert_eq!(lines(unified(&limits, |_| false)), scaled);
-        assert_eq!(lines(unified(&limits, |_| true))[0], "io.bfq.weight 1000");
+        assert_eq!(lines(v2_writes(&limits, |_| false)), scaled);
+        assert_eq!(lines(v2_writes(&limits, |_| true))[0], "io.bfq.weight 1000");
     }
 }

@@ -8,21 +8,21 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use super::{Cgroups, block_io, parse_unified};
-use crate::device::Rules;
+use crate::device::DevicePolicy;
 use crate::oci::{Cpu, Memory, Resources};
 
 impl Cgroups {
     /// Creates the cgroup with its limits. An existing one is reused.
     pub fn create(&self, path: &Path, resources: &Resources) -> io::Result<()> {
-        let rules = Rules::new(&resources.devices)?;
+        let rules = DevicePolicy::new(&resources.devices)?;
         if self.unified {
-            let dir = self.make_unified(path)?;
-            limit_unified(&dir, resources)?;
+            let dir = self.create_v2(path)?;
+            write_v2_limits(&dir, resources)?;
             return rules.attach(&dir);
         }
         for hierarchy in self.hierarchies()? {
-            let dir = make_below(&hierarchy, path, inherit_cpuset)?;
-            limit_split(&hierarchy, &dir, resources)?;
+            let dir = create_path(&hierarchy, path, inherit_cpuset)?;
+            write_v1_limits(&hierarchy, &dir, resources)?;
             if hierarchy.ends_with("devices") {
                 rules.write(&dir)?;
             }
@@ -34,7 +34,7 @@ impl Cgroups {
     pub fn update(&self, path: &Path, resources: &Resources) -> io::Result<()> {
         let below = path.strip_prefix("/").unwrap_or(path);
         if self.unified {
-            return limit_unified(&self.root.join(below), resources);
+            return write_v2_limits(&self.root.join(below), resources);
         }
         if let Some(swap) = resources.memory.as_ref().and_then(|memory| memory.swap) {
             // A sum that grows must come before the limit; one that shrinks may be refused here.
@@ -42,12 +42,12 @@ impl Cgroups {
             let _ = fs::write(file, swap.to_string());
         }
         let hierarchies = self.hierarchies()?;
-        hierarchies.iter().try_for_each(|one| limit_split(one, &one.join(below), resources))
+        hierarchies.iter().try_for_each(|item| write_v1_limits(item, &item.join(below), resources))
     }
 
     /// Returns the cgroup's v2 directory, in which a process can be created directly, or `None`
     /// without a v2 hierarchy.
-    pub(crate) fn birthplace(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+    pub(crate) fn clone_target(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         let mount = self.unified_mount();
         let dir = mount.join(path.strip_prefix("/").unwrap_or(path));
         match dir.join("cgroup.procs").exists() {
@@ -57,7 +57,7 @@ impl Cgroups {
     }
 
     /// Returns the v2 directory of a process's cgroup, which is `path` or one below it.
-    pub(crate) fn place_of(&self, pid: i32, path: &Path) -> io::Result<OwnedFd> {
+    pub(crate) fn v2_dir_of(&self, pid: i32, path: &Path) -> io::Result<OwnedFd> {
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let own = parse_unified(&text).map(Path::new).filter(|own| own.starts_with(path));
         let own = own.ok_or_else(|| io::Error::other("the container has left its group"))?;
@@ -94,8 +94,8 @@ impl Cgroups {
         Ok(found)
     }
 
-    fn make_unified(&self, path: &Path) -> io::Result<PathBuf> {
-        make_below(&self.root, path, |parent, _| {
+    fn create_v2(&self, path: &Path) -> io::Result<PathBuf> {
+        create_path(&self.root, path, |parent, _| {
             let offered = fs::read_to_string(parent.join("cgroup.controllers"))?;
             let switch = parent.join("cgroup.subtree_control");
             let on = fs::read_to_string(&switch)?;
@@ -113,26 +113,26 @@ impl Cgroups {
     }
 }
 
-fn limit_unified(dir: &Path, resources: &Resources) -> io::Result<()> {
-    write_all(dir, &unified_limits(resources))?;
+fn write_v2_limits(dir: &Path, resources: &Resources) -> io::Result<()> {
+    write_all(dir, &v2_limits(resources))?;
     let Some(limits) = &resources.block_io else { return Ok(()) };
-    write_all(dir, &block_io::unified(limits, |file| dir.join(file).exists()))
+    write_all(dir, &block_io::v2_writes(limits, |file| dir.join(file).exists()))
 }
 
 /// Writes the limits for the controllers of one v1 hierarchy.
-fn limit_split(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::Result<()> {
+fn write_v1_limits(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::Result<()> {
     let name = hierarchy.file_name().unwrap_or_default().to_string_lossy();
     let has = |controller: &str| name.split(',').any(|own| own == controller);
-    let own = split_limits(resources).into_iter().filter(|(controller, ..)| has(controller));
+    let own = v1_limits(resources).into_iter().filter(|(controller, ..)| has(controller));
     let mut own: Vec<_> = own.map(|(_, file, text)| (file, text)).collect();
     if let Some(limits) = resources.block_io.as_ref().filter(|_| has("blkio")) {
-        own.extend(block_io::split(limits, |file| dir.join(file).exists()));
+        own.extend(block_io::v1_writes(limits, |file| dir.join(file).exists()));
     }
     write_all(dir, &own)
 }
 
 /// Creates the directories down to `path`, and calls `prepare` for each with its parent.
-fn make_below(
+fn create_path(
     root: &Path,
     path: &Path,
     prepare: impl Fn(&Path, &Path) -> io::Result<()>,
@@ -180,7 +180,7 @@ fn write_all(dir: &Path, limits: &[(&str, String)]) -> io::Result<()> {
 }
 
 /// Returns the controller, file and value of each limit on v1.
-fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, String)> {
+fn v1_limits(resources: &Resources) -> Vec<(&'static str, &'static str, String)> {
     let mut all = Vec::new();
     let mut add = |controller, file, value: Option<String>| {
         all.extend(value.map(|value| (controller, file, value)));
@@ -190,8 +190,8 @@ fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, Strin
     add("cpu", "cpu.shares", cpu.shares.map(|shares| shares.to_string()));
     add("cpu", "cpu.cfs_period_us", cpu.period.map(|period| period.to_string()));
     add("cpu", "cpu.cfs_quota_us", text(cpu.quota));
-    add("cpuset", "cpuset.cpus", given(&cpu.cpus));
-    add("cpuset", "cpuset.mems", given(&cpu.mems));
+    add("cpuset", "cpuset.cpus", non_empty(&cpu.cpus));
+    add("cpuset", "cpuset.mems", non_empty(&cpu.mems));
     let memory = resources.memory.clone().unwrap_or_default();
     // The sum with swap may never be below the limit, which is none in a new group.
     add("memory", "memory.limit_in_bytes", text(memory.limit));
@@ -204,14 +204,14 @@ fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, Strin
 }
 
 /// Returns the file and value of each limit on v2.
-fn unified_limits(resources: &Resources) -> Vec<(&'static str, String)> {
+fn v2_limits(resources: &Resources) -> Vec<(&'static str, String)> {
     let mut all = Vec::new();
     let mut add = |file, value: Option<String>| all.extend(value.map(|value| (file, value)));
     let cpu = resources.cpu.clone().unwrap_or_default();
-    add("cpu.weight", cpu.shares.filter(|shares| *shares > 0).map(weight));
+    add("cpu.weight", cpu.shares.filter(|shares| *shares > 0).map(shares_to_weight));
     add("cpu.max", quota(&cpu));
-    add("cpuset.cpus", given(&cpu.cpus));
-    add("cpuset.mems", given(&cpu.mems));
+    add("cpuset.cpus", non_empty(&cpu.cpus));
+    add("cpuset.mems", non_empty(&cpu.mems));
     let memory = resources.memory.clone().unwrap_or_default();
     add("memory.max", memory.limit.map(or_max));
     add("memory.swap.max", swap_alone(&memory));
@@ -220,7 +220,7 @@ fn unified_limits(resources: &Resources) -> Vec<(&'static str, String)> {
     all
 }
 
-fn given(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -232,7 +232,7 @@ fn or_max(number: i64) -> String {
 /// defaults, 1024 and 100. With a straight line, a container would weigh less than the host's
 /// services. runc does the same (`ConvertCPUSharesToCgroupV2Value` in opencontainers/cgroups since
 /// 0.0.5).
-fn weight(shares: u64) -> String {
+fn shares_to_weight(shares: u64) -> String {
     let doublings = (shares.clamp(2, 262_144) as f64).log2();
     let exponent = (doublings * doublings + 125.0 * doublings) / 612.0 - 7.0 / 34.0;
     (10_f64.powf(exponent).ceil() as u64).clamp(1, 10_000).to_string()
@@ -287,10 +287,8 @@ mod tests {
             pids: Some(Pids { limit: 0 }),
             ..Resources::default()
         };
-        let v1: Vec<String> = split_limits(&resources)
-            .iter()
-            .map(|(_, file, text)| format!("{file}={text}"))
-            .collect();
+        let v1: Vec<String> =
+            v1_limits(&resources).iter().map(|(_, file, text)| format!("{file}={text}")).collect();
         assert_eq!(
             v1,
             [
@@ -304,10 +302,8 @@ mod tests {
                 "pids.max=max",
             ]
         );
-        let v2: Vec<String> = unified_limits(&resources)
-            .iter()
-            .map(|(file, text)| format!("{file}={text}"))
-            .collect();
+        let v2: Vec<String> =
+            v2_limits(&resources).iter().map(|(file, text)| format!("{file}={text}")).collect();
         assert_eq!(
             v2,
             [
@@ -320,7 +316,7 @@ mod tests {
                 "pids.max=max",
             ]
         );
-        assert!(unified_limits(&Resources::default()).is_empty());
+        assert!(v2_limits(&Resources::default()).is_empty());
     }
 
     /// Checks the conversion against the values of runc's own test, and one more.
@@ -329,12 +325,12 @@ mod tests {
         for (shares, of_runc) in
             [(1, 1), (2, 1), (3, 2), (512, 59), (1_024, 100), (262_143, 10_000), (262_144, 10_000)]
         {
-            assert_eq!(weight(shares), of_runc.to_string(), "{shares}");
+            assert_eq!(shares_to_weight(shares), of_runc.to_string(), "{shares}");
         }
     }
 
     #[test]
-    fn a_group_is_made_with_its_limits_and_taken_when_it_is_there() {
+    fn a_cgroup_is_created_with_its_limits_or_reused() {
         let cgroups = Cgroups::detect().unwrap();
         let top = PathBuf::from(format!("/shoal-test-make-{}", std::process::id()));
         let group = top.join("inner");

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Cgroups, RETRY, parse_counter};
+use super::{Cgroups, POLL_PERIOD, parse_counter};
 
 impl Cgroups {
     /// Returns once all processes of the cgroup are frozen.
@@ -27,7 +27,7 @@ impl Cgroups {
             if is_done {
                 return Ok(());
             }
-            std::thread::sleep(RETRY);
+            std::thread::sleep(POLL_PERIOD);
         }
         self.thaw(path)?;
         Err(io::Error::new(io::ErrorKind::TimedOut, "some processes do not stop"))

@@ -3,8 +3,8 @@
 //! Only the given path and the cgroups below it are ever touched.
 
 mod block_io;
+mod create;
 mod freezer;
-mod make;
 
 use std::fs;
 use std::io;
@@ -92,10 +92,11 @@ impl Cgroups {
     /// meanwhile. `session` is the PID of its leader, even if that has exited.
     pub(crate) fn signal_session(&self, path: &Path, session: i32, signal: Signal) {
         let session = Pid::from_raw(session);
-        let mut told: Vec<i32> = Vec::new();
-        for _ in 0..SESSION_LOOKS_MAX {
-            let new =
-                |pid: &i32| !told.contains(pid) && getsid(Some(Pid::from_raw(*pid))) == Ok(session);
+        let mut reported: Vec<i32> = Vec::new();
+        for _ in 0..SESSION_SCANS_MAX {
+            let new = |pid: &i32| {
+                !reported.contains(pid) && getsid(Some(Pid::from_raw(*pid))) == Ok(session)
+            };
             let found: Vec<i32> = self.processes(path).into_iter().filter(new).collect();
             if found.is_empty() {
                 return;
@@ -104,7 +105,7 @@ impl Cgroups {
                 // It may be gone already.
                 let _ = kill(Pid::from_raw(*pid), signal);
             }
-            told.extend(found);
+            reported.extend(found);
         }
     }
 
@@ -136,7 +137,7 @@ impl Cgroups {
             }
             // On v1 a frozen process does not die.
             let _ = self.thaw(path);
-            std::thread::sleep(RETRY);
+            std::thread::sleep(POLL_PERIOD);
         }
     }
 
@@ -154,7 +155,7 @@ impl Cgroups {
             match last {
                 None => return Ok(()),
                 Some(error) if Instant::now() >= deadline => return Err(error),
-                Some(_) => std::thread::sleep(RETRY),
+                Some(_) => std::thread::sleep(POLL_PERIOD),
             }
         }
     }
@@ -233,10 +234,10 @@ fn parse_counter(text: &str, name: &str) -> u64 {
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// How often a cgroup that is about to become empty is checked.
-const RETRY: Duration = Duration::from_millis(2);
+const POLL_PERIOD: Duration = Duration::from_millis(2);
 
 /// Bounds the work for a process that forks faster than its children are signalled.
-const SESSION_LOOKS_MAX: u32 = 8;
+const SESSION_SCANS_MAX: u32 = 8;
 
 /// Deeper cgroups are not visited. A container that can write to its cgroups could otherwise make
 /// the walk arbitrarily long.
@@ -256,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn the_unified_group_is_found() {
+    fn the_v2_cgroup_is_found() {
         assert_eq!(parse_unified("5:pids:/a\n0::/b/c\n"), Some("/b/c"));
         assert_eq!(parse_unified("5:pids:/a\n"), None);
     }
 
     #[test]
-    fn only_unused_groups_are_removed() {
+    fn only_unused_cgroups_are_removed() {
         let cgroups = Cgroups::detect().unwrap();
         let name = format!("/shoal-test-unused-{}", std::process::id());
         let (top, inner) = (Path::new(&name), PathBuf::from(format!("{name}/inner")));

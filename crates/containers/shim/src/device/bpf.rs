@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
-use super::{Exception, Rules};
+use super::{DevicePolicy, Exception};
 
 /// Attaches a program to a cgroup's directory. It stays until the cgroup is removed.
 pub(super) fn attach(cgroup_dir: &Path, program: &[Insn]) -> io::Result<()> {
@@ -80,7 +80,7 @@ fn bpf<T>(command: libc::c_int, attr: &mut T) -> io::Result<i32> {
 }
 
 /// Registers on entry: r1 points at (access << 16 | type, major, minor), each 32 bits.
-pub(super) fn compile(rules: &Rules) -> Vec<Insn> {
+pub(super) fn compile(rules: &DevicePolicy) -> Vec<Insn> {
     let mut program = vec![
         load_word(R2, 0),
         alu(MOV_REGISTER, R3, R2, 0),
@@ -160,12 +160,12 @@ const BPF_F_ALLOW_MULTI: u32 = 2;
 
 #[cfg(test)]
 mod tests {
-    use super::super::MAKE;
+    use super::super::MKNOD;
     use super::*;
     use crate::oci::DeviceRule;
 
     /// Runs the program as the kernel would; only the instructions used above.
-    fn allowed(rules: &Rules, (access, kind, major, minor): (i32, i32, i32, i32)) -> bool {
+    fn allowed(rules: &DevicePolicy, (access, kind, major, minor): (i32, i32, i32, i32)) -> bool {
         let words = [access << 16 | kind, major, minor];
         let (mut r, program, mut at) = ([0i64; 11], compile(rules), 0usize);
         loop {
@@ -190,9 +190,9 @@ mod tests {
 
     #[test]
     fn only_the_listed_devices_can_be_opened() {
-        let rules = Rules::new(&[]).unwrap();
-        let (mknod, read, write, block, char) = (i32::from(MAKE), 2, 4, TYPE_BLOCK, TYPE_CHAR);
-        for (asked, expected) in [
+        let rules = DevicePolicy::new(&[]).unwrap();
+        let (mknod, read, write, block, char) = (i32::from(MKNOD), 2, 4, TYPE_BLOCK, TYPE_CHAR);
+        for (requested, expected) in [
             ((read | write, char, 1, 3), true),
             ((mknod | read | write, char, 1, 9), true),
             ((read, char, 1, 4), false),
@@ -208,12 +208,12 @@ mod tests {
             ((read, block, 1, 3), false),
             ((mknod | write, block, 8, 0), false),
         ] {
-            assert_eq!(allowed(&rules, asked), expected, "{asked:?}");
+            assert_eq!(allowed(&rules, requested), expected, "{requested:?}");
         }
     }
 
     #[test]
-    fn exceptions_hold_in_both_directions() {
+    fn exceptions_apply_in_both_directions() {
         let rule = |allow, access: &str| DeviceRule {
             allow,
             kind: Some("b".into()),
@@ -221,16 +221,17 @@ mod tests {
             minor: None,
             access: access.into(),
         };
-        let some = Rules::new(&[rule(true, "r")]).unwrap();
+        let some = DevicePolicy::new(&[rule(true, "r")]).unwrap();
         assert!(allowed(&some, (2, TYPE_BLOCK, 8, 5)) && !allowed(&some, (6, TYPE_BLOCK, 8, 5)));
         let all = DeviceRule { allow: true, ..DeviceRule::default() };
-        let but = Rules::new(&[all, rule(false, "w")]).unwrap();
+        let but = DevicePolicy::new(&[all, rule(false, "w")]).unwrap();
         assert!(allowed(&but, (2, TYPE_BLOCK, 8, 5)) && !allowed(&but, (6, TYPE_BLOCK, 8, 5)));
         assert!(allowed(&but, (6, TYPE_CHAR, 8, 5)));
     }
 
     #[test]
     fn the_kernel_accepts_the_program() {
-        load(&compile(&Rules::new(&[]).unwrap())).expect("the verifier accepts the device filter");
+        load(&compile(&DevicePolicy::new(&[]).unwrap()))
+            .expect("the verifier accepts the device filter");
     }
 }

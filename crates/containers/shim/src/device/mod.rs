@@ -3,7 +3,7 @@
 //! Rules have the meaning that the v1 device controller gives them: they apply in order, and a rule
 //! for all devices resets the earlier ones.
 
-mod program;
+mod bpf;
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::oci::DeviceRule;
 
 /// The result of applying a list of rules: a default, and the exceptions to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rules {
+pub(crate) struct DevicePolicy {
     /// `true` if a device that no exception names is allowed.
     allow: bool,
     exceptions: Vec<Exception>,
@@ -29,25 +29,25 @@ struct Exception {
 }
 
 /// The access bits, as the kernel numbers them.
-const MAKE: u8 = 1;
+const MKNOD: u8 = 1;
 const READ: u8 = 2;
 const WRITE: u8 = 4;
 
-impl Rules {
+impl DevicePolicy {
     /// Applies the given rules, followed by those that every container gets.
     pub(crate) fn new(given: &[DeviceRule]) -> io::Result<Self> {
         let mut rules = Self { allow: false, exceptions: Vec::new() };
         for rule in given {
             rules.add(rule)?;
         }
-        for (block, major, minor, access) in ALWAYS {
+        for (block, major, minor, access) in DEFAULT_RULES {
             rules.except(true, Exception { block, major, minor, access });
         }
         Ok(rules)
     }
 
     fn add(&mut self, rule: &DeviceRule) -> io::Result<()> {
-        let access = access(&rule.access)?;
+        let access = parse_access(&rule.access)?;
         let number = |number: Option<i64>| match number {
             None | Some(-1) => Ok(None),
             Some(number) => u32::try_from(number).map(Some).map_err(io::Error::other),
@@ -94,12 +94,12 @@ impl Rules {
         };
         let number =
             |number: Option<u32>| number.map_or("*".to_owned(), |number| number.to_string());
-        let line = |one: &Exception| {
-            let kind = if one.block { 'b' } else { 'c' };
-            let letters = [(READ, 'r'), (WRITE, 'w'), (MAKE, 'm')];
+        let line = |item: &Exception| {
+            let kind = if item.block { 'b' } else { 'c' };
+            let letters = [(READ, 'r'), (WRITE, 'w'), (MKNOD, 'm')];
             let access: String =
-                letters.iter().filter(|(bit, _)| one.access & bit != 0).map(|(_, c)| c).collect();
-            (others, format!("{kind} {}:{} {access}", number(one.major), number(one.minor)))
+                letters.iter().filter(|(bit, _)| item.access & bit != 0).map(|(_, c)| c).collect();
+            (others, format!("{kind} {}:{} {access}", number(item.major), number(item.minor)))
         };
         std::iter::once((all, "a".to_owned())).chain(self.exceptions.iter().map(line)).collect()
     }
@@ -115,32 +115,32 @@ impl Rules {
 
     /// Enforces the rules for a v2 cgroup, until it is removed.
     pub(crate) fn attach(&self, dir: &Path) -> io::Result<()> {
-        program::attach(dir, &program::compile(self))
+        bpf::attach(dir, &bpf::compile(self))
     }
 }
 
-fn access(letters: &str) -> io::Result<u8> {
+fn parse_access(letters: &str) -> io::Result<u8> {
     letters.chars().try_fold(0, |access, letter| match letter {
         'r' => Ok(access | READ),
         'w' => Ok(access | WRITE),
-        'm' => Ok(access | MAKE),
+        'm' => Ok(access | MKNOD),
         _ => Err(io::Error::other(format!("device access {letters:?}: write letters of rwm"))),
     })
 }
 
 /// Creating any node is allowed, because a node alone gives no access. So is using null, zero,
 /// full, random, urandom, tty, ptmx and pseudo terminals.
-const ALWAYS: [(bool, Option<u32>, Option<u32>, u8); 10] = [
-    (false, None, None, MAKE),
-    (true, None, None, MAKE),
-    (false, Some(1), Some(3), MAKE | READ | WRITE),
-    (false, Some(1), Some(5), MAKE | READ | WRITE),
-    (false, Some(1), Some(7), MAKE | READ | WRITE),
-    (false, Some(1), Some(8), MAKE | READ | WRITE),
-    (false, Some(1), Some(9), MAKE | READ | WRITE),
-    (false, Some(5), Some(0), MAKE | READ | WRITE),
-    (false, Some(5), Some(2), MAKE | READ | WRITE),
-    (false, Some(136), None, MAKE | READ | WRITE),
+const DEFAULT_RULES: [(bool, Option<u32>, Option<u32>, u8); 10] = [
+    (false, None, None, MKNOD),
+    (true, None, None, MKNOD),
+    (false, Some(1), Some(3), MKNOD | READ | WRITE),
+    (false, Some(1), Some(5), MKNOD | READ | WRITE),
+    (false, Some(1), Some(7), MKNOD | READ | WRITE),
+    (false, Some(1), Some(8), MKNOD | READ | WRITE),
+    (false, Some(1), Some(9), MKNOD | READ | WRITE),
+    (false, Some(5), Some(0), MKNOD | READ | WRITE),
+    (false, Some(5), Some(2), MKNOD | READ | WRITE),
+    (false, Some(136), None, MKNOD | READ | WRITE),
 ];
 
 #[cfg(test)]
@@ -158,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn rules_follow_each_other() {
+    fn rules_apply_in_order() {
         let deny = DeviceRule { access: "rwm".into(), ..DeviceRule::default() };
         let allow = DeviceRule { allow: true, ..deny.clone() };
         let lines = |rules: &[DeviceRule]| -> Vec<String> {
-            let rules = Rules::new(rules).unwrap();
+            let rules = DevicePolicy::new(rules).unwrap();
             let all = rules.lines();
             all.into_iter().map(|(file, line)| format!("{file} {line}")).collect()
         };
@@ -179,9 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        assert!(Rules::new(&[rule(true, "x", 1, 1, "r")]).is_err());
-        assert!(Rules::new(&[rule(true, "c", 1, 1, "rx")]).is_err());
-        assert!(Rules::new(&[rule(true, "c", -7, 1, "r")]).is_err());
+    fn invalid_rules_are_rejected() {
+        assert!(DevicePolicy::new(&[rule(true, "x", 1, 1, "r")]).is_err());
+        assert!(DevicePolicy::new(&[rule(true, "c", 1, 1, "rx")]).is_err());
+        assert!(DevicePolicy::new(&[rule(true, "c", -7, 1, "r")]).is_err());
     }
 }

@@ -12,9 +12,9 @@ use nix::unistd::symlinkat;
 use safefs::Root;
 use safefs::mount::MountOptions;
 
-use super::root::path_of;
+use super::rootfs::path_of;
 use crate::cgroup::Cgroups;
-use crate::oci::{Config, Mount, NamespaceKind};
+use crate::oci::{Mount, NamespaceKind, OciConfig};
 
 const NONE: Option<&str> = None;
 
@@ -22,24 +22,24 @@ pub(super) fn mount_all(
     root: &Root,
     wanted: &Mount,
     options: &MountOptions,
-    config: &Config,
+    config: &OciConfig,
 ) -> io::Result<()> {
     let at = &wanted.destination;
     if Cgroups::detect()?.is_unified() {
-        let target = root.open_or_make_dir(at)?;
+        let target = root.open_or_create_dir(at)?;
         mount(Some("cgroup"), path_of(&target).as_str(), Some("cgroup2"), options.flags, NONE)?;
         return Ok(());
     }
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     let own = std::fs::read_to_string("/proc/self/cgroup")?;
-    let target = root.open_or_make_dir(at)?;
+    let target = root.open_or_create_dir(at)?;
     let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), path_of(&target).as_str(), Some("tmpfs"), flags, Some("mode=755"))?;
     let read_only = options.flags & MsFlags::MS_RDONLY;
     for hierarchy in hierarchies(&table) {
         let Some(name) = hierarchy.file_name().and_then(|name| name.to_str()) else { continue };
-        let target = root.open_or_make_dir(&at.join(name))?;
-        if config.linux.makes(NamespaceKind::Cgroup) {
+        let target = root.open_or_create_dir(&at.join(name))?;
+        if config.linux.creates(NamespaceKind::Cgroup) {
             let (source, data) = match name {
                 "systemd" => ("systemd", "name=systemd".to_owned()),
                 _ => ("cgroup", name.to_owned()),
@@ -53,14 +53,14 @@ pub(super) fn mount_all(
                 Some(data.as_str()),
             )?;
         } else {
-            let group = hierarchy.join(own_group(&own, name).trim_start_matches('/'));
+            let group = hierarchy.join(own_cgroup(&own, name).trim_start_matches('/'));
             mount(Some(&group), path_of(&target).as_str(), NONE, MsFlags::MS_BIND, NONE)?;
             let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags | read_only;
             let target = root.open_at(&at.join(name), OFlag::O_PATH)?;
             mount(NONE, path_of(&target).as_str(), NONE, again, NONE)?;
         }
         for single in name.split(',').filter(|single| *single != name) {
-            let dir = root.open_or_make_dir(at)?;
+            let dir = root.open_or_create_dir(at)?;
             match symlinkat(name, &dir, single) {
                 Ok(()) | Err(nix::Error::EEXIST) => {}
                 Err(error) => return Err(error.into()),
@@ -87,7 +87,7 @@ fn hierarchies(table: &str) -> Vec<PathBuf> {
 }
 
 /// Finds this process's cgroup for a hierarchy in the contents of `/proc/self/cgroup`.
-fn own_group<'a>(table: &'a str, hierarchy: &str) -> &'a str {
+fn own_cgroup<'a>(table: &'a str, hierarchy: &str) -> &'a str {
     let fits = |names: &str| names.strip_prefix("name=").unwrap_or(names) == hierarchy;
     let mut lines = table.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     lines.find(|(names, _)| fits(names)).map_or("/", |(_, group)| group)
@@ -106,8 +106,8 @@ mod tests {
 34 32 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup rw\nnonsense\n";
         assert_eq!(hierarchies(table), [Path::new("/sys/fs/cgroup/cpu,cpuacct")]);
         let own = "5:cpu,cpuacct:/a/b\n1:name=systemd:/c\n0::/d\n";
-        assert_eq!(own_group(own, "cpu,cpuacct"), "/a/b");
-        assert_eq!(own_group(own, "systemd"), "/c");
-        assert_eq!(own_group(own, "pids"), "/");
+        assert_eq!(own_cgroup(own, "cpu,cpuacct"), "/a/b");
+        assert_eq!(own_cgroup(own, "systemd"), "/c");
+        assert_eq!(own_cgroup(own, "pids"), "/");
     }
 }

@@ -13,20 +13,20 @@ use nix::sys::socket::{
     sendmsg, socketpair,
 };
 
-use super::Failure;
+use super::SpawnError;
 
-pub(super) struct Channel(OwnedFd);
+pub(super) struct SyncSocket(OwnedFd);
 
 /// A message from the child to its parent.
-pub(super) enum News {
-    /// Everything is mounted, and the child waits for [`Channel::let_go`].
-    Built,
+pub(super) enum ChildMessage {
+    /// Everything is mounted, and the child waits for [`SyncSocket::send_go`].
+    RootReady,
     Executed,
     Terminal(OwnedFd),
-    Failed(Failure),
+    Failed(SpawnError),
 }
 
-impl Channel {
+impl SyncSocket {
     pub(super) fn pair() -> io::Result<(Self, Self)> {
         let kind = SockType::SeqPacket;
         let (a, b) = socketpair(AddressFamily::Unix, kind, None, SockFlag::SOCK_CLOEXEC)?;
@@ -34,11 +34,11 @@ impl Channel {
     }
 
     /// Lets the child continue, once it is in its cgroups.
-    pub(super) fn let_go(&self) -> io::Result<()> {
+    pub(super) fn send_go(&self) -> io::Result<()> {
         self.send(&[GO], &[])
     }
 
-    /// Waits for [`Self::let_go`], and fails if the parent has died.
+    /// Waits for [`Self::send_go`], and fails if the parent has died.
     pub(super) fn wait_for_go(&self) -> io::Result<()> {
         match self.receive()? {
             (bytes, _) if bytes == [GO] => Ok(()),
@@ -54,7 +54,7 @@ impl Channel {
         if gone { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 
-    pub(super) fn number(&self) -> RawFd {
+    pub(super) fn raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 
@@ -64,16 +64,16 @@ impl Channel {
         unsafe { libc::close(self.0.as_raw_fd()) };
     }
 
-    pub(super) fn say_built(&self) -> io::Result<()> {
-        self.send(&[BUILT], &[])
+    pub(super) fn send_root_ready(&self) -> io::Result<()> {
+        self.send(&[ROOT_READY], &[])
     }
 
-    pub(super) fn give_terminal(&self, master: &OwnedFd) -> io::Result<()> {
+    pub(super) fn send_terminal(&self, master: &OwnedFd) -> io::Result<()> {
         self.send(&[TERMINAL], &[master.as_raw_fd()])
     }
 
     /// Errors are ignored, because nobody is left to report them to.
-    pub(super) fn fail(&self, failure: &Failure) {
+    pub(super) fn send_failure(&self, failure: &SpawnError) {
         let mut bytes = vec![FAILED, u8::from(failure.no_space)];
         bytes.extend(failure.code.to_le_bytes());
         let end = failure.message.floor_char_boundary(MESSAGE_BYTES_MAX);
@@ -82,9 +82,9 @@ impl Channel {
     }
 
     /// Waits for the child's next message, for `more` longer than usual.
-    pub(super) fn hear(&self, more: Duration) -> io::Result<News> {
+    pub(super) fn next_message(&self, more: Duration) -> io::Result<ChildMessage> {
         let mut ready = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-        let limit = PollTimeout::try_from(EXECUTED_LIMIT + more).unwrap_or(PollTimeout::MAX);
+        let limit = PollTimeout::try_from(EXEC_TIMEOUT + more).unwrap_or(PollTimeout::MAX);
         loop {
             match poll(&mut ready, limit) {
                 Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
@@ -96,17 +96,17 @@ impl Channel {
         let (bytes, descriptor) = match self.receive() {
             // It was killed before it had read all that it was told.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
-                return Ok(News::Executed);
+                return Ok(ChildMessage::Executed);
             }
             other => other?,
         };
         match (bytes.as_slice(), descriptor) {
-            ([], _) => Ok(News::Executed),
-            ([BUILT], _) => Ok(News::Built),
-            ([TERMINAL], Some(master)) => Ok(News::Terminal(master)),
+            ([], _) => Ok(ChildMessage::Executed),
+            ([ROOT_READY], _) => Ok(ChildMessage::RootReady),
+            ([TERMINAL], Some(master)) => Ok(ChildMessage::Terminal(master)),
             ([FAILED, no_space, code @ ..], _) if code.len() >= 4 => {
                 let (code, message) = code.split_at(4);
-                Ok(News::Failed(Failure {
+                Ok(ChildMessage::Failed(SpawnError {
                     code: i32::from_le_bytes([code[0], code[1], code[2], code[3]]),
                     no_space: *no_space != 0,
                     message: String::from_utf8_lossy(message).into_owned(),
@@ -147,33 +147,34 @@ impl Channel {
 const GO: u8 = 1;
 const TERMINAL: u8 = 2;
 const FAILED: u8 = 3;
-const BUILT: u8 = 4;
+const ROOT_READY: u8 = 4;
 
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 /// From the go signal until exec. The steps in between take milliseconds.
-const EXECUTED_LIMIT: Duration = Duration::from_secs(30);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_a_child_says_arrives() {
-        let (ours, theirs) = Channel::pair().unwrap();
-        ours.let_go().unwrap();
+    fn messages_of_the_child_arrive() {
+        let (ours, theirs) = SyncSocket::pair().unwrap();
+        ours.send_go().unwrap();
         theirs.wait_for_go().unwrap();
-        let failure = Failure { no_space: true, ..Failure::new(126, "exec /x: permission denied") };
-        theirs.give_terminal(&std::fs::File::open("/dev/null").unwrap().into()).unwrap();
-        theirs.fail(&failure);
-        assert!(matches!(ours.hear(Duration::ZERO).unwrap(), News::Terminal(_)));
+        let failure =
+            SpawnError { no_space: true, ..SpawnError::new(126, "exec /x: permission denied") };
+        theirs.send_terminal(&std::fs::File::open("/dev/null").unwrap().into()).unwrap();
+        theirs.send_failure(&failure);
+        assert!(matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Terminal(_)));
         assert!(
-            matches!(ours.hear(Duration::ZERO).unwrap(), News::Failed(said) if said == failure)
+            matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Failed(output) if output == failure)
         );
         theirs.check_peer().unwrap();
         drop(theirs);
-        assert!(matches!(ours.hear(Duration::ZERO).unwrap(), News::Executed));
-        let (ours, theirs) = Channel::pair().unwrap();
+        assert!(matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Executed));
+        let (ours, theirs) = SyncSocket::pair().unwrap();
         drop(ours);
         assert!(theirs.check_peer().is_err() && theirs.wait_for_go().is_err());
     }

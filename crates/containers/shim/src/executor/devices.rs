@@ -10,10 +10,10 @@ use nix::sys::stat::{SFlag, makedev};
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use safefs::Root;
 
-use super::{Failure, NOT_STARTED};
-use crate::oci::{Config, Device};
+use super::{NOT_STARTED, SpawnError};
+use crate::oci::{Device, OciConfig};
 
-pub(super) fn make(root: &Root, config: &Config) -> Result<(), Failure> {
+pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnError> {
     let standard = STANDARD.iter().map(|(name, major, minor)| Device {
         path: Path::new("/dev").join(name),
         kind: "c".into(),
@@ -23,9 +23,9 @@ pub(super) fn make(root: &Root, config: &Config) -> Result<(), Failure> {
         ..Device::default()
     });
     for device in standard.chain(config.linux.devices.iter().cloned()) {
-        make_node(root, &device)?;
+        create_node(root, &device)?;
     }
-    let dev = root.open_or_make_dir("/dev".as_ref()).map_err(Failure::at("open /dev"))?;
+    let dev = root.open_or_create_dir("/dev".as_ref()).map_err(SpawnError::at("open /dev"))?;
     let _ = unlinkat(&dev, "ptmx", UnlinkatFlags::NoRemoveDir);
     for (name, target) in LINKS {
         // Some kernels show no memory.
@@ -34,27 +34,27 @@ pub(super) fn make(root: &Root, config: &Config) -> Result<(), Failure> {
         }
         match symlinkat(*target, &dev, *name) {
             Ok(()) | Err(nix::Error::EEXIST) => {}
-            Err(error) => return Err(Failure::at(format_args!("make /dev/{name}"))(error)),
+            Err(error) => return Err(SpawnError::at(format_args!("make /dev/{name}"))(error)),
         }
     }
     Ok(())
 }
 
-fn make_node(root: &Root, device: &Device) -> Result<(), Failure> {
+fn create_node(root: &Root, device: &Device) -> Result<(), SpawnError> {
     let kind = match device.kind.as_str() {
         "c" | "u" => SFlag::S_IFCHR,
         "b" => SFlag::S_IFBLK,
         "p" => SFlag::S_IFIFO,
         other => {
             let message = format!("device {}: type {other:?}", device.path.display());
-            return Err(Failure::new(NOT_STARTED, message));
+            return Err(SpawnError::new(NOT_STARTED, message));
         }
     };
-    let made = || -> io::Result<()> {
+    let created = || -> io::Result<()> {
         let (Some(parent), Some(name)) = (device.path.parent(), device.path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let parent = root.open_or_make_dir(parent)?;
+        let parent = root.open_or_create_dir(parent)?;
         let number = makedev(device.major as u64, device.minor as u64);
         let node = match safefs::create_node(&parent, name, kind, number) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -64,7 +64,7 @@ fn make_node(root: &Root, device: &Device) -> Result<(), Failure> {
         // chown(2) leaves an id of -1 unchanged.
         safefs::set_owner(&node, device.uid.unwrap_or(u32::MAX), device.gid.unwrap_or(u32::MAX))
     };
-    made().map_err(Failure::at(format_args!("make {}", device.path.display())))?;
+    created().map_err(SpawnError::at(format_args!("make {}", device.path.display())))?;
     Ok(())
 }
 

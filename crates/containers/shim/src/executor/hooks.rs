@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-use super::{Failure, NOT_STARTED, os_text};
-use crate::oci::{Config, Hook};
+use super::{NOT_STARTED, SpawnError, os_text};
+use crate::oci::{Hook, OciConfig};
 
 /// The stages at which hooks run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum HookStage {
     /// In the host's namespaces, when those of the container are there with its mounts.
     CreateRuntime,
     /// In the container's namespaces, still with the host's root.
@@ -28,8 +28,8 @@ pub(crate) enum Moment {
     PostStop,
 }
 
-impl Moment {
-    fn hooks(self, config: &Config) -> Vec<&Hook> {
+impl HookStage {
+    fn hooks(self, config: &OciConfig) -> Vec<&Hook> {
         let hooks = &config.hooks;
         match self {
             // The first name of the same moment; those come first.
@@ -51,40 +51,40 @@ impl Moment {
         }
     }
 
-    pub(super) fn has_any(self, config: &Config) -> bool {
+    pub(super) fn has_any(self, config: &OciConfig) -> bool {
         !self.hooks(config).is_empty()
     }
 }
 
 /// Returns the total time that the hooks before the start may take.
-pub(super) fn limit_before_start(config: &Config) -> Duration {
-    [Moment::CreateRuntime, Moment::CreateContainer, Moment::StartContainer]
+pub(super) fn timeout_before_start(config: &OciConfig) -> Duration {
+    [HookStage::CreateRuntime, HookStage::CreateContainer, HookStage::StartContainer]
         .into_iter()
-        .flat_map(|moment| moment.hooks(config))
-        .map(limit)
+        .flat_map(|stage| stage.hooks(config))
+        .map(timeout)
         .sum()
 }
 
 /// Runs the hooks of one stage in order. `pid` is the container's init process as they see it, or
 /// zero if there is none.
-pub(crate) fn run(moment: Moment, config: &Config, pid: i32) -> Result<(), Failure> {
-    let hooks = moment.hooks(config);
+pub(crate) fn run(stage: HookStage, config: &OciConfig, pid: i32) -> Result<(), SpawnError> {
+    let hooks = stage.hooks(config);
     if hooks.is_empty() {
         return Ok(());
     }
-    let state = state(moment, config, pid);
+    let state = state(stage, config, pid);
     hooks.into_iter().try_for_each(|hook| run_one(hook, &state))
 }
 
 /// Returns the container's state, which a hook reads from its stdin.
-fn state(moment: Moment, config: &Config, pid: i32) -> Vec<u8> {
+fn state(stage: HookStage, config: &OciConfig, pid: i32) -> Vec<u8> {
     // The container's directory is named for it.
     let bundle = config.root.path.parent().unwrap_or_else(|| "/".as_ref());
     let id = bundle.file_name().unwrap_or_default();
     let mut state = serde_json::json!({
         "ociVersion": config.oci_version,
         "id": id.to_string_lossy(),
-        "status": moment.status(),
+        "status": stage.status(),
         "bundle": bundle,
     });
     if !config.annotations.is_empty() {
@@ -96,9 +96,9 @@ fn state(moment: Moment, config: &Config, pid: i32) -> Vec<u8> {
     state.to_string().into_bytes()
 }
 
-fn run_one(hook: &Hook, state: &[u8]) -> Result<(), Failure> {
+fn run_one(hook: &Hook, state: &[u8]) -> Result<(), SpawnError> {
     let name = hook.path.display();
-    let failed = |what: &str| Failure::new(NOT_STARTED, format!("hook {name}: {what}"));
+    let failed = |what: &str| SpawnError::new(NOT_STARTED, format!("hook {name}: {what}"));
     let words = |error: io::Error| failed(&os_text(&error));
     // Files of memory: a hook that writes much, or reads nothing, holds nobody up.
     let mut input = memory_file().map_err(words)?;
@@ -111,37 +111,38 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), Failure> {
     command.env_clear().envs(hook.env.iter().filter_map(|entry| entry.split_once('=')));
     command.stdin(input).stdout(Stdio::null()).stderr(errors.try_clone().map_err(words)?);
     let mut child = command.spawn().map_err(words)?;
-    match wait(&mut child, limit(hook)).map_err(words)? {
-        None => Err(failed(&format!("not done after {} s", limit(hook).as_secs()))),
+    match wait(&mut child, timeout(hook)).map_err(words)? {
+        None => Err(failed(&format!("not done after {} s", timeout(hook).as_secs()))),
         Some(status) if status.success() => Ok(()),
         Some(status) => {
-            let mut said = Vec::new();
-            let _ =
-                errors.rewind().and_then(|()| errors.take(SAID_BYTES_MAX).read_to_end(&mut said));
-            Err(failed(&format!("{status}: {}", String::from_utf8_lossy(&said).trim())))
+            let mut output = Vec::new();
+            let _ = errors
+                .rewind()
+                .and_then(|()| errors.take(OUTPUT_BYTES_MAX).read_to_end(&mut output));
+            Err(failed(&format!("{status}: {}", String::from_utf8_lossy(&output).trim())))
         }
     }
 }
 
 /// Returns `None` if the hook timed out and was killed.
 fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
-    let (begun, mut pause) = (Instant::now(), Duration::from_micros(500));
+    let (started, mut pause) = (Instant::now(), Duration::from_micros(500));
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        if begun.elapsed() >= limit {
+        if started.elapsed() >= limit {
             child.kill()?;
             child.wait()?;
             return Ok(None);
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(POLL_PERIOD_MAX);
     }
 }
 
-fn limit(hook: &Hook) -> Duration {
-    hook.timeout.map_or(LIMIT_DEFAULT, |seconds| Duration::from_secs(seconds.into()))
+fn timeout(hook: &Hook) -> Duration {
+    hook.timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()))
 }
 
 fn memory_file() -> io::Result<File> {
@@ -150,8 +151,8 @@ fn memory_file() -> io::Result<File> {
 
 /// For hooks without a timeout, which the specification leaves unbounded. Rebuilding a library
 /// cache on a slow disk takes seconds.
-const LIMIT_DEFAULT: Duration = Duration::from_secs(120);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_PERIOD_MAX: Duration = Duration::from_millis(20);
 
 /// How much of a failed hook's output is reported.
-const SAID_BYTES_MAX: u64 = 1_024;
+const OUTPUT_BYTES_MAX: u64 = 1_024;

@@ -8,20 +8,20 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, fork, getpid, setpgid, tcsetpgrp};
 
-use super::channel::Channel;
+use super::channel::SyncSocket;
 use super::program::Program;
-use super::{Failure, NOT_STARTED};
+use super::{NOT_STARTED, SpawnError};
 use crate::sys;
 
 /// Returns only in the child, if the command could not be executed.
-pub(super) fn run(program: &Program, channel: &Channel) -> Failure {
+pub(super) fn run(program: &Program, channel: &SyncSocket) -> SpawnError {
     let all = SigSet::all();
     if let Err(error) = all.thread_block() {
-        return Failure::at("block signals")(error);
+        return SpawnError::at("block signals")(error);
     }
     // SAFETY: this process has one thread.
     match unsafe { fork() } {
-        Err(error) => Failure::at("make the program's process")(error),
+        Err(error) => SpawnError::at("make the program's process")(error),
         Ok(ForkResult::Child) => {
             isolate();
             let _ = SigSet::empty().thread_set_mask();

@@ -15,17 +15,17 @@
 //!   host's.
 //! - It changes its root, drops its privileges, and executes the command.
 
+mod cgroupfs;
 mod channel;
+mod child;
 mod devices;
-mod groups;
 mod hooks;
-mod inside;
+mod init;
 mod loopback;
 mod mounts;
 mod privileges;
 mod program;
-mod reaper;
-mod root;
+mod rootfs;
 mod sysctl;
 mod terminal;
 
@@ -37,20 +37,20 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
-use self::channel::{Channel, News};
-pub(crate) use self::hooks::{Moment, run as run_hooks};
-pub(crate) use self::mounts::make as make_mount;
-pub(crate) use self::root::path_of;
+use self::channel::{ChildMessage, SyncSocket};
+pub(crate) use self::hooks::{HookStage, run as run_hooks};
+pub(crate) use self::mounts::mount_one as make_mount;
+pub(crate) use self::rootfs::path_of;
 pub(crate) use self::terminal::resize;
 use crate::cgroup::Cgroups;
-use crate::oci::{Config, NamespaceKind};
+use crate::oci::{NamespaceKind, OciConfig};
 use crate::sys;
 
 /// A process to start.
 #[derive(Debug)]
-pub struct Job {
+pub struct SpawnRequest {
     /// The configuration, with numeric user IDs and `HOME` filled in.
-    pub config: Config,
+    pub config: OciConfig,
     /// The compiled seccomp filter. If it is empty, none is loaded.
     pub filter: Vec<libc::sock_filter>,
     /// For an exec process, a pidfd of the container's init process.
@@ -65,7 +65,7 @@ pub struct Job {
 
 /// A process that has executed its command.
 #[derive(Debug)]
-pub struct StartedProgram {
+pub struct SpawnedProcess {
     pub pid: i32,
     /// The master side of its terminal.
     pub terminal: Option<OwnedFd>,
@@ -73,14 +73,14 @@ pub struct StartedProgram {
 
 /// Why a command was not executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct SpawnError {
     /// Docker's 126 or 127, or 128 if the command itself was not the problem.
     pub code: i32,
     pub no_space: bool,
     pub message: String,
 }
 
-impl Failure {
+impl SpawnError {
     fn new(code: i32, message: impl Into<String>) -> Self {
         Self { code, no_space: false, message: message.into() }
     }
@@ -99,20 +99,20 @@ impl Failure {
 pub const NOT_STARTED: i32 = 128;
 
 /// Returns once the command has been executed, or the child is gone. The cgroup must exist.
-pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
+pub fn spawn(job: &SpawnRequest, cgroups: &Cgroups) -> Result<SpawnedProcess, SpawnError> {
     let group = &job.config.linux.cgroups_path;
-    let (ours, theirs) = Channel::pair().map_err(Failure::at("make a channel"))?;
+    let (ours, theirs) = SyncSocket::pair().map_err(SpawnError::at("make a channel"))?;
     // The child inherits it: else a container that it joins could look into it before it is the
     // program, and reach what this process has open (CVE-2016-9962). runc's `nsexec.c` does so too.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(Failure::at("hide this process"))?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(SpawnError::at("hide this process"))?;
     if job.join.is_none() {
         sysctl::check_all(&job.config)?;
     }
-    join_pids(job)?;
-    let (pid, placed) = make_in_group(job, cgroups)?;
+    join_pid_namespace(job)?;
+    let (pid, placed) = clone_into_cgroup(job, cgroups)?;
     if pid == 0 {
         drop(ours);
-        inside::run(job, theirs, || cgroups.join(group, placed))
+        child::run(job, theirs, || cgroups.join(group, placed))
     }
     drop(theirs);
     let ended = |failure| {
@@ -121,32 +121,36 @@ pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
         failure
     };
     let mut terminal = None;
-    let more = hooks::limit_before_start(&job.config);
+    let more = hooks::timeout_before_start(&job.config);
     loop {
-        match ours.hear(more).map_err(Failure::at("wait for the program")).map_err(ended)? {
-            News::Built => {
-                run_hooks(Moment::CreateRuntime, &job.config, pid).map_err(ended)?;
-                ours.let_go().map_err(Failure::at("let the program go")).map_err(ended)?;
+        match ours
+            .next_message(more)
+            .map_err(SpawnError::at("wait for the program"))
+            .map_err(ended)?
+        {
+            ChildMessage::RootReady => {
+                run_hooks(HookStage::CreateRuntime, &job.config, pid).map_err(ended)?;
+                ours.send_go().map_err(SpawnError::at("let the program go")).map_err(ended)?;
             }
-            News::Executed => {
+            ChildMessage::Executed => {
                 if job.join.is_none() {
-                    run_hooks(Moment::PostStart, &job.config, pid).map_err(ended)?;
+                    run_hooks(HookStage::PostStart, &job.config, pid).map_err(ended)?;
                 }
-                return Ok(StartedProgram { pid, terminal });
+                return Ok(SpawnedProcess { pid, terminal });
             }
-            News::Terminal(master) => terminal = Some(master),
-            News::Failed(failure) => return Err(ended(failure)),
+            ChildMessage::Terminal(master) => terminal = Some(master),
+            ChildMessage::Failed(failure) => return Err(ended(failure)),
         }
     }
 }
 
 /// Returns the namespaces to create with the process. The cgroup namespace comes later, because its
 /// root is the cgroup that the process is in at that time.
-fn new_namespaces(job: &Job) -> CloneFlags {
+fn new_namespaces(job: &SpawnRequest) -> CloneFlags {
     if job.join.is_some() {
         return CloneFlags::empty();
     }
-    let makes = |kind| job.config.linux.makes(kind);
+    let makes = |kind| job.config.linux.creates(kind);
     [
         (NamespaceKind::Mount, CloneFlags::CLONE_NEWNS),
         (NamespaceKind::Pid, CloneFlags::CLONE_NEWPID),
@@ -160,10 +164,10 @@ fn new_namespaces(job: &Job) -> CloneFlags {
 }
 
 /// Joining a PID namespace only affects children, so the parent has to do it.
-fn join_pids(job: &Job) -> Result<(), Failure> {
+fn join_pid_namespace(job: &SpawnRequest) -> Result<(), SpawnError> {
     let step = "join the container's processes";
     if let Some(process) = &job.join {
-        return setns(process, CloneFlags::CLONE_NEWPID).map_err(Failure::at(step));
+        return setns(process, CloneFlags::CLONE_NEWPID).map_err(SpawnError::at(step));
     }
     let Some(path) = job.config.linux.namespace(NamespaceKind::Pid).and_then(|n| n.path.as_ref())
     else {
@@ -171,37 +175,40 @@ fn join_pids(job: &Job) -> Result<(), Failure> {
     };
     let joined = std::fs::File::open(path)
         .and_then(|file| setns(file, CloneFlags::CLONE_NEWPID).map_err(io::Error::from));
-    joined.map_err(Failure::at(step))
+    joined.map_err(SpawnError::at(step))
 }
 
 /// Clones this process into the container's cgroup. On v2, a cgroup that delegates controllers to
 /// its children cannot hold processes (`Documentation/admin-guide/cgroup-v2.rst`, "No Internal
 /// Process Constraint"). If the container has created children, as systemd does, an exec process
 /// joins the cgroup of its init process, as in runc.
-fn make_in_group(job: &Job, cgroups: &Cgroups) -> Result<(i32, bool), Failure> {
+fn clone_into_cgroup(job: &SpawnRequest, cgroups: &Cgroups) -> Result<(i32, bool), SpawnError> {
     let group = &job.config.linux.cgroups_path;
-    let find = || Failure::at("find the group");
-    let place = cgroups.birthplace(group).map_err(find())?;
-    let made = match (make_process(new_namespaces(job), place.as_ref()), &job.join) {
+    let find = || SpawnError::at("find the group");
+    let place = cgroups.clone_target(group).map_err(find())?;
+    let created = match (clone_process(new_namespaces(job), place.as_ref()), &job.join) {
         (Err(error), Some(first)) if error.raw_os_error() == Some(libc::EBUSY) => {
-            let place = sys::number_of(first).and_then(|pid| cgroups.place_of(pid, group));
-            make_process(new_namespaces(job), Some(&place.map_err(find())?))
+            let place = sys::pid_of(first).and_then(|pid| cgroups.v2_dir_of(pid, group));
+            clone_process(new_namespaces(job), Some(&place.map_err(find())?))
         }
-        (made, _) => made,
+        (created, _) => created,
     };
-    made.map_err(Failure::at("clone"))
+    created.map_err(SpawnError::at("clone"))
 }
 
 /// Clones this process. Returns the child's PID, or zero in the child, and whether it was created
 /// in the cgroup.
-fn make_process(namespaces: CloneFlags, birthplace: Option<&OwnedFd>) -> io::Result<(i32, bool)> {
+fn clone_process(
+    namespaces: CloneFlags,
+    clone_target: Option<&OwnedFd>,
+) -> io::Result<(i32, bool)> {
     const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
     let flags = namespaces.bits() as u64;
     // SAFETY: all fields are numbers, for which zero means unset.
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.flags = flags;
     args.exit_signal = libc::SIGCHLD as u64;
-    if let Some(group) = birthplace {
+    if let Some(group) = clone_target {
         args.flags |= CLONE_INTO_CGROUP;
         args.cgroup = group.as_raw_fd() as u64;
     }
@@ -210,7 +217,7 @@ fn make_process(namespaces: CloneFlags, birthplace: Option<&OwnedFd>) -> io::Res
     // copy of all memory, and this process has only one thread.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, &raw const args, size) };
     if pid >= 0 {
-        return Ok((pid as i32, birthplace.is_some()));
+        return Ok((pid as i32, clone_target.is_some()));
     }
     let error = io::Error::last_os_error();
     // A filter around the daemon may not know the call.

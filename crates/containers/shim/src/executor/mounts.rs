@@ -13,20 +13,20 @@ use nix::mount::{MsFlags, mount};
 use safefs::Root;
 use safefs::mount::MountOptions;
 
-use super::groups;
-use super::root::{flags_of, path_of};
-use crate::oci::{Config, Mount};
+use super::cgroupfs;
+use super::rootfs::{flags_of, path_of};
+use crate::oci::{Mount, OciConfig};
 use crate::sys;
 
 const NONE: Option<&str> = None;
 
-pub(crate) fn make(root: &Root, wanted: &Mount, config: &Config) -> io::Result<()> {
+pub(crate) fn mount_one(root: &Root, wanted: &Mount, config: &OciConfig) -> io::Result<()> {
     let options = MountOptions::parse(&wanted.options);
     check_proc(wanted)?;
     match wanted.kind.as_str() {
         _ if options.is_bind() => bind(root, wanted, &options)?,
-        "cgroup" | "cgroup2" => return groups::mount_all(root, wanted, &options, config),
-        _ => filesystem(root, wanted, &options)?,
+        "cgroup" | "cgroup2" => return cgroupfs::mount_all(root, wanted, &options, config),
+        _ => mount_filesystem(root, wanted, &options)?,
     }
     propagate(root, wanted, &options)
 }
@@ -49,36 +49,36 @@ fn check_proc(wanted: &Mount) -> io::Result<()> {
 fn bind(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let source = std::fs::metadata(&wanted.source)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", wanted.source)))?;
-    let target = place(root, &wanted.destination, &source)?;
+    let target = create_target(root, &wanted.destination, &source)?;
     let flags = options.flags & (MsFlags::MS_BIND | MsFlags::MS_REC);
     mount(Some(wanted.source.as_str()), path_of(&target).as_str(), NONE, flags, NONE)?;
-    if options.of_itself().is_empty() {
+    if options.remount_flags().is_empty() {
         return Ok(());
     }
     let target = root.open_at(&wanted.destination, OFlag::O_PATH)?;
-    let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | options.of_itself();
+    let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | options.remount_flags();
     let at = path_of(&target);
     if let Err(error) = mount(NONE, at.as_str(), NONE, again, NONE) {
         // What the source's own mount forbids cannot be allowed here.
         let locked = flags_of(&target)?;
         mount(NONE, at.as_str(), NONE, again | locked, NONE).map_err(|_| error)?;
     }
-    if options.readonly_below {
-        sys::set_read_only_below(&target)?;
+    if options.recursive_readonly {
+        sys::set_recursive_read_only(&target)?;
     }
     Ok(())
 }
 
 /// Creates a mount point of the same type as `source`.
-fn place(root: &Root, destination: &Path, source: &Metadata) -> io::Result<OwnedFd> {
+fn create_target(root: &Root, destination: &Path, source: &Metadata) -> io::Result<OwnedFd> {
     if source.is_dir() {
-        return root.open_or_make_dir(destination);
+        return root.open_or_create_dir(destination);
     }
     root.ensure_file(destination)?;
     root.open_at(destination, OFlag::O_PATH)
 }
 
-fn filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
+fn mount_filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let kind = wanted.kind.as_str();
     let old_mode = root.open_at(&wanted.destination, OFlag::O_PATH).ok().and_then(|fd| {
         use std::os::unix::fs::PermissionsExt;
@@ -88,10 +88,10 @@ fn filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result
     let target = match kind {
         // A link there would put the kernel's files where the image wants them.
         "proc" | "sysfs" => {
-            root.open_or_make_dir(&wanted.destination)?;
-            root.open_plain(&wanted.destination, OFlag::O_PATH | OFlag::O_DIRECTORY)?
+            root.open_or_create_dir(&wanted.destination)?;
+            root.open_no_symlinks(&wanted.destination, OFlag::O_PATH | OFlag::O_DIRECTORY)?
         }
-        _ => root.open_or_make_dir(&wanted.destination)?,
+        _ => root.open_or_create_dir(&wanted.destination)?,
     };
     let mut data = options.data.clone();
     if kind == "tmpfs"

@@ -10,13 +10,13 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, chdir, setgroups, setresgid, setresuid};
 use types::Capability;
 
-use super::Failure;
-use crate::oci::{Process, Rlimit};
+use super::SpawnError;
+use crate::oci::{OciProcess, Rlimit};
 use crate::sys::{check, prctl};
 
 /// The label takes effect at exec. It is set through the host's `/proc`, before the container's is
 /// mounted.
-pub(super) fn set_label(process: &Process) -> io::Result<()> {
+pub(super) fn set_label(process: &OciProcess) -> io::Result<()> {
     if !process.apparmor_profile.is_empty() {
         let text = format!("exec {}", process.apparmor_profile);
         let own = Path::new("/proc/self/attr/apparmor/exec");
@@ -30,47 +30,51 @@ pub(super) fn set_label(process: &Process) -> io::Result<()> {
 }
 
 /// Applies everything except a filter that has to wait for `no_new_privs`.
-pub(super) fn restrict(process: &Process, filter: &[libc::sock_filter]) -> Result<(), Failure> {
-    reset_signals().map_err(Failure::at("reset signals"))?;
+pub(super) fn restrict(
+    process: &OciProcess,
+    filter: &[libc::sock_filter],
+) -> Result<(), SpawnError> {
+    reset_signals().map_err(SpawnError::at("reset signals"))?;
     join_new_session_keyring();
     // Our allocator does without huge pages for this process, and programs would inherit that.
-    prctl(libc::PR_SET_THP_DISABLE, 0).map_err(Failure::at("allow huge pages"))?;
-    process.rlimits.iter().try_for_each(set_limit)?;
+    prctl(libc::PR_SET_THP_DISABLE, 0).map_err(SpawnError::at("allow huge pages"))?;
+    process.rlimits.iter().try_for_each(set_rlimit)?;
     if process.no_new_privileges {
-        prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(Failure::at("give up new privileges"))?;
+        prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(SpawnError::at("give up new privileges"))?;
     } else {
-        load_filter(filter).map_err(Failure::at("load the system call filter"))?;
+        load_filter(filter).map_err(SpawnError::at("load the system call filter"))?;
     }
     let capabilities = process.capabilities.clone().unwrap_or_default();
-    drop_bounding_set(bits(&capabilities.bounding)?)
-        .map_err(Failure::at("drop capabilities for good"))?;
-    let entered = enter(&process.cwd);
-    prctl(libc::PR_SET_KEEPCAPS, 1).map_err(Failure::at("keep capabilities"))?;
-    become_user(process).map_err(Failure::at("become the container's user"))?;
+    drop_bounding_set(capability_bits(&capabilities.bounding)?)
+        .map_err(SpawnError::at("drop capabilities for good"))?;
+    let entered = enter_workdir(&process.cwd);
+    prctl(libc::PR_SET_KEEPCAPS, 1).map_err(SpawnError::at("keep capabilities"))?;
+    become_user(process).map_err(SpawnError::at("become the container's user"))?;
     // Some directories only their user may enter.
-    let entered = entered.or_else(|_| enter(&process.cwd));
-    entered.map_err(Failure::at(format_args!("chdir to cwd ({:?})", process.cwd)))?;
-    prctl(libc::PR_SET_KEEPCAPS, 0).map_err(Failure::at("keep no capabilities"))?;
-    let sets = Sets {
-        effective: bits(&capabilities.effective)?,
-        permitted: bits(&capabilities.permitted)?,
-        inheritable: bits(&capabilities.inheritable)?,
+    let entered = entered.or_else(|_| enter_workdir(&process.cwd));
+    entered.map_err(SpawnError::at(format_args!("chdir to cwd ({:?})", process.cwd)))?;
+    prctl(libc::PR_SET_KEEPCAPS, 0).map_err(SpawnError::at("keep no capabilities"))?;
+    let sets = CapabilitySets {
+        effective: capability_bits(&capabilities.effective)?,
+        permitted: capability_bits(&capabilities.permitted)?,
+        inheritable: capability_bits(&capabilities.inheritable)?,
     };
-    sets.apply(bits(&capabilities.ambient)?).map_err(Failure::at("set the capabilities"))
+    sets.apply(capability_bits(&capabilities.ambient)?)
+        .map_err(SpawnError::at("set the capabilities"))
 }
 
 pub(super) fn restrict_last(
-    process: &Process,
+    process: &OciProcess,
     filter: &[libc::sock_filter],
-) -> Result<(), Failure> {
+) -> Result<(), SpawnError> {
     match process.no_new_privileges {
-        true => load_filter(filter).map_err(Failure::at("load the system call filter")),
+        true => load_filter(filter).map_err(SpawnError::at("load the system call filter")),
         false => Ok(()),
     }
 }
 
 /// The directory must be below the root, which one reached through a leaked descriptor is not.
-fn enter(path: &Path) -> io::Result<()> {
+fn enter_workdir(path: &Path) -> io::Result<()> {
     chdir(path)?;
     std::env::current_dir().and_then(|dir| match dir.is_absolute() {
         true => Ok(()),
@@ -79,7 +83,7 @@ fn enter(path: &Path) -> io::Result<()> {
 }
 
 /// Also sets an empty list of groups, so that the daemon's groups are not inherited.
-fn become_user(process: &Process) -> io::Result<()> {
+fn become_user(process: &OciProcess) -> io::Result<()> {
     let user = &process.user;
     let groups: Vec<Gid> = user.additional_gids.iter().copied().map(Gid::from_raw).collect();
     setgroups(&groups)?;
@@ -89,10 +93,10 @@ fn become_user(process: &Process) -> io::Result<()> {
     Ok(())
 }
 
-fn bits(names: &[String]) -> Result<u64, Failure> {
+fn capability_bits(names: &[String]) -> Result<u64, SpawnError> {
     names.iter().try_fold(0, |bits, name| match Capability::parse(name) {
         Some(Capability::One(number)) => Ok(bits | 1 << number),
-        _ => Err(Failure::new(super::NOT_STARTED, format!("{name:?} is not a capability"))),
+        _ => Err(SpawnError::new(super::NOT_STARTED, format!("{name:?} is not a capability"))),
     })
 }
 
@@ -130,19 +134,19 @@ fn join_new_session_keyring() {
     };
 }
 
-fn set_limit(limit: &Rlimit) -> Result<(), Failure> {
+fn set_rlimit(limit: &Rlimit) -> Result<(), SpawnError> {
     let name = limit.kind.strip_prefix("RLIMIT_").unwrap_or(&limit.kind);
-    let Some((_, number)) = LIMITS.iter().find(|(known, _)| *known == name) else {
+    let Some((_, number)) = RLIMITS.iter().find(|(known, _)| *known == name) else {
         let message = format!("{} is not a resource limit", limit.kind);
-        return Err(Failure::new(super::NOT_STARTED, message));
+        return Err(SpawnError::new(super::NOT_STARTED, message));
     };
     let value = libc::rlimit { rlim_cur: limit.soft, rlim_max: limit.hard };
     // SAFETY: the structure is live, and the kernel only reads it.
     check(unsafe { libc::setrlimit(*number, &raw const value) })
-        .map_err(Failure::at(format_args!("set the limit {}", name.to_lowercase())))
+        .map_err(SpawnError::at(format_args!("set the limit {}", name.to_lowercase())))
 }
 
-const LIMITS: [(&str, libc::__rlimit_resource_t); 16] = [
+const RLIMITS: [(&str, libc::__rlimit_resource_t); 16] = [
     ("AS", libc::RLIMIT_AS),
     ("CORE", libc::RLIMIT_CORE),
     ("CPU", libc::RLIMIT_CPU),
@@ -195,13 +199,13 @@ fn load_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
 
 /// The kernel recomputes these at exec, from the bounding set for root and from the ambient set for
 /// other users.
-struct Sets {
+struct CapabilitySets {
     effective: u64,
     permitted: u64,
     inheritable: u64,
 }
 
-impl Sets {
+impl CapabilitySets {
     fn apply(&self, ambient: u64) -> io::Result<()> {
         #[repr(C)]
         struct Header {

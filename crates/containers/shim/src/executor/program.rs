@@ -6,8 +6,8 @@ use std::ffi::CString;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use super::{Failure, os_text};
-use crate::oci::Process;
+use super::{SpawnError, os_text};
+use crate::oci::OciProcess;
 
 /// A command that is ready to be executed.
 pub(super) struct Program {
@@ -17,24 +17,24 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn find(process: &Process) -> Result<Self, Failure> {
-        let strings = |texts: &[String], what: &str| -> Result<Vec<CString>, Failure> {
+    pub(super) fn find(process: &OciProcess) -> Result<Self, SpawnError> {
+        let strings = |texts: &[String], what: &str| -> Result<Vec<CString>, SpawnError> {
             let all: Result<_, _> = texts.iter().map(|text| CString::new(text.as_str())).collect();
-            all.map_err(|_| Failure::new(126, format!("{what} contains a zero byte")))
+            all.map_err(|_| SpawnError::new(126, format!("{what} contains a zero byte")))
         };
         let Some(name) = process.args.first() else {
-            return Err(Failure::new(127, "no command specified"));
+            return Err(SpawnError::new(127, "no command specified"));
         };
         let args = strings(&process.args, "an argument")?;
-        let env = strings(&last_of_each(&process.env), "the environment")?;
+        let env = strings(&dedup_env(&process.env), "the environment")?;
         let paths = process.env.iter().rev().find_map(|entry| entry.strip_prefix("PATH="));
         let path = find_program(name, paths.unwrap_or_default())?;
-        let path = CString::new(path).map_err(|_| Failure::new(126, "the program's path"))?;
+        let path = CString::new(path).map_err(|_| SpawnError::new(126, "the program's path"))?;
         Ok(Self { path, args, env })
     }
 
     /// Returns only if exec fails.
-    pub(super) fn execute(&self) -> Failure {
+    pub(super) fn execute(&self) -> SpawnError {
         let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
             strings.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
         };
@@ -44,12 +44,12 @@ impl Program {
         unsafe { libc::execve(self.path.as_ptr(), args.as_ptr(), env.as_ptr()) };
         let error = io::Error::last_os_error();
         let code = if error.raw_os_error() == Some(libc::ENOENT) { 127 } else { 126 };
-        Failure::new(code, format!("exec {}: {}", self.path.to_string_lossy(), os_text(&error)))
+        SpawnError::new(code, format!("exec {}: {}", self.path.to_string_lossy(), os_text(&error)))
     }
 }
 
 /// Keeps the last entry for each name, because programs disagree on which one counts.
-fn last_of_each(env: &[String]) -> Vec<String> {
+fn dedup_env(env: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     let is_last = |(at, entry): &(usize, &String)| {
         !env[at + 1..].iter().any(|later| name(later) == name(entry))
@@ -58,20 +58,20 @@ fn last_of_each(env: &[String]) -> Vec<String> {
 }
 
 /// Returns the program's path, or Docker's message for why it cannot be run.
-fn find_program(name: &str, path: &str) -> Result<String, Failure> {
+fn find_program(name: &str, path: &str) -> Result<String, SpawnError> {
     if name.is_empty() {
-        return Err(Failure::new(127, "exec: \"\": executable file not found in $PATH"));
+        return Err(SpawnError::new(127, "exec: \"\": executable file not found in $PATH"));
     }
     if name.contains('/') {
         return check_program(name).map(|()| name.to_owned()).map_err(|error| match error {
             ProgramError::Stat(error) => {
-                Failure::new(127, format!("exec: {name:?}: stat {name}: {}", os_text(&error)))
+                SpawnError::new(127, format!("exec: {name:?}: stat {name}: {}", os_text(&error)))
             }
             ProgramError::Directory => {
-                Failure::new(126, format!("exec: {name:?}: is a directory: permission denied"))
+                SpawnError::new(126, format!("exec: {name:?}: is a directory: permission denied"))
             }
             ProgramError::Permission => {
-                Failure::new(126, format!("exec: {name:?}: permission denied"))
+                SpawnError::new(126, format!("exec: {name:?}: permission denied"))
             }
         });
     }
@@ -80,7 +80,7 @@ fn find_program(name: &str, path: &str) -> Result<String, Failure> {
         format!("{dir}/{name}")
     });
     candidates.into_iter().find(|path| check_program(path).is_ok()).ok_or_else(|| {
-        Failure::new(127, format!("exec: {name:?}: executable file not found in $PATH"))
+        SpawnError::new(127, format!("exec: {name:?}: executable file not found in $PATH"))
     })
 }
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_programs_get_dockers_words() {
+    fn missing_programs_get_dockers_messages() {
         let dir = std::env::temp_dir().join(format!("shoal-exec-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let plain = dir.join("plain");
@@ -132,7 +132,7 @@ mod tests {
             (dir_text, 126, format!("exec: {dir_text:?}: is a directory: permission denied")),
             (plain_text, 126, format!("exec: {plain_text:?}: permission denied")),
         ] {
-            assert_eq!(find_program(name, &path), Err(Failure::new(code, message)));
+            assert_eq!(find_program(name, &path), Err(SpawnError::new(code, message)));
         }
         safefs::set_mode(safefs::open(&plain).unwrap(), 0o755).unwrap();
         assert_eq!(find_program("plain", &path), Ok(plain_text.to_owned()));

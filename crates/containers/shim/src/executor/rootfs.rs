@@ -13,10 +13,10 @@ use nix::sys::stat::{fstat, makedev};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 use nix::unistd::{chdir, pivot_root};
 use safefs::Root;
-use safefs::mount::{MountOptions, propagation};
+use safefs::mount::{MountOptions, parse_propagation};
 
-use super::{Failure, NOT_STARTED, devices, mounts};
-use crate::oci::Config;
+use super::{NOT_STARTED, SpawnError, devices, mounts};
+use crate::oci::OciConfig;
 
 const NONE: Option<&str> = None;
 
@@ -26,74 +26,76 @@ pub(crate) fn path_of(fd: &OwnedFd) -> String {
 }
 
 /// Mounts everything and creates the devices.
-pub(super) fn build(config: &Config) -> Result<Root, Failure> {
+pub(super) fn build(config: &OciConfig) -> Result<Root, SpawnError> {
     let rootfs = &config.root.path;
-    take_propagation(config)?;
+    set_propagation(config)?;
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(rootfs), rootfs, NONE, flags, NONE)
-        .map_err(Failure::at("mount the root filesystem on itself"))?;
-    let root = Root::open(rootfs).map_err(Failure::at("open the root filesystem"))?;
-    for one in &config.mounts {
-        mounts::make(&root, one, config)
-            .map_err(Failure::at(format_args!("mount {}", one.destination.display())))?;
+        .map_err(SpawnError::at("mount the root filesystem on itself"))?;
+    let root = Root::open(rootfs).map_err(SpawnError::at("open the root filesystem"))?;
+    for item in &config.mounts {
+        mounts::mount_one(&root, item, config)
+            .map_err(SpawnError::at(format_args!("mount {}", item.destination.display())))?;
     }
-    let foreign_dev = |one: &crate::oci::Mount| {
-        one.destination == Path::new("/dev") && MountOptions::parse(&one.options).is_bind()
+    let foreign_dev = |item: &crate::oci::Mount| {
+        item.destination == Path::new("/dev") && MountOptions::parse(&item.options).is_bind()
     };
     if !config.mounts.iter().any(foreign_dev) {
-        devices::make(&root, config)?;
+        devices::create_all(&root, config)?;
     }
     let cwd = &config.process.cwd;
     if root.open_at(cwd, OFlag::O_PATH).is_err() {
-        root.open_or_make_dir(cwd).map_err(Failure::at(format_args!("make {}", cwd.display())))?;
+        root.open_or_create_dir(cwd)
+            .map_err(SpawnError::at(format_args!("make {}", cwd.display())))?;
     }
     Ok(root)
 }
 
 /// Mounts made here do not reach the host unless the configuration asks for that. The kernel also
 /// refuses to pivot a root whose mounts are shared.
-fn take_propagation(config: &Config) -> Result<(), Failure> {
+fn set_propagation(config: &OciConfig) -> Result<(), SpawnError> {
     let wanted = &config.linux.rootfs_propagation;
     let flags = match wanted.as_str() {
         "" => MsFlags::MS_SLAVE | MsFlags::MS_REC,
-        word => propagation(word).ok_or_else(|| {
+        word => parse_propagation(word).ok_or_else(|| {
             let message = format!("rootfsPropagation {word:?} is not private, slave or shared");
-            Failure::new(NOT_STARTED, message)
+            SpawnError::new(NOT_STARTED, message)
         })?,
     };
-    mount(NONE, "/", NONE, flags, NONE).map_err(Failure::at("leave the host's mounts"))?;
+    mount(NONE, "/", NONE, flags, NONE).map_err(SpawnError::at("leave the host's mounts"))?;
     for above in config.root.path.ancestors() {
         match mount(NONE, above, NONE, MsFlags::MS_PRIVATE, NONE) {
             Ok(()) => return Ok(()),
             // It is no mount: the one that holds it is further up.
             Err(nix::Error::EINVAL) => {}
-            Err(error) => return Err(Failure::at("keep the root's mount to itself")(error)),
+            Err(error) => return Err(SpawnError::at("keep the root's mount to itself")(error)),
         }
     }
     Ok(())
 }
 
 /// Applies read-only paths, masked paths and a read-only root.
-pub(super) fn protect(root: &Root, config: &Config) -> Result<(), Failure> {
+pub(super) fn protect(root: &Root, config: &OciConfig) -> Result<(), SpawnError> {
     // Delayed, as there was something to be made in it.
-    let dev = config.mounts.iter().find(|one| one.destination == Path::new("/dev"));
+    let dev = config.mounts.iter().find(|item| item.destination == Path::new("/dev"));
     if dev.is_some_and(|dev| MountOptions::parse(&dev.options).flags.contains(MsFlags::MS_RDONLY)) {
-        remount_read_only(root, "/dev".as_ref()).map_err(Failure::at("protect /dev"))?;
+        remount_read_only(root, "/dev".as_ref()).map_err(SpawnError::at("protect /dev"))?;
     }
     if config.root.readonly {
-        remount_read_only(root, "/".as_ref()).map_err(Failure::at("protect the root"))?;
+        remount_read_only(root, "/".as_ref()).map_err(SpawnError::at("protect the root"))?;
     }
     for path in &config.linux.readonly_paths {
-        if_there(make_read_only(root, path))
-            .map_err(Failure::at(format_args!("protect {}", path.display())))?;
+        ignore_missing(make_read_only(root, path))
+            .map_err(SpawnError::at(format_args!("protect {}", path.display())))?;
     }
     for path in &config.linux.masked_paths {
-        if_there(hide(root, path)).map_err(Failure::at(format_args!("hide {}", path.display())))?;
+        ignore_missing(mask(root, path))
+            .map_err(SpawnError::at(format_args!("hide {}", path.display())))?;
     }
     Ok(())
 }
 
-fn if_there(result: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -111,7 +113,7 @@ fn make_read_only(root: &Root, path: &Path) -> io::Result<()> {
 fn remount_read_only(root: &Root, path: &Path) -> io::Result<()> {
     let target = match path == Path::new("/") {
         // The descriptor of the root is that of its mount.
-        true => root.duplicate()?,
+        true => root.try_clone()?,
         false => root.open_at(path, OFlag::O_PATH)?,
     };
     let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
@@ -136,7 +138,7 @@ pub(super) fn flags_of(target: &OwnedFd) -> io::Result<MsFlags> {
 }
 
 /// Makes a file or a directory appear empty.
-fn hide(root: &Root, path: &Path) -> io::Result<()> {
+fn mask(root: &Root, path: &Path) -> io::Result<()> {
     let target = root.open_at(path, OFlag::O_PATH)?;
     let at = path_of(&target);
     let is_dir = std::fs::metadata(&at)?.is_dir();
@@ -144,7 +146,7 @@ fn hide(root: &Root, path: &Path) -> io::Result<()> {
         mount(Some("tmpfs"), at.as_str(), Some("tmpfs"), MsFlags::MS_RDONLY, NONE)?;
     } else {
         // The container's own: whoever may change the mode of what is hidden changes that of this.
-        let null = root.open_plain("/dev/null".as_ref(), OFlag::O_PATH)?;
+        let null = root.open_no_symlinks("/dev/null".as_ref(), OFlag::O_PATH)?;
         if fstat(&null)?.st_rdev != makedev(1, 3) {
             return Err(io::Error::other("/dev/null of the container is another device"));
         }
@@ -154,7 +156,7 @@ fn hide(root: &Root, path: &Path) -> io::Result<()> {
 }
 
 /// Makes the container's root the root of this process, and detaches the host's.
-pub(super) fn change(config: &Config) -> Result<(), Failure> {
+pub(super) fn pivot(config: &OciConfig) -> Result<(), SpawnError> {
     let changed = || -> nix::Result<()> {
         chdir(&config.root.path)?;
         // The old root ends up on top of the new one, where `.` leads to it.
@@ -163,5 +165,5 @@ pub(super) fn change(config: &Config) -> Result<(), Failure> {
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")
     };
-    changed().map_err(Failure::at("change the root"))
+    changed().map_err(SpawnError::at("change the root"))
 }

@@ -6,21 +6,22 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::Failure;
-use crate::oci::{Config, NamespaceKind};
+use super::SpawnError;
+use crate::oci::{NamespaceKind, OciConfig};
 
 /// Must run in the host's namespaces, to tell them from the container's.
-pub(super) fn check_all(config: &Config) -> Result<(), Failure> {
+pub(super) fn check_all(config: &OciConfig) -> Result<(), SpawnError> {
     config.linux.sysctl.keys().try_for_each(|name| {
-        check(&path(name), config).map_err(Failure::at(format_args!("set kernel parameter {name}")))
+        check(&path(name), config)
+            .map_err(SpawnError::at(format_args!("set kernel parameter {name}")))
     })
 }
 
 /// Must run in the container's namespaces.
-pub(super) fn set_all(config: &Config) -> Result<(), Failure> {
+pub(super) fn set_all(config: &OciConfig) -> Result<(), SpawnError> {
     config.linux.sysctl.iter().try_for_each(|(name, value)| {
         std::fs::write(PathBuf::from("/proc/sys").join(path(name)), value)
-            .map_err(Failure::at(format_args!("set kernel parameter {name}")))
+            .map_err(SpawnError::at(format_args!("set kernel parameter {name}")))
     })
 }
 
@@ -35,7 +36,7 @@ fn path(name: &str) -> String {
     if by_dots { name.chars().map(swap).collect() } else { name.to_owned() }
 }
 
-fn check(path: &str, config: &Config) -> io::Result<()> {
+fn check(path: &str, config: &OciConfig) -> io::Result<()> {
     let refuse = |problem: &str| Err(io::Error::other(problem.to_owned()));
     if path.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return refuse("it is not the name of one");
@@ -48,7 +49,7 @@ fn check(path: &str, config: &Config) -> io::Result<()> {
         };
     }
     if path.starts_with("net/") {
-        return match is_own(NamespaceKind::Network) && !is_hosts_network(config)? {
+        return match is_own(NamespaceKind::Network) && !is_host_network(config)? {
             true => Ok(()),
             false => refuse("the container shares the host's network"),
         };
@@ -60,7 +61,7 @@ fn check(path: &str, config: &Config) -> io::Result<()> {
 }
 
 /// The path of a namespace to join may lead to the host's own.
-fn is_hosts_network(config: &Config) -> io::Result<bool> {
+fn is_host_network(config: &OciConfig) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
     let path = config.linux.namespace(NamespaceKind::Network).and_then(|n| n.path.as_ref());
     let Some(path) = path else { return Ok(false) };
@@ -101,7 +102,7 @@ mod tests {
         let with = |kinds: &[NamespaceKind]| {
             let namespace = |kind: &NamespaceKind| Namespace { kind: *kind, path: None };
             let namespaces = kinds.iter().map(namespace).collect();
-            Config { linux: Linux { namespaces, ..Linux::default() }, ..Config::default() }
+            OciConfig { linux: Linux { namespaces, ..Linux::default() }, ..OciConfig::default() }
         };
         let own = with(&[NamespaceKind::Ipc, NamespaceKind::Network, NamespaceKind::Uts]);
         for name in ["kernel/sem", "fs/mqueue/msg_max", "net/ipv4/ip_forward", "kernel/domainname"]

@@ -13,20 +13,20 @@ use nix::sys::statfs::{DEVPTS_SUPER_MAGIC, fstatfs};
 use nix::unistd::{Uid, fchown};
 use safefs::Root;
 
-use super::Failure;
-use super::channel::Channel;
-use super::root::path_of;
-use crate::oci::Process;
+use super::SpawnError;
+use super::channel::SyncSocket;
+use super::rootfs::path_of;
+use crate::oci::OciProcess;
 use crate::sys::{check, duplicate_onto};
 
 /// Makes a new terminal the session's controlling terminal, and sends its master side. With
 /// `console`, it also becomes `/dev/console`.
-pub(super) fn take(
+pub(super) fn allocate(
     root: &Root,
-    process: &Process,
-    channel: &Channel,
+    process: &OciProcess,
+    channel: &SyncSocket,
     console: bool,
-) -> Result<(), Failure> {
+) -> Result<(), SpawnError> {
     let taken = || -> io::Result<()> {
         let (master, own) = open(root)?;
         if let Some(size) = process.console_size {
@@ -40,14 +40,14 @@ pub(super) fn take(
             let none = None::<&str>;
             mount(Some(source.as_str()), at.as_str(), none, MsFlags::MS_BIND, none)?;
         }
-        channel.give_terminal(&master)?;
+        channel.send_terminal(&master)?;
         for number in 0..3 {
             duplicate_onto(&own, number)?;
         }
         // SAFETY: takes a number.
         check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })
     };
-    taken().map_err(Failure::at("make a terminal"))
+    taken().map_err(SpawnError::at("make a terminal"))
 }
 
 fn open(root: &Root) -> io::Result<(OwnedFd, OwnedFd)> {

@@ -10,26 +10,26 @@ use std::os::unix::net::UnixStream;
 
 use nix::poll::PollFlags;
 
-use super::hold::Hold;
-use crate::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
+use super::freeze::Freeze;
+use crate::proto::{AttachOptions, CHUNK_BYTES_MAX, FrameDecoder, ShimReport, ShimRequest};
 
 pub(super) struct Client {
     stream: UnixStream,
-    decoder: Decoder,
+    decoder: FrameDecoder,
     out: Vec<u8>,
-    attached: Option<Attach>,
+    attached: Option<AttachOptions>,
     /// The bytes of output that were dropped and not reported yet.
     missed: u64,
-    pub(super) hold: Option<Hold>,
+    pub(super) freeze: Option<Freeze>,
 }
 
 impl Client {
     pub(super) fn new(stream: UnixStream, greeting: Vec<u8>) -> Self {
-        let decoder = Decoder::default();
-        Self { stream, decoder, out: greeting, attached: None, missed: 0, hold: None }
+        let decoder = FrameDecoder::default();
+        Self { stream, decoder, out: greeting, attached: None, missed: 0, freeze: None }
     }
 
-    pub(super) fn attach(&mut self, attach: Attach) {
+    pub(super) fn attach(&mut self, attach: AttachOptions) {
         self.attached = Some(attach);
     }
 
@@ -38,11 +38,11 @@ impl Client {
     }
 
     /// Returns `true` if the process has to wait for this client.
-    pub(super) fn holds_up(&self) -> bool {
+    pub(super) fn blocks_output(&self) -> bool {
         self.attached.is_some_and(|attach| attach.lossless) && self.out.len() >= LOSSLESS_BYTES_MAX
     }
 
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         !self.out.is_empty()
     }
 
@@ -55,12 +55,12 @@ impl Client {
         events
     }
 
-    pub(super) fn tell(&mut self, report: &Report) {
+    pub(super) fn send(&mut self, report: &ShimReport) {
         self.out.extend(report.encode());
     }
 
     /// Sends output to this client if it is attached to that stream.
-    pub(super) fn pass_on(&mut self, stderr: bool, bytes: &[u8]) {
+    pub(super) fn send_output(&mut self, stderr: bool, bytes: &[u8]) {
         let Some(attach) = self.attached else { return };
         if !(if stderr { attach.stderr } else { attach.stdout }) {
             return;
@@ -71,16 +71,16 @@ impl Client {
         }
         if self.missed > 0 {
             let bytes = std::mem::take(&mut self.missed);
-            self.tell(&Report::Lagged { bytes });
+            self.send(&ShimReport::Lagged { bytes });
         }
-        for piece in bytes.chunks(PIECE_BYTES_MAX) {
-            self.tell(&Report::Output { stderr, bytes: piece.to_vec() });
+        for piece in bytes.chunks(CHUNK_BYTES_MAX) {
+            self.send(&ShimReport::Output { stderr, bytes: piece.to_vec() });
         }
     }
 
     /// Returns the client's requests, and `false` if it has disconnected or sent an invalid frame.
     /// It reads no more than the process's input buffer can take.
-    pub(super) fn read(&mut self) -> (Vec<Request>, bool) {
+    pub(super) fn read(&mut self) -> (Vec<ShimRequest>, bool) {
         let mut buffer = [0; 8192];
         let mut requests = Vec::new();
         for _ in 0..READS_MAX {
@@ -144,12 +144,12 @@ mod tests {
         let (mut daemon, ours) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         let mut client = Client::new(ours, b"hello".to_vec());
-        daemon.write_all(&Request::Input(b"last words".to_vec()).encode()).unwrap();
-        daemon.write_all(&Request::HangUp.encode()).unwrap();
+        daemon.write_all(&ShimRequest::Input(b"last words".to_vec()).encode()).unwrap();
+        daemon.write_all(&ShimRequest::HangUp.encode()).unwrap();
         drop(daemon);
-        assert!(client.flush() && !client.has_news(), "nobody is left to read this");
+        assert!(client.flush() && !client.has_pending(), "nobody is left to read this");
         let (requests, more) = client.read();
-        assert_eq!(requests, [Request::Input(b"last words".to_vec()), Request::HangUp]);
+        assert_eq!(requests, [ShimRequest::Input(b"last words".to_vec()), ShimRequest::HangUp]);
         assert!(!more);
     }
 }

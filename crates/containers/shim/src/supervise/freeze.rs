@@ -10,36 +10,36 @@ use super::lease::{instant_of, now};
 use crate::cgroup::Cgroups;
 
 /// Thaws the container when it is dropped.
-pub(super) struct Hold {
+pub(super) struct Freeze {
     cgroups: Cgroups,
-    group: PathBuf,
+    cgroup: PathBuf,
     /// Milliseconds of `CLOCK_BOOTTIME`.
     pub(super) until: u64,
     /// The container stays frozen when this freeze ends.
     pub(super) was_paused: bool,
 }
 
-impl Hold {
+impl Freeze {
     /// Returns `None` if some process has not frozen by `give_up`.
-    pub(super) fn begin(
+    pub(super) fn start(
         cgroups: &Cgroups,
         group: &Path,
         until: u64,
         give_up: Instant,
     ) -> Option<Self> {
         let was_paused = cgroups.is_frozen(group);
-        let hold = Self { cgroups: cgroups.clone(), group: group.to_owned(), until, was_paused };
-        let limit = give_up.saturating_duration_since(Instant::now()).min(FREEZE_LIMIT);
+        let hold = Self { cgroups: cgroups.clone(), cgroup: group.to_owned(), until, was_paused };
+        let limit = give_up.saturating_duration_since(Instant::now()).min(FREEZE_TIMEOUT);
         // Even a paused container may still have a process that is waiting for the disk.
         cgroups.freeze(group, limit).is_ok().then_some(hold)
     }
 
     /// Returns `true` if no process has run since the freeze started.
     pub(super) fn is_intact(&self) -> bool {
-        self.cgroups.is_frozen(&self.group)
+        self.cgroups.is_frozen(&self.cgroup)
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_expired(&self) -> bool {
         now() >= self.until
     }
 
@@ -48,13 +48,13 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for Freeze {
     fn drop(&mut self) {
         if !self.was_paused {
-            let _ = self.cgroups.thaw(&self.group);
+            let _ = self.cgroups.thaw(&self.cgroup);
         }
     }
 }
 
 /// A process cannot freeze while it waits for the disk.
-const FREEZE_LIMIT: Duration = Duration::from_secs(1);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -14,28 +14,28 @@ use nix::unistd::pipe2;
 
 use super::now_ns;
 use crate::cgroup::Cgroups;
-use crate::container::{Running, set_nonblocking};
-use crate::executor::{self, Job};
-use crate::launch::HealthPlan;
+use crate::executor::{self, SpawnRequest};
+use crate::launch::HealthCheckConfig;
 use crate::proto::HealthReport;
+use crate::start::{RunningProcess, set_nonblocking};
 use crate::sys;
 
-pub(super) struct Checks {
-    plan: HealthPlan,
-    job: Job,
+pub(super) struct HealthChecker {
+    plan: HealthCheckConfig,
+    job: SpawnRequest,
     container: i32,
     started: Instant,
     next: Instant,
-    running: Option<Check>,
+    running: Option<RunningCheck>,
     failures_in_row: u32,
     ever_succeeded: bool,
     /// How many there have been.
     count: u32,
 }
 
-struct Check {
+struct RunningCheck {
     pid: i32,
-    began: Began,
+    began: CheckStart,
     /// When it times out, and after that, when waiting for its death does.
     deadline: Instant,
     timed_out: bool,
@@ -45,23 +45,29 @@ struct Check {
 
 /// When a check started. That decides whether its failure counts, however long it took.
 #[derive(Clone, Copy)]
-struct Began {
+struct CheckStart {
     at_ms: u64,
     after_start: Duration,
 }
 
-impl Checks {
-    pub(super) fn new(plan: HealthPlan, running: &Running) -> Self {
+impl HealthChecker {
+    pub(super) fn new(plan: HealthCheckConfig, running: &RunningProcess) -> Self {
         let mut config = running.config.clone();
         config.process.args.clone_from(&plan.args);
         config.process.terminal = false;
         let filter = running.filter.clone();
-        let job =
-            Job { config, filter, join: None, streams: None, dies_with_parent: true, init: false };
-        Self::of(plan, job, running.pid)
+        let job = SpawnRequest {
+            config,
+            filter,
+            join: None,
+            streams: None,
+            dies_with_parent: true,
+            init: false,
+        };
+        Self::from_parts(plan, job, running.pid)
     }
 
-    fn of(plan: HealthPlan, job: Job, container: i32) -> Self {
+    fn from_parts(plan: HealthCheckConfig, job: SpawnRequest, container: i32) -> Self {
         let started = Instant::now();
         let mut checks = Self {
             plan,
@@ -74,18 +80,18 @@ impl Checks {
             ever_succeeded: false,
             count: 0,
         };
-        checks.next = started + checks.pause();
+        checks.next = started + checks.next_delay();
         checks
     }
 
     /// Returns the delay until the next check. Before the first success, some checks come early, so
     /// a service is seen to be healthy promptly whatever its interval.
-    fn pause(&self) -> Duration {
+    fn next_delay(&self) -> Duration {
         let interval = Duration::from_millis(self.plan.interval_ms);
         if self.ever_succeeded {
             return interval;
         }
-        let early = Duration::from_millis(FIRST_PAUSE_MS << self.count.min(EARLY_MAX));
+        let early = Duration::from_millis(FIRST_DELAY_MS << self.count.min(EARLY_MAX));
         match self.started.elapsed().as_millis() < u128::from(self.plan.start_period_ms) {
             true => early.min(Duration::from_millis(self.plan.start_interval_ms)),
             false => early.min(interval),
@@ -103,7 +109,7 @@ impl Checks {
 
     /// Starts a check that is due, and kills one that has timed out. A check that cannot start
     /// counts as failed.
-    pub(super) fn turn(&mut self, cgroups: &Cgroups) -> Option<HealthReport> {
+    pub(super) fn tick(&mut self, cgroups: &Cgroups) -> Option<HealthReport> {
         let now = Instant::now();
         if now >= self.deadline() && cgroups.is_frozen(&self.job.config.linux.cgroups_path) {
             // A check would stand still with the paused container, and this process wait for it.
@@ -119,9 +125,9 @@ impl Checks {
             }
             if check.timed_out {
                 // It hangs in the kernel, in a file of a server that is gone: it ends some day.
-                return self.running.take().map(|check| self.conclude(check, 0));
+                return self.running.take().map(|check| self.finish(check, 0));
             }
-            (check.timed_out, check.deadline) = (true, now + KILL_LIMIT);
+            (check.timed_out, check.deadline) = (true, now + KILL_TIMEOUT);
             let group = &self.job.config.linux.cgroups_path;
             cgroups.signal_session(group, check.pid, Signal::SIGKILL);
             return None;
@@ -129,41 +135,45 @@ impl Checks {
         if now < self.next {
             return None;
         }
-        let began = Began { at_ms: now_ns() / 1_000_000, after_start: self.started.elapsed() };
-        match self.begin(cgroups, began) {
+        let began = CheckStart { at_ms: now_ns() / 1_000_000, after_start: self.started.elapsed() };
+        match self.start_check(cgroups, began) {
             Ok(check) => {
                 self.running = Some(check);
                 None
             }
-            Err(problem) => Some(self.judge(began, 126, problem)),
+            Err(problem) => Some(self.record_result(began, 126, problem)),
         }
     }
 
-    fn begin(&mut self, cgroups: &Cgroups, began: Began) -> Result<Check, String> {
+    fn start_check(
+        &mut self,
+        cgroups: &Cgroups,
+        began: CheckStart,
+    ) -> Result<RunningCheck, String> {
         let text = |error: std::io::Error| error.to_string();
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC).map_err(|error| text(error.into()))?;
         set_nonblocking(&reader).map_err(text)?;
         let stdin: OwnedFd = File::open("/dev/null").map_err(text)?.into();
         let copy = writer.try_clone().map_err(text)?;
         self.job.streams = Some([stdin, writer, copy]);
-        self.job.join = Some(sys::open_process(self.container).map_err(text)?);
+        self.job.join = Some(sys::pidfd_open(self.container).map_err(text)?);
         let started = executor::spawn(&self.job, cgroups);
         self.job.streams = None;
         self.job.join = None;
         let pid = started.map_err(|failure| failure.message)?.pid;
         let deadline = Instant::now() + Duration::from_millis(self.plan.timeout_ms);
         let output = Some(File::from(reader));
-        Ok(Check { pid, began, deadline, timed_out: false, output, text: Vec::new() })
+        Ok(RunningCheck { pid, began, deadline, timed_out: false, output, text: Vec::new() })
     }
 
     /// Handles the exit of one of the shim's children, which may be the running check.
     pub(super) fn reaped(&mut self, pid: i32, code: i32) -> Option<HealthReport> {
         let mut check = self.running.take_if(|check| check.pid == pid)?;
         check.read();
-        Some(self.conclude(check, code))
+        Some(self.finish(check, code))
     }
 
-    fn conclude(&mut self, check: Check, code: i32) -> HealthReport {
+    fn finish(&mut self, check: RunningCheck, code: i32) -> HealthReport {
         let output = String::from_utf8_lossy(&check.text).into_owned();
         match check.timed_out {
             true => {
@@ -172,13 +182,13 @@ impl Checks {
                     if output.is_empty() { "" } else { ": " },
                 );
                 let text = format!("Health check exceeded timeout ({limit:?}){colon}{output}");
-                self.judge(check.began, -1, text)
+                self.record_result(check.began, -1, text)
             }
-            false => self.judge(check.began, code, output),
+            false => self.record_result(check.began, code, output),
         }
     }
 
-    fn judge(&mut self, began: Began, code: i32, output: String) -> HealthReport {
+    fn record_result(&mut self, began: CheckStart, code: i32, output: String) -> HealthReport {
         // Docker goes by the begin, too (`handleProbeResult` of moby's `daemon/health.go`).
         let in_start = began.after_start < Duration::from_millis(self.plan.start_period_ms);
         let early = began.after_start < Duration::from_millis(self.plan.interval_ms);
@@ -189,7 +199,7 @@ impl Checks {
         } else if self.ever_succeeded || !(in_start || early) {
             self.failures_in_row += 1;
         }
-        self.next = Instant::now() + self.pause();
+        self.next = Instant::now() + self.next_delay();
         HealthReport {
             began_ms: began.at_ms,
             ended_ms: now_ns() / 1_000_000,
@@ -201,7 +211,7 @@ impl Checks {
     }
 }
 
-impl Check {
+impl RunningCheck {
     fn read(&mut self) {
         let mut buffer = [0; 4096];
         while let Some(file) = &mut self.output {
@@ -221,23 +231,23 @@ impl Check {
 }
 
 /// How long a killed check may take to exit.
-const KILL_LIMIT: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Docker's limit.
 const OUTPUT_BYTES_MAX: usize = 4_096;
 
 /// Early checks come after 0.25, 0.5, 1, 2 and 4 seconds, and so on up to the interval.
-const FIRST_PAUSE_MS: u64 = 250;
+const FIRST_DELAY_MS: u64 = 250;
 const EARLY_MAX: u32 = 16;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oci::Config;
+    use crate::oci::OciConfig;
 
     #[test]
-    fn a_failure_counts_by_when_its_check_began() {
-        let plan = HealthPlan {
+    fn a_failure_counts_by_when_its_check_started() {
+        let plan = HealthCheckConfig {
             args: Vec::new(),
             interval_ms: 1_000,
             timeout_ms: 5_000,
@@ -245,18 +255,18 @@ mod tests {
             start_period_ms: 2_000,
             start_interval_ms: 1_000,
         };
-        let job = Job {
-            config: Config::default(),
+        let job = SpawnRequest {
+            config: OciConfig::default(),
             filter: Vec::new(),
             join: None,
             streams: None,
             dies_with_parent: true,
             init: false,
         };
-        let mut checks = Checks::of(plan, job, 0);
+        let mut checks = HealthChecker::from_parts(plan, job, 0);
         let mut failures_after = |seconds| {
-            let began = Began { at_ms: 0, after_start: Duration::from_secs(seconds) };
-            checks.judge(began, 1, String::new()).failures_in_row
+            let began = CheckStart { at_ms: 0, after_start: Duration::from_secs(seconds) };
+            checks.record_result(began, 1, String::new()).failures_in_row
         };
         assert_eq!([1, 2, 3].map(&mut failures_after), [0, 1, 2]);
     }

@@ -11,25 +11,29 @@ use nix::time::{ClockId, clock_gettime};
 use crate::launch;
 
 pub(super) struct Lease {
-    plan: launch::Lease,
+    plan: launch::LeaseStop,
     /// Milliseconds of `CLOCK_BOOTTIME`.
     until: u64,
-    is_told: bool,
+    is_signalled: bool,
 }
 
 impl Lease {
     /// Starts with the deadline that the daemon passed to this shim.
-    pub(super) fn new(plan: launch::Lease) -> Self {
-        Self { plan, until: given(crate::LEASE_VARIABLE).unwrap_or_default(), is_told: false }
+    pub(super) fn new(plan: launch::LeaseStop) -> Self {
+        Self {
+            plan,
+            until: deadline_from_env(crate::LEASE_VARIABLE).unwrap_or_default(),
+            is_signalled: false,
+        }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_expired(&self) -> bool {
         now() >= self.until
     }
 
     /// Has no effect once the stop signal has been sent.
-    pub(super) fn prolong(&mut self, until_ms: u64) {
-        if !self.is_told {
+    pub(super) fn extend(&mut self, until_ms: u64) {
+        if !self.is_signalled {
             self.until = until_ms;
         }
     }
@@ -39,13 +43,13 @@ impl Lease {
     }
 
     /// Returns the signal that has to be sent now, if any.
-    pub(super) fn due(&mut self) -> Option<i32> {
-        if !self.is_over() {
+    pub(super) fn due_signal(&mut self) -> Option<i32> {
+        if !self.has_expired() {
             return None;
         }
         // Should it live on, it is killed again after the same time.
         self.until = now() + self.plan.grace_ms.max(GRACE_MIN_MS);
-        Some(if std::mem::replace(&mut self.is_told, true) {
+        Some(if std::mem::replace(&mut self.is_signalled, true) {
             libc::SIGKILL
         } else {
             self.plan.signal
@@ -54,7 +58,7 @@ impl Lease {
 }
 
 /// Reads a time that the daemon has put into the environment.
-pub(super) fn given(variable: &str) -> Option<u64> {
+pub(super) fn deadline_from_env(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 

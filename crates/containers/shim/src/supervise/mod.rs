@@ -5,11 +5,11 @@
 //! killed.
 
 mod clients;
+mod freeze;
 mod health;
-mod hold;
 mod lease;
 mod requests;
-mod streams;
+mod stdio;
 mod write_limit;
 
 use std::collections::VecDeque;
@@ -27,21 +27,21 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::setsid;
 
 use self::clients::Client;
-use self::health::Checks;
+use self::health::HealthChecker;
 use self::lease::Lease;
-use self::streams::Streams;
+use self::stdio::Stdio;
 use self::write_limit::WriteLimit;
 use crate::cgroup::Cgroups;
-use crate::container::{self, Running, StartFailure, set_nonblocking};
-use crate::data_files::IncomingDataFiles;
-use crate::executor::{self, Moment};
+use crate::executor::{self, HookStage};
 use crate::files::{self, ExitRecord, FORMAT, StartRecord, StateRecord};
-use crate::launch::Launch;
+use crate::launch::LaunchRecord;
 use crate::logfile::LogWriter;
 use crate::process::ProcessIdentity;
-use crate::proto::{FEATURES, HealthReport, Report};
+use crate::proto::{FEATURES, HealthReport, ShimReport};
+use crate::secrets::SecretReceiver;
+use crate::start::{self, RunningProcess, StartFailure, set_nonblocking};
 use crate::sys::prctl;
-use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_GROUP, volumes};
+use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_CGROUP, volumes};
 
 /// Runs the container in `dir` until it exits, and returns the shim's own exit code.
 pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
@@ -57,23 +57,23 @@ pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
 
 struct Shim {
     dir: PathBuf,
-    launch: Launch,
+    launch: LaunchRecord,
     cgroups: Cgroups,
     signals: SignalFd,
     listener: UnixListener,
     clients: Vec<Client>,
     /// Last report to all clients; a new connection gets it after the greeting.
-    latest: Option<Report>,
+    latest: Option<ShimReport>,
     /// The latest health check results, oldest first.
-    checked: VecDeque<Report>,
-    given: Option<IncomingDataFiles>,
+    health_log: VecDeque<ShimReport>,
+    secrets: Option<SecretReceiver>,
     lease: Option<Lease>,
     /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
     write_limit: WriteLimit,
     /// Readers that are still to attach before the output is read, and until when they may.
-    awaited: u32,
-    awaited_until: Instant,
+    expected_readers: u32,
+    readers_deadline: Instant,
     /// When the shim leaves the daemon's cgroup, if it has not done so yet.
     move_at: Option<Instant>,
     _inherited_lock: OwnedFd,
@@ -93,9 +93,9 @@ impl InitProcess {
         Self { pid, at_ms: now_ns() / 1_000_000, identity }
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> ShimReport {
         let start_ticks = self.identity.as_ref().map_or(0, |identity| identity.start_ticks);
-        Report::Started { pid: self.pid, start_ticks, at_ms: self.at_ms }
+        ShimReport::Started { pid: self.pid, start_ticks, at_ms: self.at_ms }
     }
 }
 
@@ -111,19 +111,19 @@ impl Shim {
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        let launch: Launch = safefs::read_record(&dir.join(files::LAUNCH))?
+        let launch: LaunchRecord = safefs::read_record(&dir.join(files::LAUNCH))?
             .ok_or_else(|| io::Error::other("the launch record is missing"))?;
         let cgroups = Cgroups::detect()?;
         let shm = dir.join(files::SHM);
-        let mut shared = volumes::take_shared(&launch.more.shared)?;
+        let mut shared = volumes::clone_shared(&launch.more.shared)?;
         if let Some(donor) = &launch.more.shm_of {
-            shared.push((volumes::take_shm(donor)?, &shm));
+            shared.push((volumes::clone_shm(donor)?, &shm));
         }
         crate::rootfs::leave_mount_namespace()?;
-        volumes::place_shared(shared)?;
+        volumes::attach_shared(shared)?;
         let listener = listen(&launch.run_dir)?;
         let readers = std::env::var(READERS_VARIABLE).ok().and_then(|count| count.parse().ok());
-        let awaited = readers.unwrap_or(0).max(u32::from(launch.more.hold));
+        let expected_readers = readers.unwrap_or(0).max(u32::from(launch.more.hold));
         let mut shim = Self {
             dir,
             launch,
@@ -132,17 +132,17 @@ impl Shim {
             listener,
             clients: Vec::new(),
             latest: None,
-            checked: VecDeque::new(),
-            given: None,
+            health_log: VecDeque::new(),
+            secrets: None,
             lease: None,
-            kill_at: lease::given(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
+            kill_at: lease::deadline_from_env(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
             write_limit: WriteLimit::default(),
-            awaited,
-            awaited_until: Instant::now(),
+            expected_readers,
+            readers_deadline: Instant::now(),
             move_at: None,
             _inherited_lock: inherited._lock,
         };
-        shim.write_limit.set(lease::given(crate::PAUSE_AT_VARIABLE).unwrap_or(0));
+        shim.write_limit.set(lease::deadline_from_env(crate::PAUSE_AT_VARIABLE).unwrap_or(0));
         shim.add_client(UnixStream::from(inherited.control));
         Ok(shim)
     }
@@ -153,9 +153,9 @@ impl Shim {
         if wanted == 0 {
             return Ok(());
         }
-        self.given = Some(IncomingDataFiles::prepare(&self.dir)?);
-        let deadline = Instant::now() + FILES_LIMIT;
-        while self.given.as_ref().is_some_and(|given| given.whole() < wanted) {
+        self.secrets = Some(SecretReceiver::prepare(&self.dir)?);
+        let deadline = Instant::now() + FILES_TIMEOUT;
+        while self.secrets.as_ref().is_some_and(|given| given.whole() < wanted) {
             if Instant::now() >= deadline || self.clients.is_empty() {
                 return Err(io::Error::other("the daemon has not sent all of them"));
             }
@@ -172,7 +172,7 @@ impl Shim {
     fn run(mut self) -> i32 {
         let received = self.receive_files();
         self.lease = self.launch.more.lease.take().map(Lease::new);
-        let is_late = self.lease.as_ref().is_some_and(Lease::is_over)
+        let is_late = self.lease.as_ref().is_some_and(Lease::has_expired)
             || self.kill_at.is_some_and(|at| at <= lease::now());
         let started = received
             .map_err(|error| StartFailure::step("receive secrets and configs", &error))
@@ -184,7 +184,7 @@ impl Shim {
                 false => Ok(()),
             })
             .and_then(|()| self.open_log())
-            .and_then(|log| Ok((log, container::start(&self.dir, &self.launch, &self.cgroups)?)));
+            .and_then(|log| Ok((log, start::start(&self.dir, &self.launch, &self.cgroups)?)));
         match started {
             Ok((log, running)) => self.supervise(running, log),
             Err(failure) => self.fail(&failure),
@@ -211,48 +211,52 @@ impl Shim {
             failure: Some(failure.message.clone()),
             run: self.launch.more.run,
         });
-        self.broadcast(Report::Failed {
+        self.broadcast(ShimReport::Failed {
             kind: failure.kind,
             code: failure.code,
             message: failure.message.clone(),
         });
-        self.end()
+        self.shut_down()
     }
 
-    fn supervise(mut self, running: Running, log: Option<LogWriter>) -> i32 {
+    fn supervise(mut self, running: RunningProcess, log: Option<LogWriter>) -> i32 {
         // First the news, which somebody waits for: the record only helps a later daemon, and one
         // that does not find it asks.
         let started = InitProcess::observe(running.pid);
         self.broadcast(started.report());
         self.record_start(&started);
         self.move_at = Some(Instant::now() + MOVE_DELAY);
-        self.awaited_until = Instant::now() + READER_LIMIT;
-        let mut checks = self.launch.more.health.take().map(|plan| Checks::new(plan, &running));
+        self.readers_deadline = Instant::now() + ATTACH_TIMEOUT;
+        let mut checks =
+            self.launch.more.health.take().map(|plan| HealthChecker::new(plan, &running));
         let (pid, config) = (running.pid, running.config);
-        let mut streams = Streams::new(running.ends, log);
-        crate::sys::give_back_memory();
+        let mut streams = Stdio::new(running.stdio, log);
+        crate::sys::release_code_pages();
         let status = loop {
-            self.turn(&mut streams, checks.as_mut(), PollTimeout::NONE);
+            self.poll_once(&mut streams, checks.as_mut(), PollTimeout::NONE);
             if let Some(status) = self.reap(pid, checks.as_mut()) {
                 break status;
             }
             if self.move_at.take_if(|at| *at <= Instant::now()).is_some() {
-                self.leave_daemons_group();
+                self.leave_daemon_cgroup();
             }
         };
         self.move_at = None;
         self.write_limit.end();
         // Descendants may hold the pipes open for ever; what they print later is not waited for.
-        let deadline = Instant::now() + DRAIN_LIMIT;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         // A reader that is slow gets the rest later: it must not keep a container from ending.
         let joins = self.launch.more.join.is_some();
         while !streams.is_closed()
-            && (Instant::now() < deadline || self.awaits_reader() || joins && self.is_held_up())
+            && (Instant::now() < deadline
+                || self.awaits_reader()
+                || joins && self.is_output_blocked())
         {
-            self.turn(&mut streams, None, PollTimeout::from(DRAIN_POLL_MS));
+            self.poll_once(&mut streams, None, PollTimeout::from(DRAIN_POLL_MS));
         }
         let clients = &mut self.clients;
-        streams.drain(|stderr, bytes| clients.iter_mut().for_each(|c| c.pass_on(stderr, bytes)));
+        streams
+            .drain(|stderr, bytes| clients.iter_mut().for_each(|c| c.send_output(stderr, bytes)));
         streams.finish();
         let oom = !joins && self.cgroups.oom_kills(&self.launch.cgroup) > 0;
         let at_ms = now_ns() / 1_000_000;
@@ -264,25 +268,25 @@ impl Shim {
             failure: None,
             run: self.launch.more.run,
         });
-        self.broadcast(Report::Exited { code: status, oom, at_ms });
-        let code = self.end();
-        if !joins && let Err(failure) = executor::run_hooks(Moment::PostStop, &config, 0) {
+        self.broadcast(ShimReport::Exited { code: status, oom, at_ms });
+        let code = self.shut_down();
+        if !joins && let Err(failure) = executor::run_hooks(HookStage::PostStop, &config, 0) {
             eprintln!("shoal shim: {}", failure.message);
         }
         code
     }
 
     /// Returns `true` if a lossless reader is lagging behind, or has yet to attach.
-    fn is_held_up(&self) -> bool {
-        self.awaits_reader() || self.clients.iter().any(Client::holds_up)
+    fn is_output_blocked(&self) -> bool {
+        self.awaits_reader() || self.clients.iter().any(Client::blocks_output)
     }
 
     fn awaits_reader(&self) -> bool {
-        self.awaited > 0 && Instant::now() < self.awaited_until
+        self.expected_readers > 0 && Instant::now() < self.readers_deadline
     }
 
-    fn leave_daemons_group(&self) {
-        let beside = || self.launch.cgroup.parent().map(|parent| parent.join(SHIMS_GROUP));
+    fn leave_daemon_cgroup(&self) {
+        let beside = || self.launch.cgroup.parent().map(|parent| parent.join(SHIMS_CGROUP));
         if let Some(group) = self.launch.more.shims_group.clone().or_else(beside)
             && let Err(error) = self.cgroups.join_unified(&group)
         {
@@ -331,8 +335,13 @@ impl Shim {
     }
 
     /// Waits for at least one event, and handles all that are ready.
-    fn turn(&mut self, streams: &mut Streams, checks: Option<&mut Checks>, timeout: PollTimeout) {
-        let held_up = self.is_held_up();
+    fn poll_once(
+        &mut self,
+        streams: &mut Stdio,
+        checks: Option<&mut HealthChecker>,
+        timeout: PollTimeout,
+    ) {
+        let held_up = self.is_output_blocked();
         let mut fds = vec![
             PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
             PollFd::new(self.listener.as_fd(), PollFlags::POLLIN),
@@ -346,8 +355,8 @@ impl Shim {
         let output = checks.as_ref().and_then(|checks| checks.output());
         fds.extend(output.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         // A check waits for the end of a hold, and loses no turn as in a pause.
-        let check = self.hold_ends().or(checks.as_ref().map(|checks| checks.deadline()));
-        let reader = self.awaits_reader().then_some(self.awaited_until);
+        let check = self.freeze_deadline().or(checks.as_ref().map(|checks| checks.deadline()));
+        let reader = self.awaits_reader().then_some(self.readers_deadline);
         let due = [check, reader, self.move_at, self.lease.as_ref().map(Lease::deadline)]
             .into_iter()
             .flatten()
@@ -368,37 +377,37 @@ impl Shim {
         if !held_up {
             let clients = &mut self.clients;
             streams.read_some(|stderr, bytes| {
-                clients.iter_mut().for_each(|client| client.pass_on(stderr, bytes));
+                clients.iter_mut().for_each(|client| client.send_output(stderr, bytes));
             });
         }
-        streams.pass_input();
+        streams.flush_input();
         self.accept();
         self.serve_clients(Some(streams));
-        let checks = checks.filter(|_| self.hold_ends().is_none());
-        if let Some(report) = checks.and_then(|checks| checks.turn(&self.cgroups)) {
-            self.tell_health(report);
+        let checks = checks.filter(|_| self.freeze_deadline().is_none());
+        if let Some(report) = checks.and_then(|checks| checks.tick(&self.cgroups)) {
+            self.report_health(report);
         }
         self.enforce_write_limit();
-        self.perform_due();
+        self.handle_deadlines();
     }
 
-    fn hold_ends(&self) -> Option<Instant> {
-        self.clients.iter().filter_map(|client| Some(client.hold.as_ref()?.deadline())).min()
+    fn freeze_deadline(&self) -> Option<Instant> {
+        self.clients.iter().filter_map(|client| Some(client.freeze.as_ref()?.deadline())).min()
     }
 
-    fn tell_health(&mut self, report: HealthReport) {
-        let report = Report::Health(report);
+    fn report_health(&mut self, report: HealthReport) {
+        let report = ShimReport::Health(report);
         for client in self.clients.iter_mut().filter(|client| !client.is_attached()) {
-            client.tell(&report);
+            client.send(&report);
         }
-        self.checked.push_back(report);
-        if self.checked.len() > CHECKS_KEPT {
-            self.checked.pop_front();
+        self.health_log.push_back(report);
+        if self.health_log.len() > CHECKS_KEPT {
+            self.health_log.pop_front();
         }
     }
 
     /// Reaps all exited children, and returns the main process's exit code if it is among them.
-    fn reap(&mut self, program: i32, mut checks: Option<&mut Checks>) -> Option<i32> {
+    fn reap(&mut self, program: i32, mut checks: Option<&mut HealthChecker>) -> Option<i32> {
         let mut code = None;
         loop {
             let (pid, status) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -413,7 +422,7 @@ impl Shim {
             } else if let Some(checks) = &mut checks
                 && let Some(report) = checks.reaped(pid, status)
             {
-                self.tell_health(report);
+                self.report_health(report);
             }
         }
     }
@@ -430,48 +439,49 @@ impl Shim {
         if set_nonblocking(&stream).is_err() {
             return;
         }
-        let hello = Report::Hello { shim_pid: std::process::id(), features: FEATURES };
+        let hello = ShimReport::Hello { shim_pid: std::process::id(), features: FEATURES };
         let mut greeting = hello.encode();
-        for report in self.latest.iter().chain(&self.checked).chain(self.write_limit.greeting()) {
+        for report in self.latest.iter().chain(&self.health_log).chain(self.write_limit.greeting())
+        {
             greeting.extend(report.encode());
         }
         self.clients.push(Client::new(stream, greeting));
     }
 
-    fn serve_clients(&mut self, mut streams: Option<&mut Streams>) {
+    fn serve_clients(&mut self, mut streams: Option<&mut Stdio>) {
         let mut clients = std::mem::take(&mut self.clients);
         clients.retain_mut(|client| {
             let (requests, more) = client.read();
             for request in requests {
-                self.perform(client, request, streams.as_deref_mut());
+                self.handle_request(client, request, streams.as_deref_mut());
             }
             client.flush() && more
         });
         if clients.is_empty() {
             // The daemon that wanted to attach them is gone.
-            self.awaited = 0;
+            self.expected_readers = 0;
         }
         self.clients = clients;
     }
 
-    fn broadcast(&mut self, report: Report) {
-        self.clients.iter_mut().for_each(|client| client.tell(&report));
+    fn broadcast(&mut self, report: ShimReport) {
+        self.clients.iter_mut().for_each(|client| client.send(&report));
         self.clients.retain_mut(Client::flush);
         self.latest = Some(report);
     }
 
     /// Flushes the last reports, and removes what is left of the container.
-    fn end(mut self) -> i32 {
-        let begun = Instant::now();
+    fn shut_down(mut self) -> i32 {
+        let started = Instant::now();
         self.accept();
         loop {
             self.clients.retain_mut(Client::flush);
-            let waits = |client: &&Client| client.has_news();
+            let waits = |client: &&Client| client.has_pending();
             let limit = match self.clients.iter().filter(waits).any(Client::is_attached) {
-                true => READERS_LIMIT,
-                false => FAREWELL_LIMIT,
+                true => OUTPUT_FLUSH_TIMEOUT,
+                false => FINAL_REPORT_TIMEOUT,
             };
-            if !self.clients.iter().any(Client::has_news) || begun.elapsed() >= limit {
+            if !self.clients.iter().any(Client::has_pending) || started.elapsed() >= limit {
                 break;
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -482,9 +492,9 @@ impl Shim {
             return 0;
         }
         let group = &self.launch.cgroup;
-        let cleaned = self.cgroups.kill(group, CLEAN_LIMIT).and_then(|()| {
+        let cleaned = self.cgroups.kill(group, CLEANUP_TIMEOUT).and_then(|()| {
             while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|s| s.pid().is_some()) {}
-            self.cgroups.remove(group, CLEAN_LIMIT)
+            self.cgroups.remove(group, CLEANUP_TIMEOUT)
         });
         if let Err(error) = cleaned {
             eprintln!("shoal shim: remove the container's groups: {error}");
@@ -526,7 +536,7 @@ const OOM_SCORE: &str = "-999";
 const MOVE_DELAY: Duration = Duration::from_millis(100);
 
 /// How long to wait for more output after the main process has exited.
-const DRAIN_LIMIT: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_POLL_MS: u8 = 20;
 
 /// Enough for one daemon, a second during a takeover, and the attached clients.
@@ -536,16 +546,16 @@ const CLIENTS_MAX: usize = 128;
 const CHECKS_KEPT: usize = 5;
 
 /// How long to wait for all secrets and configs.
-const FILES_LIMIT: Duration = Duration::from_secs(30);
+const FILES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to hold back the output for a reader that has yet to attach.
-const READER_LIMIT: Duration = Duration::from_secs(30);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for lossless readers to take the rest of the output.
-const READERS_LIMIT: Duration = Duration::from_secs(10);
+const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a daemon to read the last report.
-const FAREWELL_LIMIT: Duration = Duration::from_secs(1);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the container's last processes and its cgroups to disappear.
-const CLEAN_LIMIT: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);

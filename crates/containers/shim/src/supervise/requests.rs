@@ -7,64 +7,64 @@ use nix::unistd::Pid;
 
 use super::Shim;
 use super::clients::Client;
-use super::hold::Hold;
+use super::freeze::Freeze;
 use super::lease::{Lease, instant_of, now};
-use super::streams::Streams;
-use crate::proto::{Report, Request};
+use super::stdio::Stdio;
+use crate::proto::{ShimReport, ShimRequest};
 
 impl Shim {
-    pub(super) fn perform(
+    pub(super) fn handle_request(
         &mut self,
         client: &mut Client,
-        request: Request,
-        streams: Option<&mut Streams>,
+        request: ShimRequest,
+        streams: Option<&mut Stdio>,
     ) {
         match (request, streams) {
-            (Request::Attach(attach), Some(streams)) => {
+            (ShimRequest::Attach(attach), Some(streams)) => {
                 client.attach(attach);
-                self.awaited = self.awaited.saturating_sub(1);
+                self.expected_readers = self.expected_readers.saturating_sub(1);
                 if attach.recent {
                     for (stderr, bytes) in streams.recent() {
-                        client.pass_on(stderr, bytes);
+                        client.send_output(stderr, bytes);
                     }
                 }
             }
-            (Request::Input(bytes), Some(streams)) => streams.type_in(&bytes),
-            (Request::CloseInput, Some(streams)) => streams.close_input(),
-            (Request::Resize { rows, columns }, Some(streams)) => streams.resize(rows, columns),
-            (Request::File(piece), _) => {
-                if let Some(Err(error)) = self.given.as_mut().map(|given| given.take(piece)) {
+            (ShimRequest::Input(bytes), Some(streams)) => streams.queue_input(&bytes),
+            (ShimRequest::CloseInput, Some(streams)) => streams.close_input(),
+            (ShimRequest::Resize { rows, columns }, Some(streams)) => streams.resize(rows, columns),
+            (ShimRequest::File(piece), _) => {
+                if let Some(Err(error)) = self.secrets.as_mut().map(|given| given.receive(piece)) {
                     eprintln!("shoal shim: a secret or config: {error}");
                 }
             }
-            (Request::Signal(number), _) => self.signal(number),
-            (Request::Lease { until_ms }, _) => {
-                self.lease.iter_mut().for_each(|lease| lease.prolong(until_ms));
+            (ShimRequest::Signal(number), _) => self.signal(number),
+            (ShimRequest::Lease { until_ms }, _) => {
+                self.lease.iter_mut().for_each(|lease| lease.extend(until_ms));
             }
-            (Request::HangUp, _) => {
-                if let Some(Report::Started { pid, .. }) = &self.latest {
+            (ShimRequest::HangUp, _) => {
+                if let Some(ShimReport::Started { pid, .. }) = &self.latest {
                     let (group, session) = (&self.launch.cgroup, *pid as i32);
                     self.cgroups.signal_session(group, session, Signal::SIGHUP);
                 }
             }
-            (Request::KillAll, _) => self.kill_all(),
-            (Request::KillAt { at_ms, pause_ms }, _) => {
+            (ShimRequest::KillAll, _) => self.kill_all(),
+            (ShimRequest::KillAt { at_ms, pause_ms }, _) => {
                 self.kill_at = (at_ms > 0).then_some(at_ms);
                 self.write_limit.set(pause_ms);
             }
-            (Request::Freeze { until_ms }, _) => {
+            (ShimRequest::Freeze { until_ms }, _) => {
                 // The kill does not wait for a freeze.
                 let give_up = instant_of(until_ms.min(self.kill_at.unwrap_or(u64::MAX)));
-                let begin = || Hold::begin(&self.cgroups, &self.launch.cgroup, until_ms, give_up);
-                client.hold = client.hold.take().or_else(begin);
-                client.tell(&Report::Frozen(client.hold.is_some()));
+                let begin = || Freeze::start(&self.cgroups, &self.launch.cgroup, until_ms, give_up);
+                client.freeze = client.freeze.take().or_else(begin);
+                client.send(&ShimReport::Frozen(client.freeze.is_some()));
             }
-            (Request::KeepFrozen { until_ms }, _) => {
-                client.hold.iter_mut().for_each(|hold| hold.until = until_ms);
+            (ShimRequest::KeepFrozen { until_ms }, _) => {
+                client.freeze.iter_mut().for_each(|hold| hold.until = until_ms);
             }
-            (Request::Thaw, _) => {
-                let was_intact = client.hold.take().is_some_and(|hold| hold.is_intact());
-                client.tell(&Report::Frozen(was_intact));
+            (ShimRequest::Thaw, _) => {
+                let was_intact = client.freeze.take().is_some_and(|hold| hold.is_intact());
+                client.send(&ShimReport::Frozen(was_intact));
             }
             (_, None) => {}
         }
@@ -77,7 +77,7 @@ impl Shim {
             // On cgroup v1 a frozen process does not die.
             self.write_limit.end();
         }
-        if let Some(Report::Started { pid, .. }) = &self.latest
+        if let Some(ShimReport::Started { pid, .. }) = &self.latest
             && (1..=64).contains(&number)
         {
             // SAFETY: kill takes two numbers; real-time signals have no name in nix.
@@ -85,14 +85,16 @@ impl Shim {
         }
     }
 
-    pub(super) fn perform_due(&mut self) {
-        self.clients.iter_mut().for_each(|client| drop(client.hold.take_if(|hold| hold.is_over())));
+    pub(super) fn handle_deadlines(&mut self) {
+        self.clients
+            .iter_mut()
+            .for_each(|client| drop(client.freeze.take_if(|hold| hold.has_expired())));
         if self.kill_at.take_if(|at| *at <= now()).is_some() {
             eprintln!(
                 "shoal shim: neither a manager nor its volume's holder has been heard: killed"
             );
             self.kill_all();
-        } else if let Some(signal) = self.lease.as_mut().and_then(Lease::due) {
+        } else if let Some(signal) = self.lease.as_mut().and_then(Lease::due_signal) {
             eprintln!("shoal shim: no manager has been heard for too long: signal {signal}");
             self.signal(signal);
         } else {

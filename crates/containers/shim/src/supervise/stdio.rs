@@ -9,36 +9,36 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use super::now_ns;
-use crate::container::Ends;
 use crate::executor::resize;
-use crate::logfile::{LogWriter, Stream};
+use crate::logfile::{LogWriter, OutputStream};
+use crate::start::StdioFds;
 
-pub(super) struct Streams {
-    sources: [Option<(File, Stream)>; 2],
+pub(super) struct Stdio {
+    sources: [Option<(File, OutputStream)>; 2],
     stdin: Option<File>,
-    typed: VecDeque<u8>,
+    pending_input: VecDeque<u8>,
     /// Close stdin once the pending input has been written.
     closing: bool,
     terminal: bool,
     log: Option<LogWriter>,
     /// Latest output of the program, for clients that attach a little late.
-    recent: VecDeque<(Stream, Vec<u8>)>,
+    recent: VecDeque<(OutputStream, Vec<u8>)>,
     recent_bytes: usize,
     buffer: Vec<u8>,
 }
 
-impl Streams {
-    pub(super) fn new(ends: Ends, log: Option<LogWriter>) -> Self {
+impl Stdio {
+    pub(super) fn new(fds: StdioFds, log: Option<LogWriter>) -> Self {
         let sources = [
-            Some((File::from(ends.stdout), Stream::Stdout)),
-            ends.stderr.map(|stderr| (File::from(stderr), Stream::Stderr)),
+            Some((File::from(fds.stdout), OutputStream::Stdout)),
+            fds.stderr.map(|stderr| (File::from(stderr), OutputStream::Stderr)),
         ];
         Self {
             sources,
-            stdin: ends.stdin.map(File::from),
-            typed: VecDeque::new(),
+            stdin: fds.stdin.map(File::from),
+            pending_input: VecDeque::new(),
             closing: false,
-            terminal: ends.terminal,
+            terminal: fds.terminal,
             log,
             recent: VecDeque::new(),
             recent_bytes: 0,
@@ -56,15 +56,15 @@ impl Streams {
 
     /// Returns the descriptor to poll if input is waiting to be written.
     pub(super) fn waiting_input(&self) -> Option<BorrowedFd<'_>> {
-        self.stdin.as_ref().filter(|_| !self.typed.is_empty()).map(AsFd::as_fd)
+        self.stdin.as_ref().filter(|_| !self.pending_input.is_empty()).map(AsFd::as_fd)
     }
 
     pub(super) fn takes_input(&self) -> bool {
-        self.typed.len() < INPUT_BYTES_MAX
+        self.pending_input.len() < INPUT_BYTES_MAX
     }
 
     /// Reads the available output, and returns `false` if there is none.
-    pub(super) fn read_some(&mut self, mut told: impl FnMut(bool, &[u8])) -> bool {
+    pub(super) fn read_some(&mut self, mut reported: impl FnMut(bool, &[u8])) -> bool {
         let mut read = false;
         for source in &mut self.sources {
             let Some((file, stream)) = source else { continue };
@@ -75,7 +75,7 @@ impl Streams {
                     if let Some(log) = &mut self.log {
                         log.push(stream, bytes, now_ns());
                     }
-                    told(stream == Stream::Stderr, bytes);
+                    reported(stream == OutputStream::Stderr, bytes);
                     self.recent_bytes += count;
                     self.recent.push_back((stream, bytes.to_vec()));
                     read = true;
@@ -95,35 +95,37 @@ impl Streams {
 
     /// Reads the output that is in the pipes now. The number of reads is bounded, since a program
     /// may go on writing.
-    pub(super) fn drain(&mut self, mut told: impl FnMut(bool, &[u8])) {
+    pub(super) fn drain(&mut self, mut reported: impl FnMut(bool, &[u8])) {
         for _ in 0..DRAIN_READS_MAX {
-            if !self.read_some(&mut told) {
+            if !self.read_some(&mut reported) {
                 return;
             }
         }
     }
 
     pub(super) fn recent(&self) -> impl Iterator<Item = (bool, &[u8])> {
-        self.recent.iter().map(|(stream, bytes)| (*stream == Stream::Stderr, bytes.as_slice()))
+        self.recent
+            .iter()
+            .map(|(stream, bytes)| (*stream == OutputStream::Stderr, bytes.as_slice()))
     }
 
-    pub(super) fn type_in(&mut self, bytes: &[u8]) {
+    pub(super) fn queue_input(&mut self, bytes: &[u8]) {
         if self.stdin.is_some() {
-            self.typed.extend(bytes);
-            self.pass_input();
+            self.pending_input.extend(bytes);
+            self.flush_input();
         }
     }
 
     pub(super) fn close_input(&mut self) {
         // A terminal has no end of its own: the program reads ^D, which whoever types sends.
         self.closing = !self.terminal;
-        self.pass_input();
+        self.flush_input();
     }
 
     /// Writes as much input as the process accepts.
-    pub(super) fn pass_input(&mut self) {
+    pub(super) fn flush_input(&mut self) {
         while let Some(stdin) = &mut self.stdin {
-            let (first, _) = self.typed.as_slices();
+            let (first, _) = self.pending_input.as_slices();
             if first.is_empty() {
                 if self.closing {
                     self.stdin = None;
@@ -131,12 +133,12 @@ impl Streams {
                 return;
             }
             match stdin.write(first) {
-                Ok(count) => drop(self.typed.drain(..count)),
+                Ok(count) => drop(self.pending_input.drain(..count)),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 // Nobody reads any more.
                 Err(_) => {
-                    self.typed.clear();
+                    self.pending_input.clear();
                     self.stdin = None;
                 }
             }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::Shim;
 use super::lease::{instant_of, now};
-use crate::proto::Report;
+use crate::proto::ShimReport;
 
 #[derive(Default)]
 pub(super) struct WriteLimit {
@@ -18,7 +18,7 @@ pub(super) struct WriteLimit {
     /// A user had paused the container before, so it stays paused afterwards.
     was_paused: bool,
     /// The state that was last reported to the daemons.
-    reported: Option<Report>,
+    reported: Option<ShimReport>,
 }
 
 impl WriteLimit {
@@ -39,7 +39,7 @@ impl WriteLimit {
         self.pause_at.map(|at| instant_of(if self.is_reached { u64::MAX } else { at }))
     }
 
-    pub(super) fn greeting(&self) -> Option<&Report> {
+    pub(super) fn greeting(&self) -> Option<&ShimReport> {
         self.reported.as_ref()
     }
 }
@@ -50,7 +50,7 @@ impl Shim {
         let group = &self.launch.cgroup;
         let limit = &mut self.write_limit;
         let is_due = limit.pause_at.is_some_and(|at| at <= now());
-        let mut holds: Vec<_> = self.clients.iter_mut().filter_map(|c| c.hold.as_mut()).collect();
+        let mut holds: Vec<_> = self.clients.iter_mut().filter_map(|c| c.freeze.as_mut()).collect();
         if is_due {
             if !limit.is_reached {
                 eprintln!("shoal shim: paused, because its volume has not been synced in time");
@@ -71,12 +71,13 @@ impl Shim {
             }
         }
         limit.is_reached = is_due;
-        let report = Report::WriteLimit { is_set: limit.pause_at.is_some(), is_reached: is_due };
+        let report =
+            ShimReport::WriteLimit { is_set: limit.pause_at.is_some(), is_reached: is_due };
         let is_news =
             limit.reported.as_ref().map_or(limit.pause_at.is_some(), |old| *old != report);
         if is_news {
             let daemons = self.clients.iter_mut().filter(|client| !client.is_attached());
-            daemons.for_each(|client| client.tell(&report));
+            daemons.for_each(|client| client.send(&report));
             limit.reported = Some(report);
         }
     }

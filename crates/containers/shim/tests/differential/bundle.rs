@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use shim::cgroup::Cgroups;
-use shim::executor::{self, Job};
-use shim::oci::Config;
+use shim::executor::{self, SpawnRequest};
+use shim::oci::OciConfig;
 
-use crate::facts;
+use crate::probe;
 
 pub(crate) const RUN: &str = "run-ours";
 pub(crate) const JOIN: &str = "join-ours";
@@ -99,11 +99,11 @@ fn group_parent() -> PathBuf {
 pub(crate) struct Bundle {
     dir: PathBuf,
     id: String,
-    config: Config,
+    config: OciConfig,
 }
 
 impl Bundle {
-    pub(crate) fn new(mut config: Config) -> Self {
+    pub(crate) fn new(mut config: OciConfig) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let id = format!("b{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let dir = top().join(&id);
@@ -181,12 +181,12 @@ impl Bundle {
     pub(crate) fn join(mut self, runtime: Runtime) -> Result<String, String> {
         let joining = self.config.process.clone();
         self.config.process = crate::fields::plain().process;
-        self.config.process.args.push(facts::STAY.into());
+        self.config.process.args.push(probe::STAY.into());
         fs::write(self.dir.join("config.json"), serde_json::to_vec(&self.config).unwrap()).unwrap();
         let mut first = self.command(runtime);
         let mut first = first.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut said = [0; 6];
-        first.stdout.as_mut().unwrap().read_exact(&mut said).unwrap();
+        let mut output = [0; 6];
+        first.stdout.as_mut().unwrap().read_exact(&mut output).unwrap();
         let pid = self.init();
         let process = self.dir.join("process.json");
         self.config.process = joining;
@@ -238,7 +238,7 @@ fn terminal() -> (OwnedFd, OwnedFd) {
 
 /// Runs in a separate process, because the executor needs a single thread.
 pub(crate) fn run_ours(dir: &Path) -> ExitCode {
-    let config: Config =
+    let config: OciConfig =
         serde_json::from_slice(&fs::read(dir.join("config.json")).unwrap()).unwrap();
     let cgroups = Cgroups::detect().unwrap();
     if let Err(error) = cgroups.create(&config.linux.cgroups_path, &config.linux.resources) {
@@ -255,11 +255,11 @@ pub(crate) fn join_ours(args: &[String]) -> ExitCode {
     assert!(process >= 0, "{}", std::io::Error::last_os_error());
     // SAFETY: just made, and nobody else knows it.
     let process = unsafe { OwnedFd::from_raw_fd(process) };
-    let config: Config = serde_json::from_slice(&fs::read(&args[1]).unwrap()).unwrap();
+    let config: OciConfig = serde_json::from_slice(&fs::read(&args[1]).unwrap()).unwrap();
     finish_ours(config, Some(process), &Cgroups::detect().unwrap())
 }
 
-fn finish_ours(config: Config, join: Option<OwnedFd>, cgroups: &Cgroups) -> ExitCode {
+fn finish_ours(config: OciConfig, join: Option<OwnedFd>, cgroups: &Cgroups) -> ExitCode {
     let stream = |path: &CStr| -> OwnedFd {
         // SAFETY: the path is a string that ends with zero; the result is a new descriptor.
         unsafe { OwnedFd::from_raw_fd(libc::open(path.as_ptr(), libc::O_RDWR | libc::O_CLOEXEC)) }
@@ -269,8 +269,14 @@ fn finish_ours(config: Config, join: Option<OwnedFd>, cgroups: &Cgroups) -> Exit
         unsafe { OwnedFd::from_raw_fd(libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 10)) }
     };
     let streams = (!config.process.terminal).then(|| [stream(c"/dev/null"), own(1), own(2)]);
-    let job =
-        Job { config, filter: Vec::new(), join, streams, dies_with_parent: false, init: false };
+    let job = SpawnRequest {
+        config,
+        filter: Vec::new(),
+        join,
+        streams,
+        dies_with_parent: false,
+        init: false,
+    };
     let started = match executor::spawn(&job, cgroups) {
         Ok(started) => started,
         Err(failure) => {

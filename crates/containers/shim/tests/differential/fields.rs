@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use shim::oci::{
-    BlockIo, Capabilities, Config, ConsoleSize, Cpu, Device, DeviceRate, DeviceRule, Hook, Hooks,
-    Linux, Memory, Mount, Namespace, NamespaceKind, Pids, Process, Resources, Rlimit, Root, User,
+    BlockIo, Capabilities, ConsoleSize, Cpu, Device, DeviceRate, DeviceRule, Hook, Hooks, Linux,
+    Memory, Mount, Namespace, NamespaceKind, OciConfig, OciProcess, OciRoot, OciUser, Pids,
+    Resources, Rlimit,
 };
 
-use crate::{bundle, facts};
+use crate::{bundle, probe};
 
-type Change = fn(&mut Config);
+type Change = fn(&mut OciConfig);
 
 pub(crate) struct Field {
     pub(crate) name: &'static str,
@@ -18,7 +19,7 @@ pub(crate) struct Field {
 }
 
 /// Returns a configuration that runs the probe with Docker's defaults.
-pub(crate) fn plain() -> Config {
+pub(crate) fn plain() -> OciConfig {
     let names =
         ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "MKNOD", "SETGID", "SETUID", "SYS_CHROOT"];
     let all: Vec<String> = names.iter().map(|name| format!("CAP_{name}")).collect();
@@ -30,12 +31,12 @@ pub(crate) fn plain() -> Config {
     };
     let own = |kind| Namespace { kind, path: None };
     use NamespaceKind::{Cgroup, Ipc, Mount as Mounts, Network, Pid, Uts};
-    Config {
+    OciConfig {
         oci_version: "1.0.2".into(),
-        root: Root { path: "rootfs".into(), readonly: false },
+        root: OciRoot { path: "rootfs".into(), readonly: false },
         hostname: "probe".into(),
-        process: Process {
-            args: vec!["/probe".into(), facts::SUBCOMMAND.into()],
+        process: OciProcess {
+            args: vec!["/probe".into(), probe::SUBCOMMAND.into()],
             env: vec!["PATH=/bin".into(), "A=b=c".into(), "HOME=/root".into()],
             cwd: "/".into(),
             capabilities: Some(Capabilities {
@@ -45,7 +46,7 @@ pub(crate) fn plain() -> Config {
                 ..Capabilities::default()
             }),
             oom_score_adj: Some(0),
-            ..Process::default()
+            ..OciProcess::default()
         },
         mounts: vec![
             filesystem("/proc", "proc", "nosuid,noexec,nodev"),
@@ -74,14 +75,14 @@ pub(crate) fn plain() -> Config {
                 .to_vec(),
             ..Linux::default()
         },
-        ..Config::default()
+        ..OciConfig::default()
     }
 }
 
 /// Fails to compile if the configuration has a field without test values.
 #[expect(dead_code, reason = "the compiler reads it")]
-fn all_fields_are_known(config: Config) {
-    let Config {
+fn all_fields_are_known(config: OciConfig) {
+    let OciConfig {
         oci_version: _,
         root,
         mounts: _,
@@ -100,8 +101,8 @@ fn all_fields_are_known(config: Config) {
         poststart: _,
         poststop: _,
     } = hooks;
-    let Root { path: _, readonly: _ } = root;
-    let Process {
+    let OciRoot { path: _, readonly: _ } = root;
+    let OciProcess {
         terminal: _,
         console_size: _,
         user,
@@ -115,7 +116,7 @@ fn all_fields_are_known(config: Config) {
         apparmor_profile: _,
         selinux_label: _,
     } = process;
-    let User { uid: _, gid: _, umask: _, additional_gids: _ } = user;
+    let OciUser { uid: _, gid: _, umask: _, additional_gids: _ } = user;
     let Linux {
         sysctl: _,
         resources,
@@ -129,11 +130,11 @@ fn all_fields_are_known(config: Config) {
     let Resources { devices: _, memory: _, cpu: _, pids: _, block_io: _ } = resources;
 }
 
-fn user(config: &mut Config, uid: u32, gid: u32, groups: &[u32]) {
-    config.process.user = User { uid, gid, additional_gids: groups.to_vec(), umask: None };
+fn user(config: &mut OciConfig, uid: u32, gid: u32, groups: &[u32]) {
+    config.process.user = OciUser { uid, gid, additional_gids: groups.to_vec(), umask: None };
 }
 
-fn bind(config: &mut Config, source: &str, target: &str, options: &str) {
+fn bind(config: &mut OciConfig, source: &str, target: &str, options: &str) {
     config.mounts.push(Mount {
         destination: target.into(),
         kind: "bind".into(),
@@ -142,7 +143,7 @@ fn bind(config: &mut Config, source: &str, target: &str, options: &str) {
     });
 }
 
-fn tmpfs(config: &mut Config, target: &str, options: &str) {
+fn tmpfs(config: &mut OciConfig, target: &str, options: &str) {
     config.mounts.push(Mount {
         destination: target.into(),
         kind: "tmpfs".into(),
@@ -151,22 +152,22 @@ fn tmpfs(config: &mut Config, target: &str, options: &str) {
     });
 }
 
-pub(crate) fn limit(config: &mut Config, kind: &str, soft: u64, hard: u64) {
+pub(crate) fn limit(config: &mut OciConfig, kind: &str, soft: u64, hard: u64) {
     config.process.rlimits.push(Rlimit { kind: kind.into(), soft, hard });
 }
 
-fn sysctl(config: &mut Config, name: &str, value: &str) {
+fn sysctl(config: &mut OciConfig, name: &str, value: &str) {
     config.linux.sysctl = BTreeMap::from([(name.to_owned(), value.to_owned())]);
 }
 
-fn namespace(config: &mut Config, kind: NamespaceKind, path: Option<&str>) {
-    config.linux.namespaces.retain(|one| one.kind != kind);
+fn namespace(config: &mut OciConfig, kind: NamespaceKind, path: Option<&str>) {
+    config.linux.namespaces.retain(|item| item.kind != kind);
     if let Some(path) = path {
         config.linux.namespaces.push(Namespace { kind, path: Some(path.into()) });
     }
 }
 
-fn capabilities(config: &mut Config, names: &[&str]) {
+fn capabilities(config: &mut OciConfig, names: &[&str]) {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     config.process.capabilities = Some(Capabilities {
         bounding: names.clone(),
@@ -455,7 +456,7 @@ pub(crate) const FIELDS: &[Field] = &[
 ];
 
 /// The fields of an exec process.
-pub(crate) const JOINING: &[(&str, Change)] = &[
+pub(crate) const EXEC_FIELDS: &[(&str, Change)] = &[
     ("plain", |_| {}),
     ("user", |c| user(c, 1_000, 1_001, &[5])),
     ("capabilities", |c| capabilities(c, &["CAP_KILL"])),

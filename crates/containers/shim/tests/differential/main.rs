@@ -9,8 +9,8 @@
 #![allow(unsafe_code, clippy::unwrap_used)] // A test: see the lints of the workspace.
 
 mod bundle;
-mod facts;
 mod fields;
+mod probe;
 mod random;
 
 use std::process::ExitCode;
@@ -29,7 +29,7 @@ const TESTS: &[Test] = &[
 ];
 
 /// The prefixes of lines that may differ, each with the reason.
-const KNOWN: &[(&str, &str)] = &[
+const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
     ("parent-death-signal", "ours ends with its shim, where the caller wants it"),
     ("device 10:200", "runc 1.1 lets every container open tunnels; runc 1.2 does not, nor do we"),
     ("mount /sys/fs/cgroup ", "runc 1.1 leaves the directory of the hierarchies writable"),
@@ -41,7 +41,7 @@ const KNOWN: &[(&str, &str)] = &[
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.first().map(String::as_str) {
-        Some(facts::SUBCOMMAND) => return facts::print(&args[1..]),
+        Some(probe::SUBCOMMAND) => return probe::print(&args[1..]),
         Some(bundle::RUN) => return bundle::run_ours(args[1].as_ref()),
         Some(bundle::JOIN) => return bundle::join_ours(&args[1..]),
         _ => {}
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     run_tests(&args, TESTS, bundle::prepare, bundle::remove)
 }
 
-fn compare(name: &str, config: &shim::oci::Config) -> Result<(), String> {
+fn compare(name: &str, config: &shim::oci::OciConfig) -> Result<(), String> {
     let of = |runtime| Bundle::new(config.clone()).run(runtime);
     same(name, &of(Runtime::Runc), &of(Runtime::Ours))
 }
@@ -66,7 +66,7 @@ fn same(
         (Ok(runc), Ok(ours)) => (runc, ours),
         _ => return Err(format!("{name}\n  runc: {runc:?}\n  ours: {ours:?}")),
     };
-    let known = |line: &&str| KNOWN.iter().any(|(start, _)| line.starts_with(start));
+    let known = |line: &&str| KNOWN_DIFFERENCES.iter().any(|(start, _)| line.starts_with(start));
     let missing = |from: &str, of: &str, mark: &str| -> Vec<String> {
         let has: std::collections::BTreeSet<&str> = of.lines().collect();
         let lines = from.lines().filter(|line| !has.contains(line) && !known(line));
@@ -138,7 +138,7 @@ fn generated() {
 fn joining() {
     let mut failures = Vec::new();
     let mut cases = 0;
-    for (name, change) in fields::JOINING {
+    for (name, change) in fields::EXEC_FIELDS {
         let mut config = plain();
         change(&mut config);
         let of = |runtime| Bundle::new(config.clone()).join(runtime);

@@ -19,7 +19,7 @@ pub(crate) fn print(args: &[String]) -> ExitCode {
     }
     process(args);
     limits();
-    spaces();
+    namespaces();
     mounts();
     files();
     groups();
@@ -76,7 +76,7 @@ fn limits() {
 }
 
 /// Prints for each namespace whether it is the test's own.
-fn spaces() {
+fn namespaces() {
     let host = read("/host-spaces");
     for name in ["cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"] {
         let own = fs::read_link(format!("/proc/self/ns/{name}")).unwrap_or_default();
@@ -200,9 +200,9 @@ fn attempts() {
         // SAFETY: the path is a string that ends with zero.
         unsafe {
             libc::unlink(path.as_ptr());
-            let made =
+            let created =
                 libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o600, libc::makedev(major, minor));
-            answer(&format!("device {major}:{minor} made"), made.into());
+            answer(&format!("device {major}:{minor} made"), created.into());
             let fd = libc::open(path.as_ptr(), libc::O_RDONLY | libc::O_NONBLOCK | libc::O_NOCTTY);
             answer(&format!("device {major}:{minor} opened"), fd.into());
             libc::close(fd);

@@ -10,9 +10,9 @@ mod support;
 
 use std::process::ExitCode;
 
-use shim::launch::{HealthPlan, More};
+use shim::launch::{HealthCheckConfig, LaunchExtras};
 use shim::oci::{Hook, Rlimit};
-use shim::proto::{Report, Request};
+use shim::proto::{ShimReport, ShimRequest};
 use testkit::{Test, run_tests};
 
 use crate::support::{Container, ShimInput, eventually, script};
@@ -49,7 +49,7 @@ fn the_host_cannot_be_seen() {
     given.config.hooks.create_runtime = hook(look);
     given.config.hooks.start_container =
         hook("ls -l /proc/$PPID/fd | grep /dev/null > /seen; true".into());
-    let (_, from_inside) = Container::start(given).end();
+    let (_, from_inside) = Container::start(given).wait();
     assert_eq!(from_inside, "nothing else\n");
     let open = std::fs::read_to_string(&seen).unwrap();
     assert!(open.contains("pipe:"), "its own streams: {open}");
@@ -59,12 +59,12 @@ fn the_host_cannot_be_seen() {
 }
 
 fn syncs_last() {
-    let (code, output) = Container::start(ShimInput::new("grep ' / overlay ' /proc/mounts")).end();
+    let (code, output) = Container::start(ShimInput::new("grep ' / overlay ' /proc/mounts")).wait();
     assert!(code == 0 && !output.contains("volatile"), "{output}");
 }
 
-fn check(text: &str, timeout_ms: u64) -> HealthPlan {
-    HealthPlan {
+fn check(text: &str, timeout_ms: u64) -> HealthCheckConfig {
+    HealthCheckConfig {
         args: script(text),
         interval_ms: 1_000,
         timeout_ms,
@@ -78,8 +78,9 @@ fn late_checks_end_whole() {
     let mut given = ShimInput::new("sleep 1000");
     given.launch.more.health = Some(check("sleep 4321 & sleep 4321; true", 200));
     let mut container = Container::start(given);
-    container.hear(|report| matches!(report, Report::Health(health) if health.code == -1));
-    let left = || container.commands().iter().filter(|one| one.contains("4321")).count();
+    container
+        .next_report(|report| matches!(report, ShimReport::Health(health) if health.code == -1));
+    let left = || container.commands().iter().filter(|item| item.contains("4321")).count();
     eventually("nothing of the check is left", || left() == 0);
 }
 
@@ -91,7 +92,8 @@ fn groups_are_joined() {
     let mut given = ShimInput::new(make);
     given.launch.more.health = Some(check(own, 10_000));
     let mut container = Container::start(given);
-    container.hear(|report| matches!(report, Report::Health(health) if health.code == 0));
+    container
+        .next_report(|report| matches!(report, ShimReport::Health(health) if health.code == 0));
 }
 
 /// Checks that typed keys go to the foreground process group of the terminal, in which an init that
@@ -102,13 +104,14 @@ fn keys_arrive_once() {
                 echo process $pid, group $group, in front $front; read line";
     let mut given = ShimInput::new(tell);
     given.config.process.terminal = true;
-    given.launch.more = More { init: true, stdin: true, hold: true, ..More::default() };
+    given.launch.more =
+        LaunchExtras { init: true, stdin: true, hold: true, ..LaunchExtras::default() };
     let mut container = Container::start(given);
-    let said = container.hear(|report| matches!(report, Report::Output { .. }));
-    let Report::Output { bytes, .. } = said else { unreachable!() };
+    let output = container.next_report(|report| matches!(report, ShimReport::Output { .. }));
+    let ShimReport::Output { bytes, .. } = output else { unreachable!() };
     assert_eq!(String::from_utf8_lossy(&bytes), "process 2, group 2, in front 2\r\n");
-    container.tell(&Request::Input(vec![3]));
-    assert_eq!(container.end().0, 5);
+    container.send(&ShimRequest::Input(vec![3]));
+    assert_eq!(container.wait().0, 5);
 }
 
 fn open_files() {
@@ -117,23 +120,23 @@ fn open_files() {
         nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).unwrap().1;
     let mut given = ShimInput::new(limits);
     given.variables = vec![("SHOAL_OPEN_FILES", "321".into())];
-    assert_eq!(Container::start(given.clone()).end().1, format!("321\n{hard}\n"));
+    assert_eq!(Container::start(given.clone()).wait().1, format!("321\n{hard}\n"));
     let own = Rlimit { kind: "RLIMIT_NOFILE".into(), soft: 100, hard: 200 };
     given.config.process.rlimits = vec![own];
-    assert_eq!(Container::start(given).end().1, "100\n200\n", "a service's own");
+    assert_eq!(Container::start(given).wait().1, "100\n200\n", "a service's own");
 }
 
 fn configs_run() {
     let mut given = ShimInput::new("");
     given.files = vec!["#!/bin/sh\necho ran\n"];
     given.config.process.args = vec!["/given/0".into()];
-    assert_eq!(Container::start(given).end(), (0, "ran\n".into()));
+    assert_eq!(Container::start(given).wait(), (0, "ran\n".into()));
 }
 
 fn hang_up() {
     let mut container =
         Container::start(ShimInput::new("trap 'exit 9' HUP; sleep 4321 & echo ready; wait"));
-    eventually("it sleeps", || container.commands().iter().any(|one| one.contains("4321")));
-    container.tell(&Request::HangUp);
-    assert_eq!(container.end().0, 9);
+    eventually("it sleeps", || container.commands().iter().any(|item| item.contains("4321")));
+    container.send(&ShimRequest::HangUp);
+    assert_eq!(container.wait().0, 9);
 }

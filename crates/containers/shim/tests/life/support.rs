@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 
 use shim::cgroup::Cgroups;
 use shim::files;
-use shim::launch::Launch;
+use shim::launch::LaunchRecord;
 use shim::logfile::LogEntry;
 use shim::oci::{
-    Capabilities, Config, DeviceRule, Linux, Mount, Namespace, NamespaceKind, Process, Resources,
-    Root,
+    Capabilities, DeviceRule, Linux, Mount, Namespace, NamespaceKind, OciConfig, OciProcess,
+    OciRoot, Resources,
 };
-use shim::proto::{Attach, DataFilePiece, Decoder, Report, Request};
+use shim::proto::{AttachOptions, FileChunk, FrameDecoder, ShimReport, ShimRequest};
 
 /// Long enough for an emulated machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const APPLETS: &[&str] = &["sh", "sleep", "grep", "mkdir", "cat", "ls"];
 
@@ -46,11 +46,11 @@ pub(crate) fn prepare() {
 
 pub(crate) fn remove() {
     safefs::remove(&top()).unwrap();
-    Cgroups::detect().unwrap().remove(&group_parent(), LIMIT).unwrap();
+    Cgroups::detect().unwrap().remove(&group_parent(), TIMEOUT).unwrap();
 }
 
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(5));
@@ -64,8 +64,8 @@ pub(crate) fn script(text: &str) -> Vec<String> {
 /// Configuration, variables and files that a shim is started with.
 #[derive(Clone)]
 pub(crate) struct ShimInput {
-    pub(crate) config: Config,
-    pub(crate) launch: Launch,
+    pub(crate) config: OciConfig,
+    pub(crate) launch: LaunchRecord,
     pub(crate) variables: Vec<(&'static str, String)>,
     /// Files that everybody may read and execute, at `/given/0` and so on.
     pub(crate) files: Vec<&'static str>,
@@ -82,14 +82,14 @@ impl ShimInput {
         };
         use NamespaceKind::{Cgroup, Ipc, Mount as Mounts, Network, Pid, Uts};
         let own = |kind| Namespace { kind, path: None };
-        let config = Config {
+        let config = OciConfig {
             oci_version: "1.0.2".into(),
-            process: Process {
+            process: OciProcess {
                 args: script(text),
                 env: vec!["PATH=/bin".into()],
                 cwd: "/".into(),
                 capabilities: Some(Capabilities::default()),
-                ..Process::default()
+                ..OciProcess::default()
             },
             mounts: vec![
                 mounted("/proc", "proc", "nosuid,noexec,nodev"),
@@ -110,9 +110,10 @@ impl ShimInput {
                 },
                 ..Linux::default()
             },
-            ..Config::default()
+            ..OciConfig::default()
         };
-        let launch = Launch { format: files::FORMAT, log_files: 1, ..Launch::default() };
+        let launch =
+            LaunchRecord { format: files::FORMAT, log_files: 1, ..LaunchRecord::default() };
         Self { config, launch, variables: Vec::new(), files: Vec::new() }
     }
 }
@@ -123,7 +124,7 @@ pub(crate) struct Container {
     group: PathBuf,
     shim: Child,
     stream: UnixStream,
-    decoder: Decoder,
+    decoder: FrameDecoder,
 }
 
 impl Container {
@@ -137,17 +138,17 @@ impl Container {
             fs::create_dir_all(dir.join(name)).unwrap();
         }
         let group = group_parent().join(&id);
-        given.config.root = Root { path: dir.join(files::ROOTFS), readonly: false };
+        given.config.root = OciRoot { path: dir.join(files::ROOTFS), readonly: false };
         given.config.linux.cgroups_path.clone_from(&group);
         given.launch.more.files = given.files.len() as u32;
         given.config.mounts.extend((0..given.launch.more.files).map(|number| Mount {
             destination: format!("/given/{number}").into(),
-            source: shim::data_files::path(&dir, number).display().to_string(),
+            source: shim::secrets::path(&dir, number).display().to_string(),
             options: ["bind", "ro", "nosuid", "nodev"].map(str::to_owned).to_vec(),
             ..Mount::default()
         }));
         let attaches = given.launch.more.stdin;
-        let launch = Launch {
+        let launch = LaunchRecord {
             id,
             run_dir: run_dir.clone(),
             cgroup: group.clone(),
@@ -168,32 +169,38 @@ impl Container {
             .stderr(File::create(dir.join(files::SHIM_LOG)).unwrap())
             .spawn()
             .unwrap();
-        ours.set_read_timeout(Some(LIMIT)).unwrap();
-        let mut container = Self { dir, group, shim, stream: ours, decoder: Decoder::default() };
+        ours.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut container =
+            Self { dir, group, shim, stream: ours, decoder: FrameDecoder::default() };
         for (number, text) in (0..).zip(given.files) {
             let (mode, bytes) = (0o555, text.as_bytes().to_vec());
-            let piece = DataFilePiece { number, last: true, uid: 0, gid: 0, mode, bytes };
-            container.tell(&Request::File(piece));
+            let piece = FileChunk { number, last: true, uid: 0, gid: 0, mode, bytes };
+            container.send(&ShimRequest::File(piece));
         }
-        container.hear(|report| !matches!(report, Report::Hello { .. }));
+        container.next_report(|report| !matches!(report, ShimReport::Hello { .. }));
         if attaches {
-            let all =
-                Attach { stdin: true, stdout: true, stderr: true, recent: true, lossless: true };
-            container.tell(&Request::Attach(all));
+            let all = AttachOptions {
+                stdin: true,
+                stdout: true,
+                stderr: true,
+                recent: true,
+                lossless: true,
+            };
+            container.send(&ShimRequest::Attach(all));
         }
         container
     }
 
-    pub(crate) fn tell(&mut self, request: &Request) {
+    pub(crate) fn send(&mut self, request: &ShimRequest) {
         self.stream.write_all(&request.encode()).unwrap();
     }
 
     /// Returns the next report that matches, and skips the others.
-    pub(crate) fn hear(&mut self, is_wanted: impl Fn(&Report) -> bool) -> Report {
+    pub(crate) fn next_report(&mut self, is_wanted: impl Fn(&ShimReport) -> bool) -> ShimReport {
         let mut buffer = [0; 4096];
         loop {
             while let Some(report) = self.decoder.next_report().unwrap() {
-                assert!(!matches!(report, Report::Failed { .. }), "{report:?}");
+                assert!(!matches!(report, ShimReport::Failed { .. }), "{report:?}");
                 if is_wanted(&report) {
                     return report;
                 }
@@ -205,9 +212,9 @@ impl Container {
     }
 
     /// Returns its exit code and its output.
-    pub(crate) fn end(mut self) -> (i32, String) {
-        let exited = self.hear(|report| matches!(report, Report::Exited { .. }));
-        let Report::Exited { code, .. } = exited else { unreachable!() };
+    pub(crate) fn wait(mut self) -> (i32, String) {
+        let exited = self.next_report(|report| matches!(report, ShimReport::Exited { .. }));
+        let ShimReport::Exited { code, .. } = exited else { unreachable!() };
         let text = fs::read_to_string(self.dir.join(files::LOG)).unwrap();
         let entry = |line| serde_json::from_str::<LogEntry>(line).unwrap().log;
         (code, text.lines().map(entry).collect())
@@ -223,7 +230,7 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        let _ = self.stream.write_all(&Request::KillAll.encode());
+        let _ = self.stream.write_all(&ShimRequest::KillAll.encode());
         // It ends when its container has, and has removed the groups by then.
         let _ = self.shim.wait();
     }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use base::Nanos;
-use docker_api::object::create::{Config, HostConfig, Nullable, Words};
+use docker_api::object::create::{ContainerCreateConfig, HostConfig, Nullable, Words};
 use interfaces::runtime::ImageRecord;
 use runtime::{HostFeatures, MASKED_PATHS, READONLY_PATHS};
 use serde_json::Value;
 use types::Fault;
 
-use crate::fault::refuse_first;
+use crate::errors::check_rules;
 
 pub(super) fn fill_host(host: &mut HostConfig, features: &HostFeatures) {
     if matches!(host.network_mode.as_str(), "" | "default") {
@@ -38,16 +38,19 @@ pub(super) fn fill_host(host: &mut HostConfig, features: &HostFeatures) {
 ///
 /// # Errors
 /// A value is not of its field's type.
-pub fn image_config(image: &ImageRecord) -> Result<Config, Fault> {
+pub fn image_config(image: &ImageRecord) -> Result<ContainerCreateConfig, Fault> {
     let mut whole: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
-    Ok(Config::parse(whole.get_mut("config").map(Value::take).unwrap_or_default())?)
+    Ok(ContainerCreateConfig::parse(whole.get_mut("config").map(Value::take).unwrap_or_default())?)
 }
 
 /// Fills in from `image` the settings that `config` leaves out.
 ///
 /// # Errors
 /// Neither has a command.
-pub fn merge_config(config: &mut Config, image: Config) -> Result<(), Fault> {
+pub fn merge_config(
+    config: &mut ContainerCreateConfig,
+    image: ContainerCreateConfig,
+) -> Result<(), Fault> {
     fill(&mut config.user, image.user);
     fill(&mut config.working_dir, image.working_dir);
     fill(&mut config.stop_signal, image.stop_signal);
@@ -73,13 +76,13 @@ pub fn merge_config(config: &mut Config, image: Config) -> Result<(), Fault> {
     }
     if let Some(mut theirs) = image.healthcheck {
         let own = config.healthcheck.get_or_insert_default();
-        for (own, theirs) in own.lengths().into_iter().zip(theirs.lengths()) {
+        for (own, theirs) in own.durations().into_iter().zip(theirs.durations()) {
             fill::<Nanos>(own, *theirs);
         }
         fill(&mut own.retries, theirs.retries);
         fill(&mut own.test, theirs.test);
     }
-    refuse_first(&[(config.command().is_empty(), "no command specified")])
+    check_rules(&[(config.command().is_empty(), "no command specified")])
 }
 
 fn fill<T: Default + PartialEq>(field: &mut T, default: T) {

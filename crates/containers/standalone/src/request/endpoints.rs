@@ -3,19 +3,19 @@
 use std::str::FromStr;
 
 use docker_api::object::create::EndpointSettings;
-use node_network::Endpoint;
+use node_network::EndpointConfig;
 use types::Fault;
 
-use crate::Settings;
-use crate::fault::{invalid, refuse_first};
+use crate::ContainerSettings;
+use crate::errors::{check_rules, invalid};
 
-pub(crate) fn parse(network: &str, settings: &EndpointSettings) -> Result<Endpoint, Fault> {
+pub(crate) fn parse(network: &str, settings: &EndpointSettings) -> Result<EndpointConfig, Fault> {
     let addresses = &settings.addresses;
     let link_local = addresses.link_local.iter().map(|text| address("link-local IP", text));
     let links = settings.links.iter().map(|link| parse_link(link));
     let mac = &settings.mac_address;
     let wrong_mac = || invalid(format!("invalid MAC address {mac}"));
-    Ok(Endpoint {
+    Ok(EndpointConfig {
         network: network.to_owned(),
         v4: address("IPv4", &addresses.v4)?,
         v6: address("IPv6", &addresses.v6)?,
@@ -48,11 +48,11 @@ pub(crate) fn parse_link(text: &str) -> (&str, &str) {
     (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))
 }
 
-pub(crate) fn check_combination(settings: &Settings) -> Result<(), Fault> {
+pub(crate) fn check_combination(settings: &ContainerSettings) -> Result<(), Fault> {
     let has = |network: &str| settings.endpoints.iter().any(|(name, _)| name == network);
     let (several, is_on_host) =
         (settings.endpoints.len() > 1, settings.host.network_mode == "host");
-    refuse_first(&[
+    check_rules(&[
         (
             settings.network_of().is_some() || (is_on_host && several),
             "container sharing network namespace with another container or host cannot be \

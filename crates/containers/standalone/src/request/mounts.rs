@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use docker_api::object::create::{Config, HostConfig};
+use docker_api::object::create::{ContainerCreateConfig, HostConfig};
 use types::{BindOptions, ErrorCode, Fault, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use crate::MountPoint;
-use crate::fault::{failed, invalid, refuse_first};
+use crate::errors::{check_rules, failed, invalid};
 
 /// The container's own mounts win over `inherited` ones, and those over the image's volumes.
 /// Anonymous volumes have no name yet.
 pub(crate) fn resolve(
-    config: &Config,
+    config: &ContainerCreateConfig,
     host: &HostConfig,
     inherited: Vec<MountPoint>,
 ) -> Result<Vec<MountPoint>, Fault> {
@@ -23,21 +23,23 @@ pub(crate) fn resolve(
     }
     host.tmpfs.keys().try_for_each(|target| check_target(target))?;
     let mut targets = BTreeSet::new();
-    for target in host.tmpfs.keys().chain(all.iter().map(|one| &one.mount.target)) {
+    for target in host.tmpfs.keys().chain(all.iter().map(|item| &item.mount.target)) {
         if !targets.insert(clean(target)) {
             return Err(invalid(format!("Duplicate mount point: {target}")));
         }
     }
-    all.extend(inherited.into_iter().rev().filter(|one| targets.insert(one.mount.target.clone())));
+    all.extend(
+        inherited.into_iter().rev().filter(|item| targets.insert(item.mount.target.clone())),
+    );
     for target in config.volumes.keys().map(|path| clean(path)) {
         check_target(&target)?;
         if targets.insert(target.clone()) {
             all.push(point(Mount { target, ..Mount::default() }, ""));
         }
     }
-    refuse_first(&[(targets.len() > MOUNTS_MAX, &format!("at most {MOUNTS_MAX} mounts"))])?;
-    for one in all.iter().filter(|one| one.mount.kind == MountKind::Volume) {
-        check_volume(&one.mount, &host.volume_driver)?;
+    check_rules(&[(targets.len() > MOUNTS_MAX, &format!("at most {MOUNTS_MAX} mounts"))])?;
+    for item in all.iter().filter(|item| item.mount.kind == MountKind::Volume) {
+        check_volume(&item.mount, &host.volume_driver)?;
     }
     Ok(all)
 }
@@ -85,7 +87,7 @@ fn parse_bind(text: &str) -> Result<MountPoint, Fault> {
             .then(|| VolumeOptions { no_copy: true, ..VolumeOptions::default() }),
         ..Mount::default()
     };
-    check(&mount).map_err(|why| failed(format!("{wrong}: {why}")))?;
+    check(&mount).map_err(|reason| failed(format!("{wrong}: {reason}")))?;
     Ok(point(mount, if mode.is_empty() && !is_path { "z" } else { mode }))
 }
 
@@ -107,14 +109,14 @@ fn parse_mode(mode: &str) -> Option<Vec<&str>> {
 
 /// Reads `CONTAINER[:ro]`; `true`: read-only.
 pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool), Fault> {
-    refuse_first(&[(text.is_empty(), "volumes-from specification cannot be an empty string")])?;
+    check_rules(&[(text.is_empty(), "volumes-from specification cannot be an empty string")])?;
     let (name, mode) = text.split_once(':').unwrap_or((text, ""));
     let words = parse_mode(mode).ok_or_else(|| invalid(format!("invalid mode: {mode}")))?;
     Ok((name, words.contains(&"ro")))
 }
 
-pub(crate) fn wrong(mount: &Mount, why: &str) -> Fault {
-    invalid(format!("invalid mount config for type \"{}\": {why}", mount.kind.name()))
+pub(crate) fn invalid_mount(mount: &Mount, reason: &str) -> Fault {
+    invalid(format!("invalid mount config for type \"{}\": {reason}", mount.kind.name()))
 }
 
 fn check(mount: &Mount) -> Result<(), Fault> {
@@ -138,11 +140,13 @@ fn check(mount: &Mount) -> Result<(), Fault> {
         ),
         (subpath.is_some_and(leaves), "subpath must be a relative path within the volume"),
     ];
-    check_target(&mount.target).and(refuse_first(&rules)).map_err(|why| wrong(mount, &why.message))
+    check_target(&mount.target)
+        .and(check_rules(&rules))
+        .map_err(|reason| invalid_mount(mount, &reason.message))
 }
 
 fn check_target(target: &str) -> Result<(), Fault> {
-    refuse_first(&[
+    check_rules(&[
         (target.is_empty(), "field Target must not be empty"),
         (!target.starts_with('/'), &relative(target)),
         (clean(target) == "/", "invalid specification: destination can't be '/'"),
@@ -163,9 +167,9 @@ fn check_volume(mount: &Mount, default_driver: &str) -> Result<(), Fault> {
         );
         return Err(Fault::new(ErrorCode::NotFound, message));
     }
-    match types::check_volume_name("", name) {
-        Err(why) if !name.is_empty() => Err(invalid(format!(
-            "create {name}: {why}. If you intended to pass a host directory, use absolute path"
+    match types::validate_volume_name("", name) {
+        Err(reason) if !name.is_empty() => Err(invalid(format!(
+            "create {name}: {reason}. If you intended to pass a host directory, use absolute path"
         ))),
         _ => Ok(()),
     }

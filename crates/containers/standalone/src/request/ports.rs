@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use docker_api::object::create::{Config, HostBinding, HostConfig};
+use docker_api::object::create::{ContainerCreateConfig, HostBinding, HostConfig};
 use node_network::PortRequest;
 use types::{Fault, PortProtocol};
 
 use super::endpoints::address;
-use crate::fault::invalid;
+use crate::errors::invalid;
 
 /// Reads `80`, `53/udp` or `80-90/tcp`: the first port, the last one and the protocol.
 #[must_use]
@@ -20,14 +20,17 @@ pub fn parse_range(text: &str) -> Option<(u16, u16, PortProtocol)> {
 
 /// The exposed ports. An image may name ranges, or nonsense, which is left out.
 #[must_use]
-pub fn exposed(config: &Config) -> BTreeSet<(u16, PortProtocol)> {
+pub fn exposed(config: &ContainerCreateConfig) -> BTreeSet<(u16, PortProtocol)> {
     let ranges = config.exposed_ports.keys().filter_map(|text| parse_range(text));
     let ports = ranges.flat_map(|(first, last, kind)| (first..=last).map(move |port| (port, kind)));
     ports.take(EXPOSED_MAX).collect()
 }
 
 /// The ports that `-p` and `-P` ask for.
-pub(crate) fn requests(config: &Config, host: &HostConfig) -> Result<Vec<PortRequest>, Fault> {
+pub(crate) fn requests(
+    config: &ContainerCreateConfig,
+    host: &HostConfig,
+) -> Result<Vec<PortRequest>, Fault> {
     let wrong = |text: &str| invalid(format!("invalid port specification: \"{text}\""));
     let mut unbound = if host.publish_all_ports { exposed(config) } else { BTreeSet::new() };
     let (mut all, any) = (Vec::new(), [HostBinding::default()]);

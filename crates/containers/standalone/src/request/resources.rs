@@ -5,16 +5,17 @@
 use std::collections::BTreeSet;
 
 use docker_api::object::create::{DeviceRate, HostConfig};
-use runtime::{HostFeatures, Limits};
+use runtime::{HostFeatures, ResourceLimits};
 use serde_json::json;
 use types::Fault;
 
-use crate::fault::{conflict, invalid, refuse_first};
+use crate::errors::{check_rules, conflict, invalid};
 
-pub(crate) fn limits(host: &HostConfig) -> Limits {
-    let rates = |all: &[DeviceRate]| all.iter().map(|one| (one.path.clone(), one.rate)).collect();
+pub(crate) fn limits(host: &HostConfig) -> ResourceLimits {
+    let rates =
+        |all: &[DeviceRate]| all.iter().map(|item| (item.path.clone(), item.rate)).collect();
     let weights = host.blkio_weight_device.iter();
-    Limits {
+    ResourceLimits {
         memory: host.memory,
         memory_reservation: host.memory_reservation,
         memory_swap: host.memory_swap,
@@ -28,7 +29,7 @@ pub(crate) fn limits(host: &HostConfig) -> Limits {
         cpuset_cpus: host.cpuset_cpus.clone(),
         cpuset_mems: host.cpuset_mems.clone(),
         blkio_weight: host.blkio_weight,
-        blkio_weight_devices: weights.map(|one| (one.path.clone(), one.weight.into())).collect(),
+        blkio_weight_devices: weights.map(|item| (item.path.clone(), item.weight.into())).collect(),
         read_bps: rates(&host.blkio_device_read_bps),
         write_bps: rates(&host.blkio_device_write_bps),
         read_iops: rates(&host.blkio_device_read_iops),
@@ -39,7 +40,7 @@ pub(crate) fn limits(host: &HostConfig) -> Limits {
 /// Checks the limits of a new container. Returns warnings.
 pub(super) fn check(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<String>, Fault> {
     let text = "You should always set the Memory limit when using Memoryswap limit, see usage";
-    refuse_first(&[(host.memory == 0 && host.memory_swap > 0, text)])?;
+    check_rules(&[(host.memory == 0 && host.memory_swap > 0, text)])?;
     check_values(host, features)
 }
 
@@ -60,13 +61,13 @@ fn check_values(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<St
     check_cpuset(("cpus", "CPUs"), &host.cpuset_cpus, &features.cpus)?;
     check_cpuset(("mems", "memory nodes"), &host.cpuset_mems, &features.mems)?;
     let is_weight = matches!(host.blkio_weight, 0 | 10..=1_000);
-    refuse_first(&[(!is_weight, "Range of blkio weight is from 10 to 1000")])?;
-    Ok(drop_lacking(host, features))
+    check_rules(&[(!is_weight, "Range of blkio weight is from 10 to 1000")])?;
+    Ok(drop_unsupported(host, features))
 }
 
 fn check_memory(host: &HostConfig) -> Result<(), Fault> {
     let HostConfig { memory, memory_swap: swap, memory_reservation: reservation, .. } = *host;
-    refuse_first(&[
+    check_rules(&[
         (memory != 0 && memory < MEMORY_MIN, "Minimum memory limit allowed is 6MB"),
         (
             swap < -1 || (swap > 0 && swap < memory),
@@ -87,7 +88,7 @@ fn check_memory(host: &HostConfig) -> Result<(), Fault> {
 fn check_cpu(host: &HostConfig, cpus: usize) -> Result<(), Fault> {
     let HostConfig { nano_cpus, cpu_period: period, cpu_quota: quota, cpu_shares, .. } = *host;
     let both = |name| format!("Conflicting options: Nano CPUs and CPU {name} cannot both be set");
-    refuse_first(&[
+    check_rules(&[
         (nano_cpus > 0 && period > 0, &both("Period")),
         (nano_cpus > 0 && quota > 0, &both("Quota")),
         (
@@ -112,7 +113,7 @@ fn check_cpuset((kind, noun): (&str, &str), text: &str, online: &str) -> Result<
     let wrong =
         || invalid(format!("Invalid value {text} for cpuset {kind}: invalid format: {text}"));
     let wanted = parse_cpuset(text).ok_or_else(wrong)?;
-    refuse_first(&[(
+    check_rules(&[(
         !wanted.is_subset(&parse_cpuset(online).unwrap_or_default()),
         &format!("Requested {noun} are not available - requested {text}, available: {online}"),
     )])
@@ -132,7 +133,7 @@ fn parse_cpuset(text: &str) -> Option<BTreeSet<u16>> {
     Some(all.into_iter().collect())
 }
 
-fn drop_lacking(host: &mut HostConfig, features: &HostFeatures) -> Vec<String> {
+fn drop_unsupported(host: &mut HostConfig, features: &HostFeatures) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut lacks = |feature: &str, result: &str| {
         let cause = "or the cgroup is not mounted";
@@ -199,7 +200,7 @@ fn check_conflicts(host: &HostConfig, change: &HostConfig) -> Result<(), Fault> 
     let text = |new: &str, old: &str| {
         format!("Conflicting options: {new} cannot be updated as {old} has already been set")
     };
-    refuse_first(&[
+    check_rules(&[
         (change.nano_cpus > 0 && host.cpu_period > 0, &text("Nano CPUs", "CPU Period")),
         (change.nano_cpus > 0 && host.cpu_quota > 0, &text("Nano CPUs", "CPU Quota")),
         (change.cpu_period > 0 && host.nano_cpus > 0, &text("CPU Period", "NanoCPUs")),

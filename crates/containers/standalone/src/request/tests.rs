@@ -11,7 +11,7 @@ fn checked(host: &Value) -> Result<CreateRequest, Fault> {
 }
 
 #[test]
-fn wrong_fields_are_refused_by_name() {
+fn invalid_fields_are_rejected_with_their_name() {
     for (host, words) in [
         (json!({ "CpuCount": 1 }), "CpuCount"),
         (json!({ "KernelMemoryTCP": 1 }), "KernelMemoryTCP"),
@@ -36,8 +36,9 @@ fn wrong_fields_are_refused_by_name() {
 fn the_request_wins_over_the_image() {
     let image = json!({ "Entrypoint": ["e"], "Cmd": ["c"], "Env": ["A=1", "B=1"] });
     let merged = |own: Value| {
-        let mut config = Config::parse(own).unwrap();
-        merge_config(&mut config, Config::parse(image.clone()).unwrap()).map(|()| config)
+        let mut config = ContainerCreateConfig::parse(own).unwrap();
+        merge_config(&mut config, ContainerCreateConfig::parse(image.clone()).unwrap())
+            .map(|()| config)
     };
     let command = |own: Value| merged(own).unwrap().command().join(" ");
     assert_eq!(command(json!({})), "e c");
@@ -49,22 +50,22 @@ fn the_request_wins_over_the_image() {
 }
 
 #[test]
-fn an_update_changes_limits_and_refuses_other_fields() {
+fn an_update_changes_limits_and_rejects_other_fields() {
     let mut host = checked(&json!({ "Memory": 1 << 26, "PidsLimit": 5 })).unwrap().host;
-    let change = |body: Value| docker_api::of_value::<HostConfig>(body).unwrap();
+    let change = |body: Value| docker_api::decode_value::<HostConfig>(body).unwrap();
     let body = json!({ "CpuShares": 9, "PidsLimit": -1, "Devices": [] });
     resources::apply_update(&mut host, change(body)).unwrap();
     assert_eq!((host.memory_swap, host.cpu_shares, host.pids_limit), (1 << 27, 9, None));
-    let refused = resources::apply_update(&mut host, change(json!({ "CgroupParent": "/x" })));
-    assert_eq!(refused.unwrap_err().field, "CgroupParent");
+    let rejected = resources::apply_update(&mut host, change(json!({ "CgroupParent": "/x" })));
+    assert_eq!(rejected.unwrap_err().field, "CgroupParent");
 }
 
 #[test]
-fn random_binds_are_refused_or_have_clean_targets() {
+fn random_binds_are_rejected_or_have_clean_targets() {
     let pieces = ["/", "/a", ":", ":/", "..", ".", "vol", ":ro", ",z", "é", ""];
-    let (mut random, mut accepted) = (base::IdSource::new(1), 0);
+    let (mut random, mut accepted) = (base::IdGenerator::new(1), 0);
     for _ in 0..3_000 {
-        let text: String = (0..5).map(|_| pieces[random.below(11) as usize]).collect();
+        let text: String = (0..5).map(|_| pieces[random.random_below(11) as usize]).collect();
         let Ok(request) = checked(&json!({ "Binds": [text] })) else { continue };
         let all = mounts::resolve(&request.config, &request.host, Vec::new()).unwrap();
         let mut parts = all[0].mount.target.strip_prefix('/').expect(&text).split('/');

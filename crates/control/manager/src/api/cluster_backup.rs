@@ -1,20 +1,20 @@
 //! Stores the setup of the scheduled cluster backup, and the result of each attempt.
 
 use interfaces::Store;
-use state::{Author, Change, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use types::{ClusterBackup, ErrorCode, Fault, limits};
 
-use super::{ClusterApi, Turn};
-use crate::leader::fault_of_proposal;
+use super::{ClusterApi, ClusterRequest};
+use crate::leader::proposal_fault;
 
-impl Turn {
+impl ClusterRequest {
     /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
         if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
             let message = "scheduled cluster backups need all managers to be upgraded first";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        backup.check()
+        backup.validate()
     }
 
     /// Replaces the schedule; `None` turns it off.
@@ -34,8 +34,8 @@ impl ClusterApi {
     pub async fn record_cluster_backup(&self, backup: ClusterBackup) -> Result<(), Fault> {
         let expect = Some(backup.configured);
         let change = Change::SetClusterBackup { expect, backup: Some(Box::new(backup)) };
-        let atoms = vec![ChangeSet::one(Author::Api, change)];
+        let atoms = vec![ChangeSet::one(ChangeAuthor::Api, change)];
         let applied = self.store.propose(Proposal::new(self.now(), atoms)).await;
-        applied.map(drop).map_err(|error| fault_of_proposal(&error))
+        applied.map(drop).map_err(|error| proposal_fault(&error))
     }
 }

@@ -17,9 +17,9 @@ impl ClusterApi {
             let name = find::task_name(view, task);
             Fault::new(ErrorCode::Conflict, format!("task {name} is not on any node yet"))
         })?;
-        self.dispatcher.call(self.mint(), node).await.map_err(|why| {
+        self.dispatcher.call(self.new_id(), node).await.map_err(|reason| {
             let name = view.node_name(node);
-            let message = format!("node {name} cannot be asked for its container: {why}");
+            let message = format!("node {name} cannot be asked for its container: {reason}");
             Fault::new(ErrorCode::Unavailable, message)
         })
     }
@@ -28,8 +28,8 @@ impl ClusterApi {
 /// Finds a task by container name or ID for `inspect`, which tries containers first. References
 /// that name a service or task are skipped.
 #[must_use]
-pub fn inspected<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
-    let slot = || in_slot(view, text).filter(|_| view.service_by_name(text).is_none());
+pub fn for_inspect<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
+    let slot = || by_slot_name(view, text).filter(|_| view.service_by_name(text).is_none());
     by_container(view, text).or_else(slot).or_else(|| by_short_id(view, text))
 }
 
@@ -97,13 +97,13 @@ pub fn by_any_name<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Task>, 
             }
         };
     }
-    let found = in_slot(view, text).or_else(|| by_short_id(view, text));
+    let found = by_slot_name(view, text).or_else(|| by_short_id(view, text));
     found.map_or_else(|| find::task(view, text).map_err(|_| no_container(text)), Ok)
 }
 
 /// `web.3`, or the service and the node of a global one: the task that runs there, or else the
 /// newest one that has run.
-fn in_slot<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
+fn by_slot_name<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     let (name, slot) = text.rsplit_once('.')?;
     let service = view.service_by_name(name)?;
     let number = slot.parse().ok().map(Slot::Replica);
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(found("nope").unwrap_err().message, "No such container: nope");
         assert_eq!(found("web.9").unwrap_err().message, "No such container: web.9");
         for text in ["web", &web.to_string()] {
-            let found = by_container(&view, text).or_else(|| in_slot(&view, text));
+            let found = by_container(&view, text).or_else(|| by_slot_name(&view, text));
             assert!(found.is_none(), "`inspect {text}` means no container");
         }
         let exec = format!("{}{}", &hex[..32], "0".repeat(32));

@@ -9,10 +9,10 @@ use base::Timestamp;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use interfaces::store::Store;
-use interfaces::{Batch, EntryEvents};
+use interfaces::{ChangeBatch, EntryEvents};
 use state::Snapshot;
 use tokio::sync::{broadcast, watch};
-use types::{DataId, NetworkId, Node, NodeId, Service, ServiceId, Task, TaskId};
+use types::{NetworkId, Node, NodeId, SecretOrConfigId, Service, ServiceId, Task, TaskId};
 
 use super::find;
 
@@ -23,7 +23,7 @@ const WAITING_MAX: usize = 4_096;
 
 /// Something that happened to an object of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct ClusterEvent {
     /// Docker's names for the object type and the action.
     pub kind: &'static str,
     pub action: &'static str,
@@ -35,25 +35,25 @@ pub struct Event {
 }
 
 /// Events from now on.
-pub type EventStream = BoxStream<'static, Event>;
+pub type EventStream = BoxStream<'static, ClusterEvent>;
 
 /// Task events are too many to keep, so they only go to current subscribers.
 const TASK: &str = "task";
 
 /// The events of one manager.
 #[derive(Clone)]
-pub struct EventLog {
-    kept: Arc<Mutex<VecDeque<Event>>>,
-    told: broadcast::Sender<Event>,
+pub struct ClusterEventLog {
+    kept: Arc<Mutex<VecDeque<ClusterEvent>>>,
+    tx: broadcast::Sender<ClusterEvent>,
 }
 
-impl Default for EventLog {
+impl Default for ClusterEventLog {
     fn default() -> Self {
-        Self { kept: Arc::default(), told: broadcast::Sender::new(WAITING_MAX) }
+        Self { kept: Arc::default(), tx: broadcast::Sender::new(WAITING_MAX) }
     }
 }
 
-impl EventLog {
+impl ClusterEventLog {
     /// Publishes events until shutdown.
     pub async fn run<S: Store>(self, store: S, mut shutdown: watch::Receiver<bool>) {
         let mut changes = store.watch();
@@ -66,29 +66,29 @@ impl EventLog {
             };
             let now = store.snapshot();
             match batch {
-                Batch::Closed => return,
+                ChangeBatch::Closed => return,
                 // The individual changes were missed.
-                Batch::Resync => {}
-                Batch::Events(batches) => self.tell(&before, &now, &batches),
+                ChangeBatch::Resync => {}
+                ChangeBatch::Events(batches) => self.publish(&before, &now, &batches),
             }
             before = now;
         }
     }
 
-    fn kept(&self) -> MutexGuard<'_, VecDeque<Event>> {
+    fn kept(&self) -> MutexGuard<'_, VecDeque<ClusterEvent>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the recent events and a stream of later ones, without overlap.
     #[must_use]
-    pub fn follow(&self) -> (Vec<Event>, EventStream) {
+    pub fn subscribe(&self) -> (Vec<ClusterEvent>, EventStream) {
         let kept = self.kept();
-        let told = self.told.subscribe();
+        let reported = self.tx.subscribe();
         let past = kept.iter().cloned().collect();
-        let coming = futures::stream::unfold(told, |mut told| async move {
+        let coming = futures::stream::unfold(reported, |mut reported| async move {
             loop {
-                match told.recv().await {
-                    Ok(event) => return Some((event, told)),
+                match reported.recv().await {
+                    Ok(event) => return Some((event, reported)),
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
                         tracing::debug!(missed, "a reader of events does not keep up");
                     }
@@ -99,15 +99,15 @@ impl EventLog {
         (past, coming.boxed())
     }
 
-    fn tell(&self, before: &Snapshot, now: &Snapshot, batches: &[EntryEvents]) {
+    fn publish(&self, before: &Snapshot, now: &Snapshot, batches: &[EntryEvents]) {
         // The last caller who changed each object. Changes by deciders have no caller.
-        let mut touched: BTreeMap<state::Event, &str> = BTreeMap::new();
+        let mut touched: BTreeMap<state::StateEvent, &str> = BTreeMap::new();
         for batch in batches {
             for event in batch.iter() {
                 // A task that was created and assigned within one batch gets a single event.
                 let event = match *event {
-                    state::Event::Task { task, service, .. } => {
-                        state::Event::Task { task, service, node: None }
+                    state::StateEvent::Task { task, service, .. } => {
+                        state::StateEvent::Task { task, service, node: None }
                     }
                     event => event,
                 };
@@ -117,21 +117,21 @@ impl EventLog {
                 }
             }
         }
-        let change = Change { before, now };
+        let change = StateDiff { before, now };
         for (event, caller) in touched {
-            let told = match event {
-                state::Event::Cluster
-                | state::Event::Guest(_)
-                | state::Event::Images
-                | state::Event::Volume(_) => None,
-                state::Event::Service(id) => change.service(id),
-                state::Event::Node(id) => change.node(id),
-                state::Event::Network(id) => change.network(id),
-                state::Event::Data(id) => change.data(id),
-                state::Event::Task { .. } if self.told.receiver_count() == 0 => None,
-                state::Event::Task { task, .. } => change.task(task),
+            let reported = match event {
+                state::StateEvent::Cluster
+                | state::StateEvent::ExternalEndpoint(_)
+                | state::StateEvent::Images
+                | state::StateEvent::Volume(_) => None,
+                state::StateEvent::Service(id) => change.service(id),
+                state::StateEvent::Node(id) => change.node(id),
+                state::StateEvent::Network(id) => change.network(id),
+                state::StateEvent::SecretOrConfig(id) => change.secret_or_config(id),
+                state::StateEvent::Task { .. } if self.tx.receiver_count() == 0 => None,
+                state::StateEvent::Task { task, .. } => change.task(task),
             };
-            let Some(mut event) = told else { continue };
+            let Some(mut event) = reported else { continue };
             if !caller.is_empty() {
                 event.attributes.insert("caller".to_owned(), caller.to_owned());
             }
@@ -143,39 +143,39 @@ impl EventLog {
                 }
             }
             // There may be no subscribers.
-            let _ = self.told.send(event);
+            let _ = self.tx.send(event);
         }
     }
 }
 
 /// Two consecutive states.
-struct Change<'a> {
+struct StateDiff<'a> {
     before: &'a Snapshot,
     now: &'a Snapshot,
 }
 
 type Attributes = BTreeMap<String, String>;
 
-impl Change<'_> {
+impl StateDiff<'_> {
     fn event(
         &self,
         kind: &'static str,
         action: &'static str,
         id: String,
         attributes: Attributes,
-    ) -> Event {
-        Event { kind, action, id, attributes, at: self.now.time() }
+    ) -> ClusterEvent {
+        ClusterEvent { kind, action, id, attributes, at: self.now.time() }
     }
 
     /// The event for an object that was created, removed or visibly changed.
-    fn told<T>(
+    fn object_event<T>(
         &self,
         kind: &'static str,
         id: String,
         (old, new): (Option<&T>, Option<&T>),
         name: impl Fn(&T) -> String,
         differences: impl Fn(&T, &T) -> Option<Attributes>,
-    ) -> Option<Event> {
+    ) -> Option<ClusterEvent> {
         let named = |object: &T| Attributes::from([("name".to_owned(), name(object))]);
         match (old, new) {
             (None, Some(new)) => Some(self.event(kind, "create", id, named(new))),
@@ -189,34 +189,40 @@ impl Change<'_> {
         }
     }
 
-    fn service(&self, id: ServiceId) -> Option<Event> {
+    fn service(&self, id: ServiceId) -> Option<ClusterEvent> {
         let of = |view: &Snapshot| view.service(id).map(|service| (**service).clone());
         let (old, new) = (of(self.before), of(self.now));
         let name = |service: &Service| service.spec.name.clone();
-        self.told("service", id.to_string(), (old.as_ref(), new.as_ref()), name, |old, new| {
-            let state = |service: &Service| {
-                service.update.as_ref().map_or_else(String::new, |s| s.state.name().to_owned())
-            };
-            let replicas = |service: &Service| match service.spec.mode {
-                types::ServiceMode::Replicated(count) => count.to_string(),
-                _ => String::new(),
-            };
-            let image = |service: &Service| service.spec.task.container.image.clone();
-            let differences = differences(&[
-                ("image", image(old), image(new)),
-                ("replicas", replicas(old), replicas(new)),
-                ("updatestate", state(old), state(new)),
-            ]);
-            let by_user = old.meta.spec_version != new.meta.spec_version;
-            (by_user || !differences.is_empty()).then_some(differences)
-        })
+        self.object_event(
+            "service",
+            id.to_string(),
+            (old.as_ref(), new.as_ref()),
+            name,
+            |old, new| {
+                let state = |service: &Service| {
+                    service.update.as_ref().map_or_else(String::new, |s| s.state.name().to_owned())
+                };
+                let replicas = |service: &Service| match service.spec.mode {
+                    types::ServiceMode::Replicated(count) => count.to_string(),
+                    _ => String::new(),
+                };
+                let image = |service: &Service| service.spec.task.container.image.clone();
+                let differences = differences(&[
+                    ("image", image(old), image(new)),
+                    ("replicas", replicas(old), replicas(new)),
+                    ("updatestate", state(old), state(new)),
+                ]);
+                let by_user = old.meta.spec_version != new.meta.spec_version;
+                (by_user || !differences.is_empty()).then_some(differences)
+            },
+        )
     }
 
-    fn node(&self, id: NodeId) -> Option<Event> {
+    fn node(&self, id: NodeId) -> Option<ClusterEvent> {
         let of = |view: &Snapshot| view.node(id).map(|node| (**node).clone());
         let (old, new) = (of(self.before), of(self.now));
         let name = |node: &Node| node.hostname().to_owned();
-        self.told("node", id.to_string(), (old.as_ref(), new.as_ref()), name, |old, new| {
+        self.object_event("node", id.to_string(), (old.as_ref(), new.as_ref()), name, |old, new| {
             let text = str::to_owned;
             let availability = |node: &Node| text(node.spec.availability.name());
             let differences = differences(&[
@@ -229,27 +235,41 @@ impl Change<'_> {
         })
     }
 
-    fn network(&self, id: NetworkId) -> Option<Event> {
+    fn network(&self, id: NetworkId) -> Option<ClusterEvent> {
         let (old, new) = (self.before.network(id).cloned(), self.now.network(id).cloned());
         let name = |network: &types::Network| network.spec.name.clone();
-        self.told("network", id.to_string(), (old.as_deref(), new.as_deref()), name, |_, _| None)
+        self.object_event(
+            "network",
+            id.to_string(),
+            (old.as_deref(), new.as_deref()),
+            name,
+            |_, _| None,
+        )
     }
 
-    fn data(&self, id: DataId) -> Option<Event> {
+    fn secret_or_config(&self, id: SecretOrConfigId) -> Option<ClusterEvent> {
         let (old, new) = (self.before.data(id).cloned(), self.now.data(id).cloned());
         let kind = new.as_deref().or(old.as_deref())?.kind.name();
-        let name = |object: &types::DataFile| object.spec.name.clone();
-        self.told(kind, id.to_string(), (old.as_deref(), new.as_deref()), name, |old, new| {
-            (old.meta.spec_version != new.meta.spec_version).then(Attributes::new)
-        })
+        let name = |object: &types::SecretOrConfig| object.spec.name.clone();
+        self.object_event(
+            kind,
+            id.to_string(),
+            (old.as_deref(), new.as_deref()),
+            name,
+            |old, new| (old.meta.spec_version != new.meta.spec_version).then(Attributes::new),
+        )
     }
 
-    fn task(&self, id: TaskId) -> Option<Event> {
+    fn task(&self, id: TaskId) -> Option<ClusterEvent> {
         let (old, new) = (self.before.task(id).cloned(), self.now.task(id).cloned());
         let view = if new.is_some() { self.now } else { self.before };
         let name = |task: &Task| find::task_name(view, task);
-        let mut event =
-            self.told(TASK, id.to_string(), (old.as_deref(), new.as_deref()), name, |old, new| {
+        let mut event = self.object_event(
+            TASK,
+            id.to_string(),
+            (old.as_deref(), new.as_deref()),
+            name,
+            |old, new| {
                 let text = str::to_owned;
                 let state = |task: &Task| text(task.status.state.name());
                 let differences = differences(&[
@@ -257,7 +277,8 @@ impl Change<'_> {
                     ("state", state(old), state(new)),
                 ]);
                 (!differences.is_empty()).then_some(differences)
-            })?;
+            },
+        )?;
         let task = new.or(old)?;
         let attributes = &mut event.attributes;
         attributes.insert("service.id".into(), task.service.to_string());
@@ -282,12 +303,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_tells_what_was_and_what_is() {
+    fn an_event_has_the_old_and_new_values() {
         let before = fixture("node a ready\nservice web replicas=1 image=one").view;
         let after = fixture("node a ready\nservice web replicas=2 image=two").view;
         let empty = fixture("node a ready").view;
         let id = service_id("web");
-        let change = |before, now| Change { before, now }.service(id);
+        let change = |before, now| StateDiff { before, now }.service(id);
         let updated = change(&before, &after).unwrap();
         assert_eq!(updated.action, "update");
         let attributes = updated.attributes;
@@ -304,13 +325,13 @@ mod tests {
         let (before, now) = (fixture(before).view, fixture(now).view);
         let changes = interfaces::ChangeLog::default();
         let mut cursor = changes.watch();
-        let event = state::Event::Service(service_id("web"));
+        let event = state::StateEvent::Service(service_id("web"));
         changes.publish("ann", &[event]);
         changes.publish("", &[event]);
-        let Some(Batch::Events(batches)) = cursor.take() else { panic!("two batches") };
-        let log = EventLog::default();
-        log.tell(&before, &now, &batches);
-        let (past, _) = log.follow();
+        let Some(ChangeBatch::Events(batches)) = cursor.try_next() else { panic!("two batches") };
+        let log = ClusterEventLog::default();
+        log.publish(&before, &now, &batches);
+        let (past, _) = log.subscribe();
         assert_eq!(past.len(), 1);
         assert_eq!(past[0].attributes["caller"], "ann");
     }

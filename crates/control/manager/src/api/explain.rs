@@ -10,23 +10,25 @@ use futures::StreamExt;
 use interfaces::Clock;
 use state::Snapshot;
 use types::{
-    Availability, Constraint, Node, Reason, Service, ServiceMode, Task, TaskState, UpdateState,
+    Availability, Constraint, Node, Service, ServiceMode, ServiceReason, Task, TaskState,
+    UpdateState,
 };
 
 use super::logs::{LogItem, LogRequest};
-use super::tasks::waits_for;
-use super::{Turn, counts, find};
+use super::tasks::pending_reason;
+use super::{ClusterRequest, find, task_counts};
 
 /// Tasks that are named one by one; of more a number is enough.
 const TASKS_SHOWN: usize = 5;
 
-impl Turn {
+impl ClusterRequest {
     /// Explains a service, line by line.
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
-        let reasons = self.hindrances().reasons(service);
-        let mut lines = of_service(&self.view, service, reasons, self.api.now());
+        let reasons = self.reachability_problems().reasons(service);
+        let mut lines = service_lines(&self.view, service, reasons, self.api.now());
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
-        let apart = self.view.volumes().filter(|volume| volume.apart.contains(&service.id));
+        let apart =
+            self.view.volumes().filter(|volume| volume.unrelated_services.contains(&service.id));
         lines.extend(apart.map(|volume| {
             format!("{}: not followed; each node has its own volume of that name", volume.name)
         }));
@@ -37,42 +39,42 @@ impl Turn {
             );
         }
         if service.reasons.iter().any(|reason| reason.code == "task-failing") {
-            lines.extend(self.last_words(service).await);
+            lines.extend(self.last_log_lines(service).await);
         }
         lines
     }
 
     #[must_use]
     pub fn explain_task(&self, task: &Task) -> Vec<String> {
-        of_task(&self.view, task)
+        task_lines(&self.view, task)
     }
 
     #[must_use]
     pub fn explain_node(&self, node: &Node) -> Vec<String> {
-        let mut lines = of_node(&self.view, node, self.api.now());
-        lines.extend(self.explain_volumes(|volume| volume.home == Some(node.id)));
-        if self.view.awaited().contains(&node.id) {
+        let mut lines = node_lines(&self.view, node, self.api.now());
+        lines.extend(self.explain_volumes(|volume| volume.primary == Some(node.id)));
+        if self.view.awaited_workers().contains(&node.id) {
             lines.push(
                 "it has not come since the restore: run `shoal swarm rejoin ADDRESS` there".into(),
             );
         }
         let unknown =
-            self.unknown_tasks().into_iter().filter(|(one, _)| one.task.node == Some(node.id));
-        lines.extend(unknown.map(|(one, why)| {
-            format!("a task of {} is unknown to the swarm: {why}", one.service_name)
+            self.unknown_tasks().into_iter().filter(|(item, _)| item.task.node == Some(node.id));
+        lines.extend(unknown.map(|(item, reason)| {
+            format!("a task of {} is unknown to the swarm: {reason}", item.service_name)
         }));
         lines
     }
 
     /// Reads the last log lines of the service's newest failed task.
-    async fn last_words(&self, service: &Service) -> Vec<String> {
+    async fn last_log_lines(&self, service: &Service) -> Vec<String> {
         let failed = self.view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
         let Some(task) = failed.max_by_key(|task| task.status.at) else { return Vec::new() };
-        let (targets, tail) = (vec![task.id.to_string()], Some(WORDS_MAX));
+        let (targets, tail) = (vec![task.id.to_string()], Some(LOG_LINES_MAX));
         let request = LogRequest { targets, tail, ..LogRequest::default() };
         let Ok(items) = self.logs(request).await else { return Vec::new() };
         let clock = &self.api.clock;
-        let late = clock.sleep_until(Millis(clock.monotonic().0 + WORDS_WAIT.0));
+        let late = clock.sleep_until(Millis(clock.monotonic().0 + LOG_WAIT.0));
         let text = |item| match item {
             Ok(LogItem::Line(line)) => {
                 Some(format!("  {}", String::from_utf8_lossy(&line.data).trim_end()))
@@ -81,7 +83,7 @@ impl Turn {
         };
         let items = items.take_until(late);
         let mut lines: Vec<String> =
-            items.filter_map(|item| ready(text(item))).take(WORDS_MAX as usize).collect().await;
+            items.filter_map(|item| ready(text(item))).take(LOG_LINES_MAX as usize).collect().await;
         if !lines.is_empty() {
             lines.insert(0, format!("the last lines of {}:", find::task_name(&self.view, task)));
         }
@@ -90,15 +92,15 @@ impl Turn {
 }
 
 /// Lines of a failed task that are shown, and how long its node may take to send them.
-const WORDS_MAX: u64 = 5;
-const WORDS_WAIT: Millis = Millis::from_secs(3);
+const LOG_LINES_MAX: u64 = 5;
+const LOG_WAIT: Millis = Millis::from_secs(3);
 
 /// The constraints that no node satisfies individually, which says more than that no node satisfies
 /// them all.
-fn impossible(view: &Snapshot, service: &Service) -> Option<String> {
+fn unsatisfiable_constraints(view: &Snapshot, service: &Service) -> Option<String> {
     let constraints = &service.spec.task.placement.constraints;
     let is_impossible = |text: &&String| match Constraint::parse(text) {
-        Ok(constraint) if !constraint.is_about_services() => {
+        Ok(constraint) if !constraint.refers_to_services() => {
             !view.nodes().any(|node| constraint.matches(&**node))
         }
         _ => false,
@@ -107,14 +109,14 @@ fn impossible(view: &Snapshot, service: &Service) -> Option<String> {
     (!none.is_empty()).then(|| format!("no node at all has {}", none.join(", nor ")))
 }
 
-fn of_service(
+fn service_lines(
     view: &Snapshot,
     service: &Service,
-    more: Vec<Reason>,
+    more: Vec<ServiceReason>,
     now: Timestamp,
 ) -> Vec<String> {
     let (name, spec) = (&service.spec.name, &service.spec);
-    let (running, desired) = counts(view, service);
+    let (running, desired) = task_counts(view, service);
     let mut lines = Vec::new();
     match &service.run {
         Some(run) if run.has_ended() => {
@@ -134,12 +136,12 @@ fn of_service(
     for reason in service.reasons.iter().chain(&more) {
         lines.push(reason.message.clone());
         if reason.code == "no-suitable-node" {
-            lines.extend(impossible(view, service));
+            lines.extend(unsatisfiable_constraints(view, service));
         }
         lines.extend(remedy(&reason.code).map(str::to_owned));
     }
     if let Some(update) = &service.update {
-        let since = match update.state.is_under_way() {
+        let since = match update.state.is_in_progress() {
             true => format!(", since {}", update.started),
             false => String::new(),
         };
@@ -160,13 +162,15 @@ fn of_service(
             lines.push(format!("{} tasks are of the old template", old.count()));
         }
     }
-    if let Some(balance) = service.balance.filter(|balance| balance.moves > 0) {
+    if let Some(balance) = service.rebalance.filter(|balance| balance.moves > 0) {
         lines.push(format!("up to {} tasks move to less crowded nodes", balance.moves));
     }
     let waits = view
         .tasks_of_service(service.id)
         .filter(|task| task.is_active() && task.status.state != TaskState::Running);
-    lines.extend(waits.take(TASKS_SHOWN).flat_map(|task| of_task(view, task).into_iter().take(1)));
+    lines.extend(
+        waits.take(TASKS_SHOWN).flat_map(|task| task_lines(view, task).into_iter().take(1)),
+    );
     lines
 }
 
@@ -182,13 +186,13 @@ fn remedy(code: &str) -> Option<&'static str> {
     })
 }
 
-fn of_task(view: &Snapshot, task: &Task) -> Vec<String> {
+fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
     let name = find::task_name(view, task);
     let node = view.node_of(task);
     let place = node.map_or_else(String::new, |node| format!(" on node {}", node.hostname()));
     let (state, since) = (task.status.state.name(), task.status.at);
     let mut lines = vec![format!("task {name} is {state}{place} since {since}")];
-    let reason = waits_for(view, task);
+    let reason = pending_reason(view, task);
     if task.is_active() && task.status.state < TaskState::Accepted && !reason.is_empty() {
         lines[0] += &format!(": {reason}");
     }
@@ -232,7 +236,7 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
     }
 }
 
-fn of_node(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
+fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
     let (name, status) = (node.hostname(), &node.status);
     let mut lines = vec![format!("node {name} is {} since {}", status.state.name(), status.since)];
     if !status.message.is_empty() {
@@ -263,7 +267,7 @@ fn of_node(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
                 if due > now { format!("; at {due} they are stopped") } else { String::new() };
             lines.push(format!("it is drained: {} tasks are left{until}", left.len()));
             for task in left.iter().take(TASKS_SHOWN) {
-                lines.push(leaves(view, task));
+                lines.push(drain_status(view, task));
             }
         }
     }
@@ -271,7 +275,7 @@ fn of_node(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
 }
 
 /// Describes what a task on a drained node waits for before it leaves.
-fn leaves(view: &Snapshot, task: &Task) -> String {
+fn drain_status(view: &Snapshot, task: &Task) -> String {
     let name = find::task_name(view, task);
     let successor = view.tasks_of_service(task.service).find(|other| {
         other.slot == task.slot
@@ -281,10 +285,10 @@ fn leaves(view: &Snapshot, task: &Task) -> String {
     });
     match successor {
         Some(successor) => {
-            let reason = waits_for(view, successor);
-            let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let reason = pending_reason(view, successor);
+            let cause = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!(
-                "{name} stays until its successor runs, which is {}{why}",
+                "{name} stays until its successor runs, which is {}{cause}",
                 successor.status.state.name()
             )
         }
@@ -306,7 +310,7 @@ mod tests {
         let mut with = |constraints: &[&str]| {
             let spec = std::sync::Arc::make_mut(&mut service.spec);
             spec.task.placement.constraints = constraints.iter().map(|&text| text.into()).collect();
-            impossible(&view, &service)
+            unsatisfiable_constraints(&view, &service)
         };
         assert_eq!(with(&["node.hostname==a", "node.role==worker"]), None);
         let named = with(&["node.hostname==a", "node.labels.disk==ssd"]).unwrap();

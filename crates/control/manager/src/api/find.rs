@@ -14,7 +14,7 @@ pub fn service<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Service>, F
         return Ok(found);
     }
     let matches = view.services().filter(|service| has_prefix(&service.id, text));
-    one("service", text, matches)
+    exactly_one("service", text, matches)
 }
 
 /// From this length on, a text that begins a node's ID is no coincidence.
@@ -29,16 +29,16 @@ pub fn node<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Node>, Fault> 
     let named: Vec<_> =
         view.nodes().filter(|node| node.hostname() == text || is_short_id(node)).collect();
     if !named.is_empty() {
-        return one("node", text, named.into_iter());
+        return exactly_one("node", text, named.into_iter());
     }
-    one("node", text, view.nodes().filter(|node| has_prefix(&node.id, text)))
+    exactly_one("node", text, view.nodes().filter(|node| has_prefix(&node.id, text)))
 }
 
 pub fn task<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Task>, Fault> {
     if let Some(found) = text.parse().ok().and_then(|id| view.task(id)) {
         return Ok(found);
     }
-    one("task", text, view.tasks().filter(|task| has_prefix(&task.id, text)))
+    exactly_one("task", text, view.tasks().filter(|task| has_prefix(&task.id, text)))
 }
 
 pub fn network<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Network>, Fault> {
@@ -48,14 +48,18 @@ pub fn network<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Network>, F
     if let Some(found) = view.network_by_name(text) {
         return Ok(found);
     }
-    one("network", text, view.networks().filter(|network| has_prefix(&network.id, text)))
+    exactly_one("network", text, view.networks().filter(|network| has_prefix(&network.id, text)))
 }
 
 fn has_prefix(id: &impl std::fmt::Display, text: &str) -> bool {
     !text.is_empty() && id.to_string().starts_with(text)
 }
 
-pub fn one<T>(kind: &str, text: &str, mut matches: impl Iterator<Item = T>) -> Result<T, Fault> {
+pub fn exactly_one<T>(
+    kind: &str,
+    text: &str,
+    mut matches: impl Iterator<Item = T>,
+) -> Result<T, Fault> {
     let Some(first) = matches.next() else {
         return Err(Fault::new(ErrorCode::NotFound, format!("{kind} {text} not found")));
     };

@@ -12,28 +12,28 @@ use state::Snapshot;
 use types::{NodeId, TaskId, TaskState};
 
 use super::ClusterApi;
-use super::logs::{LogItem, LogRequest, Progress, Sender, Targets};
+use super::logs::{FollowProgress, LogItem, LogRequest, Sender, Targets};
 use crate::dispatcher::Sessions;
 use crate::leader::not_leader;
 
 /// How often to look for new tasks.
-const LOOK_PERIOD: Millis = Millis(100);
+const POLL_PERIOD: Millis = Millis(100);
 /// The reader is warned about an unreachable node after this long. A daemon restart takes less.
-const AWAY_MAX: Millis = Millis::from_secs(10);
+const DOWN_WARNING_DELAY: Millis = Millis::from_secs(10);
 
 /// One reader that follows logs.
-pub(super) struct Follower {
+pub(super) struct LogFollower {
     api: ClusterApi,
     targets: Targets,
     request: LogRequest,
     tx: Sender,
     /// The tasks that existed at the start. The request's limits on past lines apply to them.
     first: BTreeSet<TaskId>,
-    given: BTreeSet<TaskId>,
-    progress: Progress,
+    requested: BTreeSet<TaskId>,
+    progress: FollowProgress,
     open: Vec<OpenSubscription>,
     /// Nodes without a session, and since when. `None` once the reader has been warned.
-    away: BTreeMap<NodeId, Option<Millis>>,
+    down_since: BTreeMap<NodeId, Option<Millis>>,
 }
 
 /// Log subscription, sent to nodes together, that has not ended on all of them.
@@ -43,33 +43,43 @@ struct OpenSubscription {
     tasks: BTreeMap<NodeId, (u64, Vec<TaskId>)>,
 }
 
-impl Follower {
+impl LogFollower {
     pub(super) fn new(api: ClusterApi, targets: Targets, request: LogRequest, tx: Sender) -> Self {
         let first = targets.tasks(&api.snapshot()).collect();
-        let (given, progress, open) = (BTreeSet::new(), Progress::default(), Vec::new());
-        Self { api, targets, request, tx, first, given, progress, open, away: BTreeMap::new() }
+        let (requested, progress, open) = (BTreeSet::new(), FollowProgress::default(), Vec::new());
+        Self {
+            api,
+            targets,
+            request,
+            tx,
+            first,
+            requested,
+            progress,
+            open,
+            down_since: BTreeMap::new(),
+        }
     }
 
     /// Runs until the reader disconnects, or no more lines can arrive.
     pub(super) async fn run(mut self) {
         let mut seen = None;
         loop {
-            if !self.api.is_led_here() {
+            if !self.api.is_leader() {
                 // The nodes now talk to another manager, and so should the reader.
                 let _ = self.tx.send(Err(not_leader(None))).await;
                 break;
             }
             let (view, there) = (self.api.snapshot(), self.api.dispatcher.greetings());
-            self.give_up(&there);
-            if seen != Some((view.index(), there.clone())) || !self.away.is_empty() {
-                self.ask_for_new(&view, &there).await;
+            self.drop_stale_subscriptions(&there);
+            if seen != Some((view.index(), there.clone())) || !self.down_since.is_empty() {
+                self.subscribe_new_tasks(&view, &there).await;
                 seen = Some((view.index(), there));
             }
             self.end_closed().await;
-            if self.open.is_empty() && !self.may_go_on(&view) {
+            if self.open.is_empty() && !self.may_get_more_lines(&view) {
                 return;
             }
-            let at = Millis(self.api.clock.monotonic().0 + LOOK_PERIOD.0);
+            let at = Millis(self.api.clock.monotonic().0 + POLL_PERIOD.0);
             tokio::select! {
                 biased;
                 () = self.tx.closed() => break,
@@ -83,7 +93,7 @@ impl Follower {
     }
 
     /// A node forgets its subscriptions when its session ends.
-    fn give_up(&mut self, there: &Sessions) {
+    fn drop_stale_subscriptions(&mut self, there: &Sessions) {
         for open in &mut self.open {
             let waits = self.api.broker.waiting(open.id);
             let lost = open.tasks.extract_if(.., |node, (session, _)| {
@@ -91,20 +101,20 @@ impl Follower {
             });
             for (node, (_, tasks)) in lost.filter(|(node, _)| waits.contains(node)) {
                 self.api.broker.done(open.id, node);
-                self.given.retain(|task| !tasks.contains(task));
+                self.requested.retain(|task| !tasks.contains(task));
             }
         }
     }
 
-    async fn ask_for_new(&mut self, view: &Snapshot, there: &Sessions) {
-        let is_new = |id: &TaskId| !self.given.contains(id) && has_container(view, *id);
+    async fn subscribe_new_tasks(&mut self, view: &Snapshot, there: &Sessions) {
+        let is_new = |id: &TaskId| !self.requested.contains(id) && has_container(view, *id);
         let node = |id: TaskId| view.task(id).and_then(|task| task.node);
         let (ready, waits): (Vec<TaskId>, Vec<TaskId>) = self
             .targets
             .tasks(view)
             .filter(is_new)
             .partition(|id| node(*id).is_some_and(|node| there.contains_key(&node)));
-        self.tell_of(view, waits.into_iter().filter_map(node).collect());
+        self.warn_about_down_nodes(view, waits.into_iter().filter_map(node).collect());
         let known: BTreeMap<TaskId, LogPosition> = self.progress.places().clone();
         let (again, fresh): (Vec<_>, Vec<_>) =
             ready.into_iter().partition(|id| known.contains_key(id));
@@ -116,15 +126,15 @@ impl Follower {
         let rest = LogRequest { since: since.max(all.since), ..all.clone() };
         for (tasks, request) in [(first, self.request.clone()), (later, all), (again, rest)] {
             if !tasks.is_empty() {
-                self.ask(view, there, tasks, &request).await;
+                self.subscribe(view, there, tasks, &request).await;
             }
         }
         // Removed tasks never come back.
-        self.given.retain(|id| view.task(*id).is_some());
+        self.requested.retain(|id| view.task(*id).is_some());
         self.progress.places().retain(|id, _| view.task(*id).is_some());
     }
 
-    async fn ask(
+    async fn subscribe(
         &mut self,
         view: &Snapshot,
         there: &Sessions,
@@ -132,7 +142,7 @@ impl Follower {
         request: &LogRequest,
     ) {
         self.progress.asked += 1;
-        self.given.extend(&tasks);
+        self.requested.extend(&tasks);
         let now_ns = self.api.clock.now().0.saturating_mul(NANOS_PER_MILLI);
         // A reader that asked for the tail doesn't want the whole log after a reconnect.
         let begins = request
@@ -143,22 +153,22 @@ impl Follower {
             self.progress.places().entry(*task).or_insert(begins);
             let node = view.task(*task).and_then(|task| task.node);
             if let Some((node, greeting)) = node.and_then(|node| Some((node, there.get(&node)?))) {
-                let asked = by_node.entry(node).or_insert((greeting.session, Vec::new()));
-                asked.1.push(*task);
+                let requested = by_node.entry(node).or_insert((greeting.session, Vec::new()));
+                requested.1.push(*task);
             }
         }
         let progress = Some(self.progress.clone());
-        let id = self.api.ask_nodes(view, tasks, request, &self.tx, progress).await;
+        let id = self.api.subscribe_nodes(view, tasks, request, &self.tx, progress).await;
         self.open.push(OpenSubscription { id, tasks: by_node });
     }
 
     /// Warns once that a node has been unreachable for a while. Its lines follow when it returns.
-    fn tell_of(&mut self, view: &Snapshot, away: BTreeSet<NodeId>) {
+    fn warn_about_down_nodes(&mut self, view: &Snapshot, away: BTreeSet<NodeId>) {
         let now = self.api.clock.monotonic();
-        self.away.retain(|node, _| away.contains(node));
+        self.down_since.retain(|node, _| away.contains(node));
         for node in away {
-            let since = self.away.entry(node).or_insert(Some(now));
-            if since.is_none_or(|since| now.0 < since.0 + AWAY_MAX.0) {
+            let since = self.down_since.entry(node).or_insert(Some(now));
+            if since.is_none_or(|since| now.0 < since.0 + DOWN_WARNING_DELAY.0) {
                 continue;
             }
             *since = None;
@@ -181,14 +191,14 @@ impl Follower {
 
     /// A service may get tasks, a node may come back, and a single task that was named may yet get
     /// its container.
-    fn may_go_on(&self, view: &Snapshot) -> bool {
+    fn may_get_more_lines(&self, view: &Snapshot) -> bool {
         let comes_back = |id: &NodeId| view.node(*id).is_some_and(|node| !node.is_lost());
         let to_come = |id: TaskId| {
             let task = view.task(id);
-            task.is_some_and(|task| task.is_active() && !self.given.contains(&id))
+            task.is_some_and(|task| task.is_active() && !self.requested.contains(&id))
         };
         self.targets.may_grow(view)
-            || self.away.keys().any(comes_back)
+            || self.down_since.keys().any(comes_back)
             || self.targets.tasks(view).any(to_come)
     }
 }

@@ -17,10 +17,10 @@ const LINE_BYTES_MAX: usize = 1024 * 1024;
 const ALL_BYTES_MAX: usize = 16 * LINE_BYTES_MAX;
 /// The chunks of a line arrive together. Anything still unfinished after this long, such as a
 /// prompt, is passed on.
-const REST_MAX: Millis = Millis::from_secs(1);
+const PARTIAL_LINE_WAIT: Millis = Millis::from_secs(1);
 
 /// Returns the stream with each line reassembled.
-pub(super) fn joined(
+pub(super) fn join_lines(
     items: LogStream,
     clock: AnyClock,
 ) -> impl futures::Stream<Item = Result<LogItem, Fault>> + Send {
@@ -35,8 +35,8 @@ pub(super) fn joined(
                 None => items.next().await,
                 Some(since) => tokio::select! {
                     biased;
-                    () = clock.sleep_until(Millis(since.0 + REST_MAX.0)) => {
-                        joined.give_all();
+                    () = clock.sleep_until(Millis(since.0 + PARTIAL_LINE_WAIT.0)) => {
+                        joined.flush();
                         continue;
                     }
                     next = items.next() => next,
@@ -48,7 +48,7 @@ pub(super) fn joined(
                 }
                 Some(other) => return Some((other, (items, joined, clock))),
                 None => {
-                    joined.give_all();
+                    joined.flush();
                     joined.ended = true;
                 }
             }
@@ -86,12 +86,12 @@ impl LineJoiner {
         }
         match self.open.is_empty() {
             true => self.since = None,
-            false if self.bytes >= ALL_BYTES_MAX => self.give_all(),
+            false if self.bytes >= ALL_BYTES_MAX => self.flush(),
             false => drop(self.since.get_or_insert(now)),
         }
     }
 
-    fn give_all(&mut self) {
+    fn flush(&mut self) {
         self.ready.extend(std::mem::take(&mut self.open).into_values());
         (self.bytes, self.since) = (0, None);
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_one_line_are_one_line_though_others_come_between() {
+    fn interleaved_chunks_are_joined_per_line() {
         let mut joined = LineJoiner::default();
         for (task, data) in [(1, "long "), (2, "short\n"), (1, "line "), (1, "ends\n"), (2, "ask?")]
         {
@@ -131,7 +131,7 @@ mod tests {
         };
         assert_eq!(texts(&mut joined), ["short\n", "long line ends\n"]);
         assert_eq!(joined.since, Some(Millis(5)));
-        joined.give_all();
+        joined.flush();
         assert_eq!(
             (texts(&mut joined), joined.since, joined.bytes),
             (vec!["ask?".into()], None, 0)
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_given_in_large_pieces() {
+    fn an_endless_line_is_passed_on_in_large_chunks() {
         let mut joined = LineJoiner::default();
         let part = "x".repeat(LINE_BYTES_MAX / 4);
         (0..8).for_each(|_| joined.add(piece(1, &part), Millis(0)));

@@ -17,9 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{Fault, NodeId, ServiceId, TaskId};
 use wire::v1;
 
-use super::follow::Follower;
-use super::lines::joined;
-use super::{ClusterApi, Turn, find};
+use super::follow_logs::LogFollower;
+use super::log_lines::join_lines;
+use super::{ClusterApi, ClusterRequest, find};
 
 /// Items waiting for one reader.
 const ITEMS_MAX: usize = 256;
@@ -74,30 +74,30 @@ struct Reader {
     tx: Sender,
     /// Nodes that have not said that they are done.
     waiting: BTreeSet<NodeId>,
-    names: Arc<BTreeMap<TaskId, Names>>,
+    names: Arc<BTreeMap<TaskId, LineLabels>>,
     /// Set if the reader follows the logs.
-    progress: Option<Progress>,
+    progress: Option<FollowProgress>,
 }
 
 /// How far a follower is with each task, and how often it had asked when it asked for this.
 #[derive(Clone, Default)]
-pub(super) struct Progress {
+pub(super) struct FollowProgress {
     pub(super) places: Arc<Mutex<BTreeMap<TaskId, LogPosition>>>,
     pub(super) asked: u32,
 }
 
-impl Progress {
+impl FollowProgress {
     pub(super) fn places(&self) -> MutexGuard<'_, BTreeMap<TaskId, LogPosition>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn passes(&self, line: &TaskLine) -> bool {
-        self.places().entry(line.task).or_default().passes(self.asked, line.at_ns)
+    fn is_new(&self, line: &TaskLine) -> bool {
+        self.places().entry(line.task).or_default().is_new(self.asked, line.at_ns)
     }
 }
 
 /// Labels of a log line: its service, task and node.
-struct Names {
+struct LineLabels {
     service: ServiceId,
     task: String,
     node: NodeId,
@@ -114,7 +114,7 @@ impl LogBroker {
             (reader.tx.clone(), Arc::clone(&reader.names), reader.progress.clone())
         };
         let lines = published.lines.into_iter().filter_map(|line| named(&names, node, line));
-        let is_new = |line: &TaskLine| progress.as_ref().is_none_or(|own| own.passes(line));
+        let is_new = |line: &TaskLine| progress.as_ref().is_none_or(|own| own.is_new(line));
         let mut items: Vec<LogItem> = lines.filter(is_new).map(LogItem::Line).collect();
         if !published.warning.is_empty() && names.values().any(|task| task.node == node) {
             items.push(LogItem::Warning(published.warning));
@@ -162,7 +162,11 @@ impl LogBroker {
 }
 
 /// A node labels its lines with the task only, and only those of its own tasks are passed on.
-fn named(names: &BTreeMap<TaskId, Names>, node: NodeId, line: v1::LogLine) -> Option<TaskLine> {
+fn named(
+    names: &BTreeMap<TaskId, LineLabels>,
+    node: NodeId,
+    line: v1::LogLine,
+) -> Option<TaskLine> {
     let task = wire::id::<TaskId>(&line.task, "task").ok()?;
     let known = names.get(&task).filter(|names| names.node == node)?;
     Some(TaskLine {
@@ -177,17 +181,17 @@ fn named(names: &BTreeMap<TaskId, Names>, node: NodeId, line: v1::LogLine) -> Op
     })
 }
 
-impl Turn {
+impl ClusterRequest {
     /// Reads the logs of services and tasks from all their nodes, each line whole.
     ///
     /// # Errors
     /// A target does not exist.
     pub async fn logs(&self, request: LogRequest) -> Result<LogStream, Fault> {
-        let pieces = match &self.older {
+        let pieces = match &self.legacy_leader {
             Some(older) => older.logs(request).await?,
-            None => self.api.log_pieces(request).await?,
+            None => self.api.log_chunks(request).await?,
         };
-        Ok(Box::pin(joined(pieces, self.api.clock.clone())))
+        Ok(Box::pin(join_lines(pieces, self.api.clock.clone())))
     }
 }
 
@@ -197,35 +201,35 @@ impl ClusterApi {
     ///
     /// # Errors
     /// A target does not exist.
-    pub async fn log_pieces(&self, request: LogRequest) -> Result<LogStream, Fault> {
+    pub async fn log_chunks(&self, request: LogRequest) -> Result<LogStream, Fault> {
         let view = self.snapshot();
-        let targets = Targets::of(&view, &request.targets)?;
+        let targets = Targets::resolve(&view, &request.targets)?;
         let (tx, rx) = mpsc::channel(ITEMS_MAX);
         if request.follow {
-            tokio::spawn(Follower::new(self.clone(), targets, request, tx).run());
+            tokio::spawn(LogFollower::new(self.clone(), targets, request, tx).run());
         } else {
             let tasks = targets.tasks(&view).collect();
-            let id = self.ask_nodes(&view, tasks, &request, &tx, None).await;
+            let id = self.subscribe_nodes(&view, tasks, &request, &tx, None).await;
             tokio::spawn(watch_reader(self.clone(), id, tx, view));
         }
         Ok(Box::pin(ReceiverStream::new(rx)))
     }
 
     /// Has the nodes of `tasks` send their lines to `tx`.
-    pub(super) async fn ask_nodes(
+    pub(super) async fn subscribe_nodes(
         &self,
         view: &Snapshot,
         tasks: Vec<TaskId>,
         request: &LogRequest,
         tx: &Sender,
-        progress: Option<Progress>,
+        progress: Option<FollowProgress>,
     ) -> Id {
         let names = Arc::new(tasks.iter().filter_map(|id| names(view, *id)).collect());
-        let id = self.mint();
+        let id = self.new_id();
         let nodes = tasks.iter().filter_map(|id| view.task(*id)?.node).collect();
         self.broker.open(id, Reader { tx: tx.clone(), waiting: nodes, names, progress });
         let subscription = v1::LogSubscription {
-            id: wire::bytes_of(id),
+            id: wire::id_bytes(id),
             tasks: Vec::new(),
             follow: request.follow,
             tail: request.tail,
@@ -233,11 +237,11 @@ impl ClusterApi {
             until: request.until,
         };
         let reached = self.dispatcher.subscribe(subscription, tasks).await;
-        if reached.nodes.is_empty() && reached.away.is_empty() {
+        if reached.nodes.is_empty() && reached.unreachable.is_empty() {
             let warning = "too many logs are read at once: try again later".to_owned();
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
         }
-        for node in &reached.away {
+        for node in &reached.unreachable {
             let name = view.node_name(*node);
             let warning = format!("node {name} is away: its part of the logs is missing");
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
@@ -281,7 +285,7 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    fn of(view: &Snapshot, references: &[String]) -> Result<Self, Fault> {
+    fn resolve(view: &Snapshot, references: &[String]) -> Result<Self, Fault> {
         let mut targets = Self::default();
         for reference in references {
             match find::service(view, reference) {
@@ -312,10 +316,11 @@ impl Targets {
     }
 }
 
-fn names(view: &Snapshot, id: TaskId) -> Option<(TaskId, Names)> {
+fn names(view: &Snapshot, id: TaskId) -> Option<(TaskId, LineLabels)> {
     let task = view.task(id)?;
     let node = task.node?;
     let node_name = view.node_name(node);
-    let names = Names { service: task.service, task: find::task_name(view, task), node, node_name };
+    let names =
+        LineLabels { service: task.service, task: find::task_name(view, task), node, node_name };
     Some((id, names))
 }

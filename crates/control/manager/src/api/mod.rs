@@ -2,47 +2,47 @@
 //!
 //! A write only succeeds once it is replicated.
 
-mod checks;
 mod cluster_backup;
 pub mod containers;
-mod data_files;
 mod events;
 mod explain;
 pub mod find;
-mod follow;
-mod lines;
+mod follow_logs;
+mod log_lines;
 mod logs;
+mod network_check;
 mod networks;
 mod node_calls;
 mod nodes;
+mod secrets_and_configs;
 mod services;
 mod settings;
-mod survivors;
 pub mod tasks;
+mod unknown_tasks;
 mod volumes;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use base::{Id, IdSource, Millis, Timestamp};
+use base::{Id, IdGenerator, Millis, Timestamp};
 use futures::future::BoxFuture;
 use interfaces::store::Store;
 use interfaces::{AnyClock, AnyStore, Clock, Latencies};
 use pki::NodeTls;
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
-use types::{Caller, Condition, Fault};
+use types::{Caller, Fault, NodeCondition};
 
 use crate::dispatcher::DispatcherHandle;
-use crate::leader::{Leader, fault_of_proposal, not_leader};
+use crate::leader::{LeaderClient, not_leader, proposal_fault};
 
-pub use checks::{CheckItem, CheckStream, CheckedPath};
-pub use events::{Event, EventLog, EventStream};
+pub use events::{ClusterEvent, ClusterEventLog, EventStream};
 pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
+pub use network_check::{CheckItem, CheckStream, CheckedPath};
 pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
-pub use services::{completed, counts};
-pub use settings::{JoinTokens, fresh_unlock_key, replace_join_tokens, settings_of};
-pub use survivors::fingerprint;
+pub use services::{completed, task_counts};
+pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
+pub use unknown_tasks::fingerprint;
 
 pub use ::volumes::JobRequest;
 
@@ -51,27 +51,27 @@ pub use ::volumes::JobRequest;
 pub struct ClusterApi {
     pub(crate) store: AnyStore,
     pub(crate) clock: AnyClock,
-    ids: Arc<Mutex<IdSource>>,
-    leader: Leader,
+    ids: Arc<Mutex<IdGenerator>>,
+    leader: LeaderClient,
     pub(crate) dispatcher: DispatcherHandle,
     broker: LogBroker,
     /// Problems that this manager has detected locally.
-    conditions: watch::Receiver<Vec<Condition>>,
-    events: EventLog,
+    conditions: watch::Receiver<Vec<NodeCondition>>,
+    events: ClusterEventLog,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
-pub struct Turn {
+pub struct ClusterRequest {
     pub api: ClusterApi,
     /// The state that the request is answered from.
     pub view: Snapshot,
     pub caller: Caller,
-    older: Option<Arc<dyn OlderLeader>>,
+    legacy_leader: Option<Arc<dyn LegacyLeader>>,
 }
 
 /// A leader of the first release, which only accepts writes and node queries through its own gRPC
 /// API.
-pub trait OlderLeader: Send + Sync {
+pub trait LegacyLeader: Send + Sync {
     /// Asks the leader to make the changes. Returns the ID of an object that it created.
     fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<Option<Id>, Fault>>;
 
@@ -100,25 +100,25 @@ impl Freshness {
 impl ClusterApi {
     pub fn new(
         (store, clock): (AnyStore, AnyClock),
-        ids: IdSource,
+        ids: IdGenerator,
         tls: Arc<NodeTls>,
         dispatcher: DispatcherHandle,
         broker: LogBroker,
-        conditions: watch::Receiver<Vec<Condition>>,
+        conditions: watch::Receiver<Vec<NodeCondition>>,
     ) -> Result<Self, pki::TlsError> {
-        let leader = Leader::new(store.clone(), tls)?;
-        let (ids, events) = (Arc::new(Mutex::new(ids)), EventLog::default());
+        let leader = LeaderClient::new(store.clone(), tls)?;
+        let (ids, events) = (Arc::new(Mutex::new(ids)), ClusterEventLog::default());
         Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events })
     }
 
     /// The cluster's event log. The code that starts the manager must run it.
     #[must_use]
-    pub fn events(&self) -> &EventLog {
+    pub fn events(&self) -> &ClusterEventLog {
         &self.events
     }
 
     #[must_use]
-    pub fn leader(&self) -> &Leader {
+    pub fn leader(&self) -> &LeaderClient {
         &self.leader
     }
 
@@ -136,14 +136,14 @@ impl ClusterApi {
 
     /// `true` if this manager is the leader.
     #[must_use]
-    pub fn is_led_here(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.store.leadership().borrow().is_leader
     }
 
     /// `true` if this manager's copy has everything that it ever served.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.store.is_whole()
+    pub fn is_caught_up(&self) -> bool {
+        self.store.is_caught_up()
     }
 
     #[must_use]
@@ -151,16 +151,16 @@ impl ClusterApi {
         self.clock.now()
     }
 
-    pub fn mint(&self) -> Id {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner).mint()
+    pub fn new_id(&self) -> Id {
+        self.ids.lock().unwrap_or_else(PoisonError::into_inner).generate()
     }
 
     /// Returns the state for a read: confirmed by a quorum on the leader, otherwise the local copy.
     /// Fails on a follower that has not caught up.
     pub async fn read(&self) -> Result<(Snapshot, Freshness), Fault> {
-        let leads = self.is_led_here();
+        let leads = self.is_leader();
         let confirmed = leads && self.store.read_barrier().await.is_ok();
-        if !leads && !self.store.is_whole() {
+        if !leads && !self.store.is_caught_up() {
             let hint = "this manager's own copy of the state is not complete";
             return Err(not_leader(None).hint(hint));
         }
@@ -172,33 +172,33 @@ impl ClusterApi {
 
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
-    pub fn turn(&self, view: Snapshot, caller: Caller) -> Turn {
-        Turn { api: self.clone(), view, caller, older: None }
+    pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {
+        ClusterRequest { api: self.clone(), view, caller, legacy_leader: None }
     }
 }
 
-impl Turn {
+impl ClusterRequest {
     /// Sends writes and node queries through a leader of the first release.
     #[must_use]
-    pub fn through(self, older: Arc<dyn OlderLeader>) -> Self {
-        Self { older: Some(older), ..self }
+    pub fn with_legacy_leader(self, older: Arc<dyn LegacyLeader>) -> Self {
+        Self { legacy_leader: Some(older), ..self }
     }
 
     /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
     /// legacy leader chose a different one.
     async fn write(&self, changes: Vec<Change>) -> Result<Option<Id>, Fault> {
-        if let Some(older) = &self.older {
+        if let Some(older) = &self.legacy_leader {
             return older.write(changes).await;
         }
-        let atoms = vec![ChangeSet { author: Author::Api, changes }];
+        let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
         let mut proposal = Proposal::new(self.api.clock.now(), atoms);
         if self.view.format_level() >= CALLER_LEVEL {
             proposal.caller.clone_from(&self.caller.name);
         }
         let applied = self.api.store.propose(proposal).await;
-        let applied = applied.map_err(|error| fault_of_proposal(&error))?;
+        let applied = applied.map_err(|error| proposal_fault(&error))?;
         match applied.results.into_iter().next() {
-            Some(Err(refusal)) => Err(refusal.to_fault()),
+            Some(Err(rejection)) => Err(rejection.to_fault()),
             _ => Ok(None),
         }
     }

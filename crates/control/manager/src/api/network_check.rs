@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dispatch::{Answer, PathVerdict, data_path_address, is_down, judge_paths, members};
+use dispatch::{NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use state::Snapshot;
@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::{Fault, Network, NetworkDriver, NodeId, TunnelCheck};
 
-use super::{ClusterApi, Turn, find};
-use crate::options::{CHECK_LIMIT, CHECKS_AT_A_TIME};
+use super::{ClusterApi, ClusterRequest, find};
+use crate::options::{CHECK_TIMEOUT, CONCURRENT_CHECKS};
 
 /// Items waiting for the reader.
 const ITEMS_MAX: usize = 256;
@@ -56,7 +56,7 @@ type Sender = mpsc::Sender<CheckItem>;
 /// The reader has disconnected.
 struct ReaderGone;
 
-impl Turn {
+impl ClusterRequest {
     /// Checks these networks, or all of them. Fails if a network doesn't exist or has no paths
     /// between nodes.
     pub async fn check_networks(
@@ -64,7 +64,7 @@ impl Turn {
         names: Vec<String>,
         only_bad: bool,
     ) -> Result<CheckStream, Fault> {
-        match &self.older {
+        match &self.legacy_leader {
             Some(older) => older.check_networks(names, only_bad).await,
             None => self.api.check_networks(&names, only_bad),
         }
@@ -75,13 +75,13 @@ impl ClusterApi {
     fn check_networks(&self, names: &[String], only_bad: bool) -> Result<CheckStream, Fault> {
         let view = self.snapshot();
         let networks: Vec<Arc<Network>> = match names.is_empty() {
-            true => view.networks().filter(|network| is_checked(network)).cloned().collect(),
+            true => view.networks().filter(|network| is_checkable(network)).cloned().collect(),
             false => {
                 let found = names.iter().map(|name| find::network(&view, name).cloned());
                 found.collect::<Result<_, _>>()?
             }
         };
-        if let Some(network) = networks.iter().find(|one| one.spec.driver.is_of_nodes()) {
+        if let Some(network) = networks.iter().find(|item| item.spec.driver.is_per_node()) {
             let (name, driver) = (&network.spec.name, network.spec.driver.name());
             let message = format!("network {name} ({driver}) has no paths between nodes");
             return Err(Fault::invalid("network", message).hint("name an overlay network"));
@@ -102,31 +102,32 @@ impl ClusterApi {
         only_bad: bool,
         tx: &Sender,
     ) -> Result<(), ReaderGone> {
-        let asked: Vec<(usize, NodeId)> = networks
+        let requested: Vec<(usize, NodeId)> = networks
             .iter()
             .enumerate()
             .flat_map(|(nth, network)| members(view, network).into_iter().map(move |id| (nth, id)))
             .filter(|(_, node)| !is_down(view, *node))
             .collect();
-        let (total, mut answered) = (asked.len() as u32, 0);
-        send(tx, CheckItem::Progress { asked: total, answered }).await?;
-        let mut answers: Vec<BTreeMap<NodeId, Answer>> = vec![BTreeMap::new(); networks.len()];
-        let questions = asked.into_iter().map(|(nth, node)| async move {
-            let answer = self.dispatcher.check(self.mint(), node, networks[nth].id);
-            let answer = match tokio::time::timeout(CHECK_LIMIT.as_duration(), answer).await {
-                Ok(answer) => answer,
-                Err(_) => Err(format!("it did not answer within {} s", CHECK_LIMIT.0 / 1_000)),
+        let (total, mut responded) = (requested.len() as u32, 0);
+        send(tx, CheckItem::Progress { asked: total, answered: responded }).await?;
+        let mut answers: Vec<BTreeMap<NodeId, NodeCheckResult>> =
+            vec![BTreeMap::new(); networks.len()];
+        let questions = requested.into_iter().map(|(nth, node)| async move {
+            let response = self.dispatcher.check(self.new_id(), node, networks[nth].id);
+            let response = match tokio::time::timeout(CHECK_TIMEOUT.as_duration(), response).await {
+                Ok(response) => response,
+                Err(_) => Err(format!("it did not answer within {} s", CHECK_TIMEOUT.0 / 1_000)),
             };
-            (nth, node, answer)
+            (nth, node, response)
         });
-        let mut questions = futures::stream::iter(questions).buffer_unordered(CHECKS_AT_A_TIME);
-        while let Some((nth, node, answer)) = questions.next().await {
-            answers[nth].insert(node, answer);
-            answered += 1;
-            send(tx, CheckItem::Progress { asked: total, answered }).await?;
+        let mut questions = futures::stream::iter(questions).buffer_unordered(CONCURRENT_CHECKS);
+        while let Some((nth, node, response)) = questions.next().await {
+            answers[nth].insert(node, response);
+            responded += 1;
+            send(tx, CheckItem::Progress { asked: total, answered: responded }).await?;
         }
         for (network, answers) in networks.iter().zip(&answers) {
-            for verdict in judge_paths(view, network, answers) {
+            for verdict in diagnose_paths(view, network, answers) {
                 if !only_bad || !verdict.problem.is_empty() {
                     send(tx, CheckItem::Path(Box::new(checked_path(view, network, verdict))))
                         .await?;
@@ -138,7 +139,7 @@ impl ClusterApi {
 }
 
 /// Only overlays have paths between nodes; one that is not allocated yet has none either.
-fn is_checked(network: &Network) -> bool {
+fn is_checkable(network: &Network) -> bool {
     network.spec.driver == NetworkDriver::Overlay && network.is_allocated()
 }
 
@@ -157,8 +158,8 @@ fn checked_path(view: &Snapshot, network: &Network, verdict: PathVerdict) -> Che
         address: address.map(|address| address.to_string()).unwrap_or_default(),
         loss_percent: found.map_or(0, |path| path.loss_percent()),
         round_trip_us: found.map_or(0, |path| path.round_trip_us),
-        mtu: found.map_or(0, |path| path.passes),
-        mtu_wanted: found.map_or(0, |path| path.wanted),
+        mtu: found.map_or(0, |path| path.measured_mtu),
+        mtu_wanted: found.map_or(0, |path| path.wanted_mtu),
         problem: verdict.problem,
         tunnel: found.and_then(|path| path.tunnel.clone()),
     }

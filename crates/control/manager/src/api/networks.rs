@@ -14,7 +14,7 @@ use types::{
     PruneFilter, nets_overlap,
 };
 
-use super::{ClusterApi, Turn};
+use super::{ClusterApi, ClusterRequest};
 
 /// Node on a network, with the faults of its paths there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,27 +29,27 @@ pub struct NetworkPeer {
     pub encryption: Option<NodeEncryption>,
 }
 
-impl Turn {
+impl ClusterRequest {
     /// Returns the new network's ID.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
-        types::check_network_spec(&spec)?;
+        types::validate_network_spec(&spec)?;
         check_routes(&self.view, &spec)?;
-        let id = self.api.mint();
+        let id = self.api.new_id();
         let change = Change::CreateNetwork { id: NetworkId(id), spec: Arc::new(spec) };
         Ok(NetworkId(self.write(vec![change]).await?.unwrap_or(id)))
     }
 
     pub async fn remove_network(&self, id: NetworkId) -> Result<(), Fault> {
         let clock = &self.api.clock;
-        let deadline = Millis(clock.monotonic().0 + LEAVING_MAX.0);
+        let deadline = Millis(clock.monotonic().0 + STOPPING_WAIT_MAX.0);
         loop {
             match self.write(vec![Change::RemoveNetwork(id)]).await {
                 Err(fault) if fault.code == ErrorCode::Conflict => {
                     let now = clock.monotonic();
-                    if now >= deadline || !is_being_left(&self.api.snapshot(), id) {
+                    if now >= deadline || !has_only_stopping_tasks(&self.api.snapshot(), id) {
                         return Err(fault);
                     }
-                    clock.sleep_until(Millis(now.0 + LEAVING_PERIOD.0)).await;
+                    clock.sleep_until(Millis(now.0 + STOPPING_POLL_PERIOD.0)).await;
                 }
                 removed => return removed.map(drop),
             }
@@ -60,7 +60,7 @@ impl Turn {
     /// comes into use meanwhile doesn't block the others.
     pub async fn prune_networks(&self, filter: &PruneFilter) -> Result<Vec<String>, Fault> {
         let mut names = Vec::new();
-        for network in self.view.networks().filter(|one| is_pruned(&self.view, filter, one)) {
+        for network in self.view.networks().filter(|item| is_pruned(&self.view, filter, item)) {
             match self.write(vec![Change::RemoveNetwork(network.id)]).await {
                 Ok(_) => names.push(network.spec.name.clone()),
                 Err(fault) if matches!(fault.code, ErrorCode::Conflict | ErrorCode::NotFound) => {}
@@ -89,15 +89,15 @@ impl ClusterApi {
 }
 
 /// `true` if only tasks of removed services use the network, as after `docker stack rm`.
-fn is_being_left(view: &Snapshot, network: NetworkId) -> bool {
+fn has_only_stopping_tasks(view: &Snapshot, network: NetworkId) -> bool {
     view.services_on_network(network).next().is_none()
-        && view.guests_on_network(network).next().is_none()
+        && view.external_endpoints_on_network(network).next().is_none()
         && view.tasks_on_network(network).all(|task| view.service(task.service).is_none())
 }
 
 /// How long a removal waits for such tasks: the usual stop grace period plus a margin.
-const LEAVING_MAX: Millis = Millis::from_secs(20);
-const LEAVING_PERIOD: Millis = Millis(50);
+const STOPPING_WAIT_MAX: Millis = Millis::from_secs(20);
+const STOPPING_POLL_PERIOD: Millis = Millis(50);
 
 /// Rejects subnets that would capture traffic for a node's own neighbours.
 fn check_routes(view: &Snapshot, spec: &NetworkSpec) -> Result<(), Fault> {
@@ -122,21 +122,21 @@ fn colliding_route(view: &Snapshot, net: IpNet) -> Option<(IpNet, &Arc<Node>)> {
 fn is_pruned(view: &Snapshot, filter: &PruneFilter, network: &Network) -> bool {
     !network.spec.ingress
         && !view.is_network_used(network.id)
-        && filter.takes(&network.spec.labels, network.meta.created)
+        && filter.matches(&network.spec.labels, network.meta.created)
 }
 
 /// Every node is on the ingress network, since each publishes its ports.
 fn peers(view: &Snapshot, network: &Network) -> Vec<NetworkPeer> {
     let peer = |id: NodeId, tasks: u32| {
         let node = view.node(id)?;
-        let said = node.description.data_path.encryption.as_ref();
+        let output = node.description.data_path.encryption.as_ref();
         Some(NetworkPeer {
             node: id,
             name: node.hostname().to_owned(),
             address: data_path_address(node),
             tasks,
             problems: Vec::new(),
-            encryption: said.filter(|_| network.spec.is_encrypted()).cloned(),
+            encryption: output.filter(|_| network.spec.is_encrypted()).cloned(),
         })
     };
     if !network.spec.ingress {
@@ -158,10 +158,10 @@ pub fn data_path_address(node: &Node) -> String {
 
 /// Addresses as Docker writes them: with the prefix length of their subnet.
 #[must_use]
-pub fn with_prefix(network: &Network, one: &Attachment) -> Vec<String> {
+pub fn with_prefix(network: &Network, item: &Attachment) -> Vec<String> {
     let prefixed = |address: IpAddr| match network.subnet_of(address) {
         Some(subnet) => format!("{address}/{}", subnet.net.prefix_len()),
         None => address.to_string(),
     };
-    one.addresses().map(prefixed).collect()
+    item.addresses().map(prefixed).collect()
 }

@@ -9,6 +9,6 @@ impl ClusterApi {
     /// Asks a node to open a connection for the leader's requests. The error is a message for the
     /// user.
     pub async fn call_node(&self, node: NodeId) -> Result<TlsConn, &'static str> {
-        self.dispatcher.call(self.mint(), node).await
+        self.dispatcher.call(self.new_id(), node).await
     }
 }

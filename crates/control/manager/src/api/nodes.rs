@@ -7,15 +7,15 @@ use base::Timestamp;
 use interfaces::Clock;
 use interfaces::store::Store;
 use state::{Change, Snapshot};
-use types::{Condition, ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, NodeSpec};
+use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
 
-use super::{ClusterApi, Turn};
-use crate::membership::until_let_go;
+use super::{ClusterApi, ClusterRequest};
+use crate::membership::wait_until_demoted;
 
-impl Turn {
+impl ClusterRequest {
     /// Replaces a node's spec; `expect` is the version that the user has seen.
     pub async fn update_node(&self, id: NodeId, expect: u64, spec: NodeSpec) -> Result<(), Fault> {
-        types::check_node_spec(&spec)?;
+        types::validate_node_spec(&spec)?;
         let (view, store) = (&self.view, &self.api.store);
         let demoted = view
             .node(id)
@@ -25,7 +25,7 @@ impl Turn {
         }
         self.write(vec![Change::UpdateNode { id, expect, spec }]).await?;
         // Wait, because the caller may remove the node or turn it off next.
-        if demoted.is_some() && !until_let_go(store, &self.api.clock, id).await {
+        if demoted.is_some() && !wait_until_demoted(store, &self.api.clock, id).await {
             let message = "the node is to be a worker, but the managers have not let it go yet";
             return Err(Fault::new(ErrorCode::TimedOut, message));
         }
@@ -41,7 +41,7 @@ impl Turn {
 impl ClusterApi {
     /// Returns a node's conditions as stored. For this manager's own node, all of them except that
     /// for a wrong clock come from the manager itself: the store may not be able to know them.
-    fn conditions_of(&self, node: &Node) -> Vec<Condition> {
+    fn conditions_of(&self, node: &Node) -> Vec<NodeCondition> {
         let mut conditions = node.status.conditions.clone();
         if node.manager.as_ref().is_some_and(|m| m.raft_id == self.store.raft_id()) {
             conditions.retain(|condition| condition.code == ConditionCode::ClockOff);
@@ -51,7 +51,7 @@ impl ClusterApi {
     }
 
     #[must_use]
-    pub fn facts_of(&self, view: &Snapshot, node: &Node) -> NodeFacts {
+    pub fn node_facts(&self, view: &Snapshot, node: &Node) -> NodeFacts {
         let leader = self.store.leadership().borrow().leader.clone().map(|(id, _)| id);
         let raft_id = node.manager.as_ref().map(|manager| manager.raft_id);
         let members = self.store.members();
@@ -75,7 +75,7 @@ pub struct NodeFacts {
     pub leader: bool,
     /// Only for managers.
     pub reachable: Option<bool>,
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<NodeCondition>,
     pub tls_status: &'static str,
     pub tasks: u64,
 }
@@ -87,7 +87,7 @@ fn tls_status(view: &Snapshot, node: &Node, now: Timestamp) -> &'static str {
         expires if expires <= now => "Expired",
         // The certificate is for a different role than the desired one.
         _ if node.role != node.spec.role => "Needs Rotation",
-        _ if view.cluster().is_some_and(|cluster| cluster.is_mistrusted_by(node)) => {
+        _ if view.cluster().is_some_and(|cluster| cluster.has_stale_trust(node)) => {
             "Needs Rotation"
         }
         _ => "Ready",

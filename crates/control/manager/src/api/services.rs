@@ -5,20 +5,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dispatch::Hindrances;
+use dispatch::ReachabilityProblems;
 use state::{Change, Snapshot};
 use types::{
-    Balance, ErrorCode, Fault, NetworkId, NodeId, PortProtocol, Service, ServiceId, ServiceMode,
+    ErrorCode, Fault, NetworkId, NodeId, PortProtocol, Rebalance, Service, ServiceId, ServiceMode,
     ServiceSpec, Task, TaskState, UpdateState, UpdateStatus, limits,
 };
 
-use super::{Turn, find};
+use super::{ClusterRequest, find};
 
-impl Turn {
+impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
-        let spec = checked(&self.view, spec)?;
-        let id = self.api.mint();
+        let spec = validated(&self.view, spec)?;
+        let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::new(spec) };
         Ok(ServiceId(self.write(vec![change]).await?.unwrap_or(id)))
     }
@@ -30,7 +30,7 @@ impl Turn {
         expect: u64,
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
-        let mut spec = checked(&self.view, spec)?;
+        let mut spec = validated(&self.view, spec)?;
         let known = self.view.service(id);
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
@@ -59,10 +59,10 @@ impl Turn {
                 "only replicated services are rebalanced: others have a place for each task";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        let moves = orchestrator::moves_for(&self.view, service);
+        let moves = orchestrator::rebalance_moves(&self.view, service);
         if moves > 0 {
-            let balance = Some(Balance { moves, since: self.api.now() });
-            self.write(vec![Change::SetBalance { id: service.id, balance }]).await?;
+            let balance = Some(Rebalance { moves, since: self.api.now() });
+            self.write(vec![Change::SetRebalance { id: service.id, balance }]).await?;
         }
         Ok(moves)
     }
@@ -73,12 +73,12 @@ impl Turn {
 
     /// The node reports that keep services from being reached.
     #[must_use]
-    pub fn hindrances(&self) -> Hindrances<'_> {
-        Hindrances::new(&self.view, self.api.dispatcher.bad_paths())
+    pub fn reachability_problems(&self) -> ReachabilityProblems<'_> {
+        ReachabilityProblems::new(&self.view, self.api.dispatcher.bad_paths())
     }
 }
 
-fn checked(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
+fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
     let bytes = wire::service_spec_bytes(&spec);
     if bytes > limits::SPEC_BYTES_MAX {
         let max = limits::SPEC_BYTES_MAX;
@@ -88,11 +88,11 @@ fn checked(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
         ));
     }
     let level = view.format_level();
-    let mut spec = spec.fitted(level);
-    spec.check(level)?;
-    spec.check_volumes(level)?;
+    let mut spec = spec.downgraded_to(level);
+    spec.validate(level)?;
+    spec.validate_volumes(level)?;
     // A template that cannot be filled in would fail on every node.
-    template::Scope::sample().fill(&mut spec.task.container.clone())?;
+    template::TemplateContext::sample().expand_spec(&mut spec.task.container.clone())?;
     resolve_networks(view, &mut spec)?;
     check_own_ports(view, &spec)?;
     Ok(spec)
@@ -149,11 +149,11 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
 }
 
 /// The number of running tasks, and the desired number.
-pub fn counts(view: &Snapshot, service: &Service) -> (u64, u64) {
+pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
     let (mut running, mut active) = (0, 0);
     for task in view.tasks_of_service(service.id) {
         active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
-        running += u64::from(runs(view, task));
+        running += u64::from(is_running(view, task));
     }
     let desired = match service.spec.mode {
         ServiceMode::Replicated(_) if service.spec.is_stopped() => 0,
@@ -172,7 +172,7 @@ fn nodes_wanted(view: &Snapshot, service: &Service) -> u64 {
     let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
     let has: BTreeSet<NodeId> = active.filter_map(|task| task.node).collect();
     let is_wanted = |node: &&Arc<types::Node>| {
-        has.contains(&node.id) || node.takes_tasks() && revision.allows(node)
+        has.contains(&node.id) || node.is_schedulable() && revision.allows(node)
     };
     view.nodes().filter(is_wanted).count() as u64
 }
@@ -189,7 +189,7 @@ pub fn completed(view: &Snapshot, service: &Service) -> u64 {
 }
 
 /// A task only counts as running if its node is reachable.
-fn runs(view: &Snapshot, task: &Task) -> bool {
+fn is_running(view: &Snapshot, task: &Task) -> bool {
     let node = view.node_of(task);
     task.desired == TaskState::Running
         && task.status.state == TaskState::Running
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_global_service_is_wanted_on_each_node_that_it_fits_whatever_became_of_its_tasks() {
+    fn a_global_service_is_desired_on_every_eligible_node() {
         let text = "now 12:00:00
              node a ready label.x=y
              node b ready label.x=y
@@ -213,6 +213,6 @@ mod tests {
              task web.a @a rejected
              task web.b @b running";
         let view = fixture(text).view;
-        assert_eq!(counts(&view, view.service(service_id("web")).unwrap()), (1, 2));
+        assert_eq!(task_counts(&view, view.service(service_id("web")).unwrap()), (1, 2));
     }
 }

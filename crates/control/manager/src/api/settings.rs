@@ -3,13 +3,13 @@
 
 use std::str::FromStr;
 
-use dispatch::{KeyLag, KeyProgress};
+use dispatch::{KeyLag, KeyRotationProgress};
 use pki::{JoinToken, UnlockKey};
 use state::{Change, Snapshot};
 use types::{Cluster, ClusterSpec, ErrorCode, Fault, NodeRole};
 
-use super::{ClusterApi, Turn};
-use crate::authority;
+use super::{ClusterApi, ClusterRequest};
+use crate::ca;
 
 /// Tokens that let nodes join, and the address of the manager to join at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct JoinTokens {
     pub address: String,
 }
 
-impl Turn {
+impl ClusterRequest {
     /// Replaces the settings; `expect` is the version that the user has seen. `pools` are further
     /// pools of addresses, behind those that the cluster has.
     pub async fn update_cluster(
@@ -29,12 +29,12 @@ impl Turn {
         pools: Vec<String>,
     ) -> Result<(), Fault> {
         let view = self.api.snapshot();
-        let known = settings_of(&view)?;
-        types::check_cluster_spec(&spec, view.format_level())?;
-        let lock = lock_change(spec.autolock, &known.unlock_key)?;
+        let known = cluster_record(&view)?;
+        types::validate_cluster_spec(&spec, view.format_level())?;
+        let lock = autolock_change(spec.autolock, &known.unlock_key)?;
         // Programs that do not know the counter leave it at zero.
         let succession = (spec.force_rotate > known.spec.force_rotate)
-            .then(|| authority::succeed(&view, known, self.api.now()))
+            .then(|| ca::begin_rotation(&view, known, self.api.now()))
             .transpose()?;
         let change = Change::UpdateCluster { expect, spec: Box::new(spec) };
         let further = (!pools.is_empty()).then_some(Change::AddAddressPools(pools));
@@ -45,19 +45,19 @@ impl Turn {
     /// Replaces the token with which nodes join in this role.
     pub async fn rotate_join_token(&self, role: NodeRole) -> Result<(), Fault> {
         let view = self.api.snapshot();
-        let known = settings_of(&view)?;
+        let known = cluster_record(&view)?;
         let (mut worker, mut manager) = (known.worker_token.clone(), known.manager_token.clone());
         match role {
-            NodeRole::Worker => worker = fresh_token(&worker)?,
-            NodeRole::Manager => manager = fresh_token(&manager)?,
+            NodeRole::Worker => worker = new_token(&worker)?,
+            NodeRole::Manager => manager = new_token(&manager)?,
         }
         self.write(vec![Change::SetJoinTokens { worker, manager }]).await.map(drop)
     }
 
     /// Replaces the unlock key. Does nothing if autolock is off.
     pub async fn rotate_unlock_key(&self) -> Result<(), Fault> {
-        if settings_of(&self.api.snapshot())?.spec.autolock {
-            self.write(vec![Change::SetUnlockKey(fresh_unlock_key()?)]).await?;
+        if cluster_record(&self.api.snapshot())?.spec.autolock {
+            self.write(vec![Change::SetUnlockKey(new_unlock_key()?)]).await?;
         }
         Ok(())
     }
@@ -66,10 +66,10 @@ impl Turn {
     /// generations have ports.
     pub async fn rotate_network_key(&self) -> Result<(), Fault> {
         let (view, _) = self.api.read().await?;
-        let expect = settings_of(&view)?.network_key_generation;
-        let progress = dispatch::key_progress(&view);
+        let expect = cluster_record(&view)?.network_key_generation;
+        let progress = dispatch::key_rotation_progress(&view);
         if !progress.lags.is_empty() {
-            return Err(still_changing(&view, &progress));
+            return Err(rotation_in_progress(&view, &progress));
         }
         self.write(vec![Change::RotateNetworkKey { expect }]).await.map(drop)
     }
@@ -81,7 +81,7 @@ impl ClusterApi {
     /// # Errors
     /// The state is not loaded yet.
     pub fn join_tokens(&self, view: &Snapshot) -> Result<JoinTokens, Fault> {
-        let cluster = settings_of(view)?;
+        let cluster = cluster_record(view)?;
         let addresses = crate::dispatcher_addresses(view);
         Ok(JoinTokens {
             worker: cluster.worker_token.clone(),
@@ -96,10 +96,10 @@ impl ClusterApi {
 }
 
 /// A new token for the same CA as `token`.
-fn fresh_token(token: &str) -> Result<String, Fault> {
+fn new_token(token: &str) -> Result<String, Fault> {
     let internal = |error: pki::TokenError| Fault::new(ErrorCode::Internal, error.to_string());
     let token = JoinToken::from_str(token).map_err(internal)?;
-    Ok(JoinToken::mint(token.digest).map_err(internal)?.text().to_string())
+    Ok(JoinToken::generate(token.digest).map_err(internal)?.text().to_string())
 }
 
 /// The changes that replace every join token of `cluster`, including those that a CA rotation in
@@ -108,13 +108,13 @@ fn fresh_token(token: &str) -> Result<String, Fault> {
 /// # Errors
 /// When the system has no entropy to give.
 pub fn replace_join_tokens(cluster: &Cluster) -> Result<Vec<Change>, Fault> {
-    let worker = fresh_token(&cluster.worker_token)?;
-    let manager = fresh_token(&cluster.manager_token)?;
+    let worker = new_token(&cluster.worker_token)?;
+    let manager = new_token(&cluster.manager_token)?;
     let mut changes = vec![Change::SetJoinTokens { worker, manager }];
-    if let Some(mut next) = cluster.succession.clone() {
-        next.worker_token = fresh_token(&next.worker_token)?;
-        next.manager_token = fresh_token(&next.manager_token)?;
-        changes.push(Change::BeginSuccession(next));
+    if let Some(mut next) = cluster.ca_rotation.clone() {
+        next.worker_token = new_token(&next.worker_token)?;
+        next.manager_token = new_token(&next.manager_token)?;
+        changes.push(Change::BeginCaRotation(next));
     }
     Ok(changes)
 }
@@ -123,7 +123,7 @@ pub fn replace_join_tokens(cluster: &Cluster) -> Result<Vec<Change>, Fault> {
 ///
 /// # Errors
 /// The state is not loaded yet.
-pub fn settings_of(view: &Snapshot) -> Result<&Cluster, Fault> {
+pub fn cluster_record(view: &Snapshot) -> Result<&Cluster, Fault> {
     let missing = || Fault::new(ErrorCode::Unavailable, "the cluster's state is not loaded yet");
     view.cluster().map(|cluster| &**cluster).ok_or_else(missing)
 }
@@ -132,22 +132,22 @@ pub fn settings_of(view: &Snapshot) -> Result<&Cluster, Fault> {
 ///
 /// # Errors
 /// When the system has no entropy.
-pub fn fresh_unlock_key() -> Result<String, Fault> {
+pub fn new_unlock_key() -> Result<String, Fault> {
     let key = UnlockKey::generate();
     let key = key.ok_or_else(|| Fault::new(ErrorCode::Internal, "no unlock key could be drawn"))?;
     Ok(key.text().to_string())
 }
 
 /// The change that adds or removes the unlock key when autolock is toggled.
-fn lock_change(autolock: bool, known: &str) -> Result<Option<Change>, Fault> {
+fn autolock_change(autolock: bool, known: &str) -> Result<Option<Change>, Fault> {
     Ok(match (autolock, known.is_empty()) {
-        (true, true) => Some(Change::SetUnlockKey(fresh_unlock_key()?)),
+        (true, true) => Some(Change::SetUnlockKey(new_unlock_key()?)),
         (false, false) => Some(Change::SetUnlockKey(String::new())),
         _ => None,
     })
 }
 
-fn still_changing(view: &Snapshot, progress: &KeyProgress) -> Fault {
+fn rotation_in_progress(view: &Snapshot, progress: &KeyRotationProgress) -> Fault {
     let name = |lag: &KeyLag| format!("{} waits for {}", view.node_name(lag.node), lag.waits_for);
     let mut texts: Vec<String> = progress.lags.iter().take(LAGS_NAMED_MAX).map(name).collect();
     if let more @ 1.. = progress.lags.len() - texts.len() {

@@ -1,14 +1,14 @@
 //! Derived task information for API responses: why a task is waiting, and whether it is up to date.
 
-use state::{Author, Snapshot};
+use state::{ChangeAuthor, Snapshot};
 use types::{Task, TaskState};
 
 /// Why a task is waiting: the allocator's reason while it is New, and the scheduler's after that.
 #[must_use]
-pub fn waits_for(view: &Snapshot, task: &Task) -> String {
+pub fn pending_reason(view: &Snapshot, task: &Task) -> String {
     let decider = match task.status.state {
-        TaskState::New => Author::Allocator,
-        _ => Author::Scheduler,
+        TaskState::New => ChangeAuthor::Allocator,
+        _ => ChangeAuthor::Scheduler,
     };
     let reasons = view.service(task.service).into_iter().flat_map(|service| &service.reasons);
     let mut own = reasons.filter(|reason| reason.decider == decider.name());
@@ -25,7 +25,7 @@ pub fn is_up_to_date(view: &Snapshot, task: &Task) -> bool {
     let revision = |number| view.revision(task.service, number);
     let node = view.node_of(task);
     match (revision(task.revision), revision(service.revision)) {
-        (Some(old), Some(new)) => old.serves_as(new, node.map(|node| &**node)),
+        (Some(old), Some(new)) => old.satisfies(new, node.map(|node| &**node)),
         _ => false,
     }
 }

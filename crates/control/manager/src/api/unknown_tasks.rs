@@ -5,41 +5,41 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch::Survivor;
+use dispatch::UnknownTask;
 use sha2::{Digest, Sha256};
 use state::Change;
 use types::{ErrorCode, Fault, ServiceId, ServiceMode, ServiceSpec, Slot};
 
-use super::Turn;
+use super::ClusterRequest;
 
 /// For a node to remove a task, beyond its grace.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 /// A digest of everything that an adoption of these tasks would take from their nodes.
 #[must_use]
-pub fn fingerprint(tasks: &[Survivor]) -> String {
+pub fn fingerprint(tasks: &[UnknownTask]) -> String {
     let mut digest = Sha256::new();
-    for Survivor { task, service_labels, spec, .. } in tasks {
+    for UnknownTask { task, service_labels, spec, .. } in tasks {
         let taken = (task.id, task.node, task.service, task.revision, service_labels, spec);
         digest.update(format!("{taken:?}"));
     }
     hex::encode(digest.finalize())
 }
 
-impl Turn {
+impl ClusterRequest {
     /// Lists the unknown tasks, each with the reason why its service has not adopted it.
     #[must_use]
-    pub fn unknown_tasks(&self) -> Vec<(Survivor, String)> {
-        let reported = self.api.dispatcher.survivors.borrow().clone();
+    pub fn unknown_tasks(&self) -> Vec<(UnknownTask, String)> {
+        let reported = self.api.dispatcher.unknown_tasks.borrow().clone();
         let unknown =
-            reported.into_values().flatten().filter(|one| self.view.task(one.task.id).is_none());
-        let with_reason = |mut one: Survivor| {
-            let why = one.try_adoption(&mut self.view.clone(), self.api.now()).err()?;
+            reported.into_values().flatten().filter(|item| self.view.task(item.task.id).is_none());
+        let with_reason = |mut item: UnknownTask| {
+            let reason = item.try_adopt(&mut self.view.clone(), self.api.now()).err()?;
             // Otherwise a node could hide a change to one service behind the name of another.
-            if let Some(service) = self.view.service(one.task.service) {
-                one.service_name = service.spec.name.as_str().into();
+            if let Some(service) = self.view.service(item.task.service) {
+                item.service_name = service.spec.name.as_str().into();
             }
-            Some((one, why))
+            Some((item, reason))
         };
         unknown.filter_map(with_reason).collect()
     }
@@ -48,10 +48,11 @@ impl Turn {
     ///
     /// # Errors
     /// When there are none.
-    pub fn unknown_of(&self, service: &str) -> Result<Vec<Survivor>, Fault> {
-        let all = self.unknown_tasks().into_iter().map(|(one, _)| one);
-        let mut tasks: Vec<Survivor> = all.filter(|one| &*one.service_name == service).collect();
-        tasks.sort_by_key(|one| std::cmp::Reverse(one.task.revision));
+    pub fn unknown_tasks_of(&self, service: &str) -> Result<Vec<UnknownTask>, Fault> {
+        let all = self.unknown_tasks().into_iter().map(|(item, _)| item);
+        let mut tasks: Vec<UnknownTask> =
+            all.filter(|item| &*item.service_name == service).collect();
+        tasks.sort_by_key(|item| std::cmp::Reverse(item.task.revision));
         let none = || {
             Fault::new(ErrorCode::NotFound, format!("no node has an unknown task of {service}"))
                 .hint("`shoal swarm unknown` lists them")
@@ -66,7 +67,7 @@ impl Turn {
         name: &str,
         reviewed: Option<&str>,
     ) -> Result<ServiceId, Fault> {
-        let tasks = self.unknown_of(name)?;
+        let tasks = self.unknown_tasks_of(name)?;
         if reviewed.is_some_and(|reviewed| reviewed != fingerprint(&tasks)) {
             let message = format!("the unknown tasks of {name} have changed since they were shown");
             return Err(Fault::new(ErrorCode::Conflict, message).hint("run the command again"));
@@ -89,22 +90,23 @@ impl Turn {
             };
             changes.push(Change::CreateService { id, spec: Arc::new(spec) });
         }
-        changes.extend(tasks.iter().filter(|one| one.task.service == id).map(Survivor::adoption));
+        changes
+            .extend(tasks.iter().filter(|item| item.task.service == id).map(UnknownTask::adoption));
         let hint = format!("deploy it anew, and run `shoal swarm unknown --remove {name}`");
         self.write(changes).await.map(|_| id).map_err(|fault| fault.hint(hint))
     }
 
     /// Stops and removes the unknown tasks of that name.
     pub async fn remove_unknown(&self, name: &str) -> Result<(), Fault> {
-        let (tasks, dispatcher) = (self.unknown_of(name)?, &self.api.dispatcher);
-        for (node, task) in tasks.iter().filter_map(|one| Some((one.task.node?, one.task.id))) {
-            dispatcher.dismiss(node, task).await;
+        let (tasks, dispatcher) = (self.unknown_tasks_of(name)?, &self.api.dispatcher);
+        for (node, task) in tasks.iter().filter_map(|item| Some((item.task.node?, item.task.id))) {
+            dispatcher.remove_unknown_task(node, task).await;
         }
-        let mut reported = dispatcher.survivors.subscribe();
-        let is_dismissed = |one: &Survivor| tasks.iter().any(|own| own.task.id == one.task.id);
+        let mut reported = dispatcher.unknown_tasks.subscribe();
+        let is_dismissed = |item: &UnknownTask| tasks.iter().any(|own| own.task.id == item.task.id);
         let gone = reported.wait_for(|known| !known.values().flatten().any(is_dismissed));
         let limit = tasks[0].spec.container.stop_grace().as_duration() + REMOVAL_MAX;
-        match tokio::time::timeout(limit, gone).await.is_ok() && self.api.is_led_here() {
+        match tokio::time::timeout(limit, gone).await.is_ok() && self.api.is_leader() {
             true => Ok(()),
             false => Err(Fault::new(
                 ErrorCode::TimedOut,

@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout};
 use types::{
     ErrorCode, Fault, Node, NodeId, ReplicaReport, TaskState, Volume, VolumeAction, VolumePhase,
 };
-use volumes::{Input, JobRefusal, JobRequest};
+use volumes::{JobRefusal, JobRequest, VolumeInput};
 
-use super::{ClusterApi, Turn};
+use super::{ClusterApi, ClusterRequest};
 
 /// Long enough for terabytes over a slow link.
 const WORK_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -26,7 +26,7 @@ const START_MAX: Duration = Duration::from_secs(90);
 /// The decider writes the same record, a few times a second at most.
 const TRIES_MAX: usize = 10;
 /// Polling is needed because losing leadership emits no store event.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 fn refusal(message: String) -> Fault {
     Fault::new(ErrorCode::FailedPrecondition, message)
@@ -42,13 +42,13 @@ fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
 /// `true` if the volume's node is down or its data is missing.
 fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
     let is_down = |node: NodeId| view.node(node).is_none_or(|node| node.is_lost());
-    volume.phase == VolumePhase::Missing || volume.home.is_some_and(is_down)
+    volume.phase == VolumePhase::Missing || volume.primary.is_some_and(is_down)
 }
 
 impl ClusterApi {
-    fn with_volumes<T>(&self, read: impl FnOnce(Input<'_>) -> T) -> T {
+    fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
         let (view, facts) = (self.snapshot(), self.dispatcher.volumes.borrow());
-        read(Input {
+        read(VolumeInput {
             view: &view,
             facts: &facts,
             now: self.now(),
@@ -63,11 +63,13 @@ impl ClusterApi {
             let view = input.view;
             let mut all: Vec<_> = view
                 .volumes()
-                .map(|volume| (shown(input, volume), input.replica(volume, volume.home).cloned()))
+                .map(|volume| {
+                    (shown(input, volume), input.replica(volume, volume.primary).cloned())
+                })
                 .collect();
             for (node, report) in &input.facts.reports {
                 let others = report.volumes.local.iter().filter(|local| {
-                    view.volume(&local.name).is_none_or(|one| one.home != Some(*node))
+                    view.volume(&local.name).is_none_or(|item| item.primary != Some(*node))
                 });
                 all.extend(others.map(|local| {
                     (
@@ -75,7 +77,7 @@ impl ClusterApi {
                             name: local.name.clone(),
                             node: view.node_name(*node),
                             size_bytes: local.size_bytes,
-                            kept: local.kept.clone(),
+                            kept: local.retained_reason.clone(),
                             ..ClusterVolume::default()
                         },
                         None,
@@ -88,33 +90,33 @@ impl ClusterApi {
     }
 }
 
-fn shown(input: Input<'_>, volume: &Volume) -> ClusterVolume {
+fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
     let policy = volume.policy();
     // Backups in a previous target cannot be restored.
     let has_new_target = volume.backups.repository.is_some()
         && policy
             .backup
             .as_ref()
-            .is_some_and(|one| volume.backups.repository_at(&one.target).is_none());
+            .is_some_and(|item| volume.backups.repository_at(&item.target).is_none());
     let age =
         |at: Option<Timestamp>| at.filter(|_| !has_new_target).map(|at| input.now.since(at).0);
     ClusterVolume {
         name: volume.name.clone(),
-        node: volume.home.map(|node| input.view.node_name(node)).unwrap_or_default(),
+        node: volume.primary.map(|node| input.view.node_name(node)).unwrap_or_default(),
         followed: !volume.services.is_empty(),
-        holder: volume.holder.map(|node| input.view.node_name(node)),
+        holder: volume.standby.map(|node| input.view.node_name(node)),
         copy_age_ms: input.copy_age(volume).map(|age| age.0),
-        copied: policy.is_copied,
+        copied: policy.is_replicated,
         backup_target: policy.backup.map(|backup| backup.target),
         backup_age_ms: age(volume.backup_done),
         verify_age_ms: age(volume.backups.verified),
-        size_bytes: input.local(&volume.name, volume.home).and_then(|local| local.size_bytes),
+        size_bytes: input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes),
         kept: None,
         status: volumes::status(input, volume).join("; "),
     }
 }
 
-impl Turn {
+impl ClusterRequest {
     pub fn volume(&self, name: &str) -> Result<Arc<Volume>, Fault> {
         find(&self.view, name)
     }
@@ -135,26 +137,29 @@ impl Turn {
     pub async fn move_volume(&self, name: &str, node: &Node) -> Result<String, Fault> {
         let host = node.hostname();
         self.edit(name, |input, volume| {
-            if volume.home != Some(node.id) {
+            if volume.primary != Some(node.id) {
                 let busy = volume
                     .target
                     .filter(|target| *target != node.id)
                     .map(|_| "it is moving elsewhere");
                 let checked = busy.map_or_else(|| volumes::check_target(input, volume, node), Err);
-                checked.map_err(|why| refusal(format!("{name} cannot move to {host}: {why}")))?;
+                checked
+                    .map_err(|reason| refusal(format!("{name} cannot move to {host}: {reason}")))?;
             }
             volume.target = Some(node.id);
             Ok(())
         })
         .await?;
-        let volume = self.until(name, WORK_MAX, |_, volume| volume.target.is_none()).await?;
+        let volume =
+            self.wait_for_volume(name, WORK_MAX, |_, volume| volume.target.is_none()).await?;
         let check_arrived = |volume: &Volume| {
-            let why = volume.outcome.clone().and_then(|outcome| outcome.result.err());
-            let failure = || refusal(format!("{name}: {}", why.as_deref().unwrap_or("not moved")));
-            (volume.home == Some(node.id)).then_some(()).ok_or_else(failure)
+            let reason = volume.outcome.clone().and_then(|outcome| outcome.result.err());
+            let failure =
+                || refusal(format!("{name}: {}", reason.as_deref().unwrap_or("not moved")));
+            (volume.primary == Some(node.id)).then_some(()).ok_or_else(failure)
         };
         check_arrived(&volume)?;
-        let used = self.until_used(name).await;
+        let used = self.wait_until_in_use(name).await;
         // The move goes back if the volume cannot be opened on the new node.
         check_arrived(&*find(&self.api.snapshot(), name)?).and(used)?;
         Ok(format!("{name} is on {host}"))
@@ -167,21 +172,22 @@ impl Turn {
         let before = self
             .edit(name, |input, volume| {
                 let obstacle = volumes::check_start(input, volume)
-                    .map_err(|why| refusal(format!("{name}: {why}")))?;
-                if let Some(why) = obstacle.filter(|_| !accepts_loss) {
-                    return Err(refusal(why)
+                    .map_err(|reason| refusal(format!("{name}: {reason}")))?;
+                if let Some(reason) = obstacle.filter(|_| !accepts_loss) {
+                    return Err(refusal(reason)
                         .hint("--accept-loss starts it from its copy, or empty without one"));
                 }
                 volume.accepts_loss = true;
                 Ok(())
             })
             .await?;
-        let volume = self.until(name, START_MAX, |_, volume| !volume.accepts_loss).await?;
+        let volume =
+            self.wait_for_volume(name, START_MAX, |_, volume| !volume.accepts_loss).await?;
         if volume.generation == before.generation && is_lost(&self.api.snapshot(), &volume) {
             let hint = self.explain_volumes(|volume| volume.id == before.id).join("\n");
             return Err(refusal(format!("{name} could not be started")).hint(hint));
         }
-        self.until_used(name).await?;
+        self.wait_until_in_use(name).await?;
         let lines = self.explain_volumes(|volume| volume.id == before.id);
         Ok([lines, warnings].concat().join("\n"))
     }
@@ -193,7 +199,9 @@ impl Turn {
                 .view
                 .nodes()
                 .find(|node| {
-                    input.local(kept, Some(node.id)).is_some_and(|local| local.kept.is_some())
+                    input
+                        .local(kept, Some(node.id))
+                        .is_some_and(|local| local.retained_reason.is_some())
                 })
                 .cloned()
         });
@@ -202,7 +210,7 @@ impl Turn {
                 .hint("`shoal volume ls --cluster` lists it as NAME.kept-TIME")
         };
         let (name, node) = types::retained::origin(kept).zip(node).ok_or_else(missing)?;
-        if self.volume(name)?.home != Some(node.id) {
+        if self.volume(name)?.primary != Some(node.id) {
             self.move_volume(name, &node).await?;
         }
         let action = VolumeAction::Use { kept: kept.to_owned() };
@@ -223,13 +231,16 @@ impl Turn {
         for (member, result) in members.iter().zip(self.await_job(&members).await?) {
             has_failed |= result.is_err();
             // A restore runs on another node if the volume's own is down.
-            let node =
-                member.job.as_ref().map(|job| job.node).filter(|node| member.home != Some(*node));
+            let node = member
+                .job
+                .as_ref()
+                .map(|job| job.node)
+                .filter(|node| member.primary != Some(*node));
             let node = node.filter(|_| request.action != VolumeAction::Verify);
             let place = node.map(|node| format!("; it is on {}", self.view.node_name(node)));
             lines.push(match result {
                 Ok(message) => message + &place.unwrap_or_default(),
-                Err(why) => format!("{}: {why}", member.name),
+                Err(reason) => format!("{}: {reason}", member.name),
             });
         }
         if has_failed {
@@ -241,7 +252,7 @@ impl Turn {
                     "its task also needs {other}, which is not available: see `shoal volume ls \
                      --cluster`"
                 )),
-                None => self.until_used(name).await.map_err(|fault| Fault {
+                None => self.wait_until_in_use(name).await.map_err(|fault| Fault {
                     message: format!("{}\n{}", lines.join("\n"), fault.message),
                     ..fault
                 })?,
@@ -261,8 +272,8 @@ impl Turn {
                 return Err(refusal(format!("{name} is not being backed up, verified or pruned")));
             }
             let lines: Vec<_> =
-                members.iter().map(|one| format!("{}: cancelled", one.name)).collect();
-            let changes = members.into_iter().map(|one| Change::SetVolume(Box::new(one)));
+                members.iter().map(|item| format!("{}: cancelled", item.name)).collect();
+            let changes = members.into_iter().map(|item| Change::SetVolume(Box::new(item)));
             match self.write(changes.collect()).await {
                 Err(fault) if fault.code == ErrorCode::OutOfDate && tries < TRIES_MAX => tries += 1,
                 written => return written.map(|_| lines.join("\n")),
@@ -271,24 +282,27 @@ impl Turn {
     }
 
     async fn begin_job(&self, name: &str, request: &JobRequest) -> Result<Vec<Volume>, Fault> {
-        let ask = |input: Input<'_>, volume: &Volume| volumes::request_job(input, volume, request);
+        let ask =
+            |input: VolumeInput<'_>, volume: &Volume| volumes::request_job(input, volume, request);
         let mut tries = 0;
         loop {
             let is_free = |_: &Snapshot, volume: &Volume| {
                 self.api.with_volumes(|input| ask(input, volume)).err() != Some(JobRefusal::Busy)
             };
-            let volume = self.until(name, WORK_MAX, is_free).await?;
+            let volume = self.wait_for_volume(name, WORK_MAX, is_free).await?;
             tries += 1;
             let members = match self.api.with_volumes(|input| ask(input, &volume)) {
                 Ok(members) => members,
                 Err(JobRefusal::Busy) if tries < TRIES_MAX => continue,
-                Err(JobRefusal::Impossible(why)) => return Err(refusal(format!("{name}: {why}"))),
+                Err(JobRefusal::Impossible(reason)) => {
+                    return Err(refusal(format!("{name}: {reason}")));
+                }
                 Err(JobRefusal::Busy | JobRefusal::NotReady) => {
-                    let hint = self.explain_volumes(|one| one.id == volume.id).join("\n");
+                    let hint = self.explain_volumes(|item| item.id == volume.id).join("\n");
                     return Err(refusal(format!("{name} is not ready for that")).hint(hint));
                 }
             };
-            let changes = members.iter().map(|one| Change::SetVolume(Box::new(one.clone())));
+            let changes = members.iter().map(|item| Change::SetVolume(Box::new(item.clone())));
             match self.write(changes.collect()).await {
                 Err(fault) if fault.code == ErrorCode::OutOfDate && tries < TRIES_MAX => {}
                 written => return written.map(|_| members),
@@ -303,7 +317,7 @@ impl Turn {
             let number = member.job.as_ref().map(|job| job.number);
             let has_ended =
                 |_: &Snapshot, volume: &Volume| volume.job.as_ref().map(|job| job.number) != number;
-            let volume = self.until(&member.name, WORK_MAX, has_ended).await?;
+            let volume = self.wait_for_volume(&member.name, WORK_MAX, has_ended).await?;
             let outcome = volume.outcome.clone().filter(|outcome| Some(outcome.number) == number);
             let unknown = || Err("the result is not known".to_owned());
             results.push(outcome.map_or_else(unknown, |outcome| outcome.result));
@@ -315,14 +329,15 @@ impl Turn {
     fn lost_companion(&self, name: &str) -> Option<String> {
         let view = self.api.snapshot();
         let group = volumes::group_of(&view, view.volume(name)?);
-        let mut others = view.volumes().filter(|one| one.name != name && group.contains(&one.id));
-        others.find(|one| is_lost(&view, one)).map(|one| one.name.clone())
+        let mut others =
+            view.volumes().filter(|item| item.name != name && group.contains(&item.id));
+        others.find(|item| is_lost(&view, item)).map(|item| item.name.clone())
     }
 
     async fn edit(
         &self,
         name: &str,
-        change: impl Fn(Input<'_>, &mut Volume) -> Result<(), Fault>,
+        change: impl Fn(VolumeInput<'_>, &mut Volume) -> Result<(), Fault>,
     ) -> Result<Volume, Fault> {
         let mut tries = 0;
         loop {
@@ -336,33 +351,36 @@ impl Turn {
     }
 
     /// Waits until the volume is open, and its tasks run.
-    async fn until_used(&self, name: &str) -> Result<(), Fault> {
+    async fn wait_until_in_use(&self, name: &str) -> Result<(), Fault> {
         let is_used = |view: &Snapshot, volume: &Volume| {
             let tasks = volume.services.iter().flat_map(|id| view.tasks_of_service(*id));
             let mut tasks = tasks.filter(|task| task.is_active() && view.mounts_volume(task, name));
             volume.phase.admits_tasks()
-                && tasks
-                    .all(|task| task.status.state == TaskState::Running && task.node == volume.home)
+                && tasks.all(|task| {
+                    task.status.state == TaskState::Running && task.node == volume.primary
+                })
         };
-        self.until(name, START_MAX, is_used).await.map(drop)
+        self.wait_for_volume(name, START_MAX, is_used).await.map(drop)
     }
 
-    async fn until(
+    async fn wait_for_volume(
         &self,
         name: &str,
         limit: Duration,
         is_met: impl Fn(&Snapshot, &Volume) -> bool,
     ) -> Result<Arc<Volume>, Fault> {
-        let (begun, mut changes) = (Instant::now(), self.api.store.watch());
+        let (started, mut changes) = (Instant::now(), self.api.store.watch());
         loop {
             let view = self.api.snapshot();
             let volume = find(&view, name)?;
             if is_met(&view, &volume) {
                 return Ok(volume);
             }
-            let is_closed =
-                matches!(timeout(LOOK_PERIOD, changes.next()).await, Ok(interfaces::Batch::Closed));
-            if is_closed || begun.elapsed() > limit || !self.api.is_led_here() {
+            let is_closed = matches!(
+                timeout(POLL_PERIOD, changes.next()).await,
+                Ok(interfaces::ChangeBatch::Closed)
+            );
+            if is_closed || started.elapsed() > limit || !self.api.is_leader() {
                 let fault = Fault::new(
                     ErrorCode::TimedOut,
                     format!("{name} or its task is not ready yet; the work goes on"),

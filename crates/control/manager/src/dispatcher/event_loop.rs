@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Millis;
-use dispatch::{Clocks, Liveness};
-use interfaces::store::{Applied, ProposeError, Store};
-use interfaces::{Batch, Clock, Cursor, Link};
-use state::{Author, Change, ChangeSet, Event, Proposal, Snapshot};
+use dispatch::{ClockReadings, HeartbeatTracker};
+use interfaces::store::{AppliedProposal, ProposeError, Store};
+use interfaces::{ChangeBatch, ChangeCursor, Clock, SessionLink};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StateEvent};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use types::{NodeDescription, NodeId, NodeRole, NodeState, TaskId, TaskState};
@@ -16,23 +16,23 @@ use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::networks::Networks;
-use super::node_report::NodeReport;
-use super::paths::Questions;
+use super::network_check::PendingChecks;
+use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
 use super::session::{Inventory, Session};
-use super::silence::Silence;
-use super::{DispatcherHandle, Ends, Message, SubscribedNodes};
-use crate::options::{ATOMS_PER_PROPOSAL_MAX, SUBSCRIPTIONS_MAX, Timing};
+use super::session_info::SessionPublisher;
+use super::suspicion::SuspicionTracker;
+use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, SubscribedNodes};
+use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, ManagerTiming, SUBSCRIPTIONS_MAX};
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
     pub(super) store: S,
     pub(super) clock: C,
-    timing: Timing,
-    inbox: mpsc::Receiver<Message>,
+    timing: ManagerTiming,
+    inbox: mpsc::Receiver<DispatcherCommand>,
     pub(super) handle: DispatcherHandle,
-    changes: Cursor,
+    changes: ChangeCursor,
     led_term: Option<u64>,
     /// The state after the last batch of changes.
     pub(super) view: Snapshot,
@@ -41,36 +41,36 @@ pub struct Dispatcher<S, C> {
     pub(super) sessions: BTreeMap<NodeId, Session>,
     next_session: u64,
     readers: JoinSet<()>,
-    liveness: Liveness,
-    pub(super) clocks: Clocks,
+    liveness: HeartbeatTracker,
+    pub(super) clocks: ClockReadings,
     /// Nodes that may need an update.
     pub(super) dirty: BTreeSet<NodeId>,
-    pub(super) gathered: ReportBatch,
+    pub(super) batch: ReportBatch,
     subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
-    pub(super) networks: Networks,
-    pub(super) silence: Silence,
-    pub(super) questions: Questions,
-    pub(super) said: NodeReport,
-    pub(super) volumes: super::volumes::Volumes,
+    pub(super) networks: NetworkSync,
+    pub(super) silence: SuspicionTracker,
+    pub(super) pending_checks: PendingChecks,
+    pub(super) published: SessionPublisher,
+    pub(super) volumes: super::volumes::VolumeDriverState,
     /// Nodes that have reported their unknown tasks in this term.
-    pub(super) reported_survivors: BTreeSet<NodeId>,
+    pub(super) reported_unknown_tasks: BTreeSet<NodeId>,
     /// Image replicas may have to change.
     images_are_due: bool,
     /// When the pending updates are sent and the buffered reports stored.
     flush_at: Option<Millis>,
 }
 
-enum Cause {
+enum WakeCause {
     Shutdown,
     Leadership,
-    Message(Message),
-    Changes(Batch),
+    Message(DispatcherCommand),
+    Changes(ChangeBatch),
     Timer,
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
-    pub fn new(store: S, clock: C, timing: Timing) -> (Self, DispatcherHandle) {
-        let (handle, Ends { inbox, said }) = DispatcherHandle::new();
+    pub fn new(store: S, clock: C, timing: ManagerTiming) -> (Self, DispatcherHandle) {
+        let (handle, DispatcherChannels { inbox, published }) = DispatcherHandle::new();
         let changes = store.watch();
         let dispatcher = Self {
             store,
@@ -85,18 +85,18 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             sessions: BTreeMap::new(),
             next_session: 1,
             readers: JoinSet::new(),
-            liveness: Liveness::default(),
-            clocks: Clocks::default(),
+            liveness: HeartbeatTracker::default(),
+            clocks: ClockReadings::default(),
             dirty: BTreeSet::new(),
-            gathered: ReportBatch::default(),
+            batch: ReportBatch::default(),
             subscriptions: BTreeMap::new(),
-            networks: Networks::default(),
-            silence: Silence::default(),
-            questions: Questions::new(),
-            said,
-            reported_survivors: BTreeSet::new(),
+            networks: NetworkSync::default(),
+            silence: SuspicionTracker::default(),
+            pending_checks: PendingChecks::new(),
+            published,
+            reported_unknown_tasks: BTreeSet::new(),
             images_are_due: false,
-            volumes: super::volumes::Volumes::default(),
+            volumes: super::volumes::VolumeDriverState::default(),
             flush_at: None,
         };
         (dispatcher, handle)
@@ -112,18 +112,18 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let (clock, inbox, changes) = (self.clock.clone(), &mut self.inbox, &mut self.changes);
             let cause = tokio::select! {
                 biased;
-                _ = shutdown.wait_for(|stop| *stop) => Cause::Shutdown,
-                _ = leadership.changed() => Cause::Leadership,
-                batch = changes.next() => Cause::Changes(batch),
-                () = clock.sleep_until(at) => Cause::Timer,
-                Some(message) = inbox.recv() => Cause::Message(message),
+                _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
+                _ = leadership.changed() => WakeCause::Leadership,
+                batch = changes.next() => WakeCause::Changes(batch),
+                () = clock.sleep_until(at) => WakeCause::Timer,
+                Some(message) = inbox.recv() => WakeCause::Message(message),
             };
             match cause {
-                Cause::Shutdown | Cause::Changes(Batch::Closed) => return,
-                Cause::Leadership => {}
-                Cause::Message(message) => self.receive(message),
-                Cause::Changes(batch) => self.mark(&batch),
-                Cause::Timer => self.on_timer().await,
+                WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
+                WakeCause::Leadership => {}
+                WakeCause::Message(message) => self.receive(message),
+                WakeCause::Changes(batch) => self.mark(&batch),
+                WakeCause::Timer => self.on_timer().await,
             }
             while self.readers.try_join_next().is_some() {}
         }
@@ -132,8 +132,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     fn next_timer(&self) -> Millis {
         let deadline = self.liveness.next_deadline();
         let silence = self.silence.next_deadline();
-        let departure = self.networks.departures.next_deadline();
-        [self.flush_at, self.volumes.next_look, deadline, silence, departure]
+        let departure = self.networks.draining.next_deadline();
+        [self.flush_at, self.volumes.next_poll, deadline, silence, departure]
             .into_iter()
             .flatten()
             .min()
@@ -145,28 +145,28 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return;
         }
         self.led_term = term;
-        self.liveness = Liveness::default();
-        self.clocks = Clocks::default();
-        self.look_afresh();
-        self.gathered = ReportBatch::default();
+        self.liveness = HeartbeatTracker::default();
+        self.clocks = ClockReadings::default();
+        self.rescan();
+        self.batch = ReportBatch::default();
         self.dirty.clear();
         self.subscriptions.clear();
-        self.silence = Silence::default();
-        self.questions.clear();
-        self.said.clear();
+        self.silence = SuspicionTracker::default();
+        self.pending_checks.clear();
+        self.published.clear();
         self.reset_volumes(term.is_some());
-        self.handle.survivors.send_modify(BTreeMap::clear);
-        self.reported_survivors.clear();
+        self.handle.unknown_tasks.send_modify(BTreeMap::clear);
+        self.reported_unknown_tasks.clear();
         if term.is_some() {
             self.rebuild_network_map();
             let now = self.clock.monotonic();
-            let grace = grace(&self.view);
+            let grace = down_grace(&self.view);
             for node in self.view.nodes() {
                 if node.is_lost() {
-                    self.silence.presume(node.id);
+                    self.silence.mark_silent(node.id);
                 } else {
                     self.silence.watch(node.id, now);
-                    let is_awaited = self.view.awaited().contains(&node.id);
+                    let is_awaited = self.view.awaited_workers().contains(&node.id);
                     self.liveness.watch(
                         node.id,
                         now,
@@ -174,7 +174,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     );
                 }
             }
-            self.judge_silence();
+            self.update_suspects();
         }
         for session in std::mem::take(&mut self.sessions).into_values() {
             let leader = leader.clone().unwrap_or_default();
@@ -183,7 +183,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Rescans everything, because individual changes were missed.
-    fn look_afresh(&mut self) {
+    fn rescan(&mut self) {
         self.images_are_due = true;
         self.view = self.store.snapshot();
         let manages = |node: &&Arc<types::Node>| node.role == NodeRole::Manager;
@@ -193,38 +193,43 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Ends a session, and forgets what its node reported.
     pub(super) fn end_session(&mut self, node: NodeId) {
         self.sessions.remove(&node);
-        self.drop_questions(node);
-        self.said.forget(node);
-        self.outdate_volumes(node);
+        self.cancel_checks(node);
+        self.published.forget(node);
+        self.mark_volume_report_stale(node);
         self.clocks.forget(node);
     }
 
-    fn receive(&mut self, message: Message) {
+    fn receive(&mut self, message: DispatcherCommand) {
         match message {
-            Message::Attach { node, address, link } => self.attach(node, address, link),
-            Message::FromNode { node, session, message, _share } => {
+            DispatcherCommand::Attach { node, address, link } => self.attach(node, address, link),
+            DispatcherCommand::FromNode { node, session, message, _share } => {
                 if self.sessions.get(&node).is_some_and(|known| known.number == session) {
-                    self.hear(node, *message);
+                    self.handle_node_message(node, *message);
                 }
             }
-            Message::Detached { node, session } => {
+            DispatcherCommand::Detached { node, session } => {
                 if self.sessions.get(&node).is_some_and(|known| known.number == session) {
                     self.end_session(node);
                 }
             }
-            Message::Subscribe { wanted, tasks, reached } => {
+            DispatcherCommand::Subscribe { wanted, tasks, reached } => {
                 let _ = reached.send(self.subscribe(&wanted, &tasks));
             }
-            Message::Unsubscribe { id } => self.unsubscribe(id),
-            Message::Check(question) => self.ask(question),
-            Message::Dismiss(node, task) => self.dismiss(node, task),
-            Message::Call { call, node, told } => {
-                let _ = told.send(self.call(call, node));
+            DispatcherCommand::Unsubscribe { id } => self.unsubscribe(id),
+            DispatcherCommand::Check(question) => self.request_check(question),
+            DispatcherCommand::Dismiss(node, task) => self.remove_unknown_task(node, task),
+            DispatcherCommand::Call { call, node, told: reported } => {
+                let _ = reported.send(self.call(call, node));
             }
         }
     }
 
-    fn attach(&mut self, node: NodeId, address: String, link: Link<ManagerMessage, NodeMessage>) {
+    fn attach(
+        &mut self,
+        node: NodeId,
+        address: String,
+        link: SessionLink<ManagerMessage, NodeMessage>,
+    ) {
         let view = self.store.snapshot();
         if self.led_term.is_none() {
             let leader = self.store.leadership().borrow().leader.clone();
@@ -240,67 +245,68 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let number = self.next_session;
         self.next_session += 1;
         self.clocks.forget(node);
-        self.drop_questions(node);
-        self.outdate_volumes(node);
+        self.cancel_checks(node);
+        self.mark_volume_report_stale(node);
         self.sessions.insert(node, Session::new(number, address, link.tx));
         self.readers.spawn(read_session(node, number, link.rx, self.handle.clone()));
     }
 
-    fn hear(&mut self, node: NodeId, message: NodeMessage) {
+    fn handle_node_message(&mut self, node: NodeId, message: NodeMessage) {
         if let Some(In::Hello(hello)) = &message.message
-            && self.follows_others(node, hello)
+            && self.has_other_lineage(node, hello)
         {
             return self.end_session(node);
         }
-        self.liveness.heard(node, self.clock.monotonic(), grace(&self.view));
-        self.not_silent(node);
+        self.liveness.record_heartbeat(node, self.clock.monotonic(), down_grace(&self.view));
+        self.mark_responsive(node);
         let now = self.clock.monotonic();
-        self.handle.volumes.send_modify(|facts| _ = facts.heard.insert(node, now));
+        self.handle.volumes.send_modify(|facts| _ = facts.last_heard.insert(node, now));
         match message.message {
-            Some(In::Hello(hello)) => self.greet(node, hello),
-            Some(In::Heartbeat(beat)) => self.take_heartbeat(node, beat),
-            Some(In::Report(report)) => self.take_report(node, report),
-            Some(In::Description(description)) => self.describe(node, description),
-            Some(In::Programmed(done)) => self.programmed(node, done),
-            Some(In::Checked(checked)) => self.take_check(node, checked),
-            Some(In::Volumes(report)) => self.take_volumes(node, report),
-            Some(In::Survivors(survivors)) => self.take_survivors(node, survivors),
+            Some(In::Hello(hello)) => self.handle_hello(node, hello),
+            Some(In::Heartbeat(beat)) => self.handle_heartbeat(node, beat),
+            Some(In::Report(report)) => self.handle_report(node, report),
+            Some(In::Description(description)) => self.handle_description(node, description),
+            Some(In::Programmed(done)) => self.handle_programmed(node, done),
+            Some(In::Checked(checked)) => self.handle_check_result(node, checked),
+            Some(In::Volumes(report)) => self.handle_volume_report(node, report),
+            Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
             None => tracing::debug!(node.id = %node, "message of an unknown kind passed over"),
         }
     }
 
-    fn greet(&mut self, node: NodeId, hello: v1::Hello) {
+    fn handle_hello(&mut self, node: NodeId, hello: v1::Hello) {
         tracing::info!(node.id = %node, "node connected");
         let heartbeat_ms = self.view.cluster().map_or(0, |c| c.spec.heartbeat().0);
-        let protocol = wire::PROTOCOL;
+        let protocol = wire::PROTOCOL_VERSION;
         let (epoch, incarnation) = self.lineage();
         self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
-            self.describe(node, description);
+            self.handle_description(node, description);
         }
         self.set_status(node, NodeState::Ready, "");
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.greeted = true;
-            self.said.greets(node, session.number, hello.format_level);
+            session.has_hello = true;
+            self.published.set_session(node, session.number, hello.format_level);
             session.answers_calls = hello.answers_calls;
         }
         self.dirty.insert(node);
         self.flush_soon();
     }
 
-    fn describe(&mut self, node: NodeId, form: v1::NodeDescription) {
-        let Some(form) = super::bounds::description(form) else {
+    fn handle_description(&mut self, node: NodeId, form: v1::NodeDescription) {
+        let Some(form) = super::report_limits::description(form) else {
             return tracing::warn!(node.id = %node, "ignoring a description that is too large");
         };
         let mut description = NodeDescription::from(form);
         description.images.sort();
-        let said = description.data_path.encryption.iter().flat_map(|said| said.keys.values());
+        let output =
+            description.data_path.encryption.iter().flat_map(|output| output.keys.values());
         let owner = |key| self.view.node_of_network_key(key).filter(|owner| *owner != node);
-        if let Some(other) = said.filter_map(owner).next() {
+        if let Some(other) = output.filter_map(owner).next() {
             tracing::warn!(node.id = %node, %other, "node says another node's key: not taken");
         }
         if self.view.node(node).is_some_and(|known| known.description != description) {
-            self.gathered.describe(node, description);
+            self.batch.describe(node, description);
             self.flush_soon();
         }
     }
@@ -319,50 +325,50 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Marks the nodes that an event concerns: by index, whatever their number.
-    fn mark(&mut self, batch: &Batch) {
+    fn mark(&mut self, batch: &ChangeBatch) {
         if self.led_term.is_none() {
             return;
         }
         self.view = self.store.snapshot();
         match batch {
-            Batch::Events(batches) => {
-                self.networks.told = self.view.clone();
+            ChangeBatch::Events(batches) => {
+                self.networks.view = self.view.clone();
                 for event in batches.iter().flat_map(|events| events.iter()) {
                     self.networks.mark(event);
                     self.mark_event(event);
                 }
             }
-            Batch::Resync | Batch::Closed => {
-                self.look_afresh();
+            ChangeBatch::Resync | ChangeBatch::Closed => {
+                self.rescan();
                 self.rebuild_network_map();
-                self.look_at_volumes_soon();
+                self.schedule_volume_decision();
                 self.dirty.extend(self.sessions.keys());
             }
         }
         // Published ports may change even if no task does.
-        if !self.dirty.is_empty() || self.networks.is_touched() {
+        if !self.dirty.is_empty() || self.networks.is_dirty() {
             self.flush_soon();
         }
     }
 
-    fn mark_event(&mut self, event: &Event) {
+    fn mark_event(&mut self, event: &StateEvent) {
         self.mark_volumes(event);
-        if matches!(event, Event::Images | Event::Node(_) | Event::Service(_))
+        if matches!(event, StateEvent::Images | StateEvent::Node(_) | StateEvent::Service(_))
             && self.view.images().next().is_some()
         {
             self.images_are_due = true;
             self.flush_soon();
         }
         match event {
-            Event::Task { node, .. } => {
+            StateEvent::Task { node, .. } => {
                 self.dirty.extend(*node);
             }
-            Event::Cluster => {
+            StateEvent::Cluster => {
                 self.dirty.extend(self.sessions.keys());
                 // The format level may have risen, so more of the node reports may be storable now.
                 self.flush_soon();
             }
-            Event::Node(id) => {
+            StateEvent::Node(id) => {
                 let Some(node) = self.view.node(*id).cloned() else {
                     self.managers.remove(id);
                     self.end_session(*id);
@@ -382,15 +388,20 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 self.dirty.insert(*id);
                 if node.is_lost() {
                     // Now its silence counts, however many others are silent.
-                    self.judge_lost(*id);
+                    self.suspect_down_node(*id);
                 } else {
-                    self.liveness.watch(*id, self.clock.monotonic(), grace(&self.view));
+                    self.liveness.watch(*id, self.clock.monotonic(), down_grace(&self.view));
                     self.silence.watch(*id, self.clock.monotonic());
                 }
             }
             // These rarely change, and nodes that don't use the object are sent nothing.
-            Event::Data(_) | Event::Images => self.dirty.extend(self.sessions.keys()),
-            Event::Service(_) | Event::Network(_) | Event::Guest(_) | Event::Volume(_) => {}
+            StateEvent::SecretOrConfig(_) | StateEvent::Images => {
+                self.dirty.extend(self.sessions.keys())
+            }
+            StateEvent::Service(_)
+            | StateEvent::Network(_)
+            | StateEvent::ExternalEndpoint(_)
+            | StateEvent::Volume(_) => {}
         }
     }
 
@@ -401,24 +412,24 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             self.end_session(node);
             self.set_status(node, NodeState::Down, "heartbeat failure");
         }
-        self.expire_silence(now);
-        let overdue = self.networks.departures.next_deadline().is_some_and(|at| at <= now);
+        self.suspect_silent_nodes(now);
+        let overdue = self.networks.draining.next_deadline().is_some_and(|at| at <= now);
         if overdue || self.volumes.is_due(now) || self.flush_at.is_some_and(|at| at <= now) {
             self.flush_at = None;
-            self.tell();
+            self.flush_sessions();
             let view = self.store.snapshot();
-            self.store_gathered(&view).await;
+            self.store_reports(&view).await;
         }
     }
 
     /// Sends networks first, since tasks refer to them.
-    fn tell(&mut self) {
-        self.release_departures();
-        self.tell_network_map();
+    fn flush_sessions(&mut self) {
+        self.release_drained_tasks();
+        self.send_network_map();
         let now = self.clock.monotonic();
         for node in std::mem::take(&mut self.dirty) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            if !self.networks.tell(node, session, now) {
+            if !self.networks.send_updates(node, session, now) {
                 tracing::warn!(node.id = %node, "node does not take its messages, disconnected");
                 self.end_session(node);
             }
@@ -426,12 +437,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Stores the buffered reports. A rejected one was about an object that is gone.
-    async fn store_gathered(&mut self, view: &Snapshot) {
-        let atoms = self.take_gathered(view);
-        if atoms.is_empty() || self.led_term.is_none() {
+    async fn store_reports(&mut self, view: &Snapshot) {
+        let change_sets = self.take_reports(view);
+        if change_sets.is_empty() || self.led_term.is_none() {
             return;
         }
-        match self.propose_in_parts(atoms).await {
+        match self.propose_in_parts(change_sets).await {
             Ok(()) => {
                 self.volumes.undecided.clear();
                 self.settle_inventories();
@@ -450,12 +461,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     /// Stores the change sets in order, in several proposals if they don't fit into one. Otherwise
     /// one node's large report would cost all nodes theirs.
-    async fn propose_in_parts(&mut self, atoms: Vec<ChangeSet>) -> Result<(), ProposeError> {
-        let mut parts = vec![atoms];
+    async fn propose_in_parts(&mut self, change_sets: Vec<ChangeSet>) -> Result<(), ProposeError> {
+        let mut parts = vec![change_sets];
         while let Some(mut part) = parts.pop() {
             let proposal = Proposal::new(self.clock.now(), part.clone());
-            match self.store.propose_in(self.led_term, proposal).await {
-                Ok(Applied { .. }) => {}
+            match self.store.propose_in_term(self.led_term, proposal).await {
+                Ok(AppliedProposal { .. }) => {}
                 Err(ProposeError::TooLarge { .. }) if part.len() > 1 => {
                     parts.push(part.split_off(part.len() / 2));
                     parts.push(part);
@@ -472,7 +483,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Settles the inventories of nodes whose lost tasks are now stored, so that they can be sent
     /// their assignments.
     fn settle_inventories(&mut self) {
-        if self.gathered.has_reports() {
+        if self.batch.has_reports() {
             return; // the rest comes with the next proposal
         }
         for (node, session) in &mut self.sessions {
@@ -487,7 +498,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Counts how long tasks took to get a node, and to be accepted there.
-    fn measure(&self, view: &Snapshot, reports: Option<&ChangeSet>) {
+    fn record_latencies(&self, view: &Snapshot, reports: Option<&ChangeSet>) {
         let (latencies, now) = (self.store.latencies(), self.clock.now());
         for change in reports.iter().flat_map(|atom| &atom.changes) {
             let Change::ReportTasks(reports) = change else { continue };
@@ -499,23 +510,24 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    fn take_gathered(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
-        let mut atoms = self.gathered.take_nodes(view);
-        atoms.extend(self.networks.take_laggards(view, self.clock.now()));
-        let reports = self.gathered.take_reports();
-        self.measure(view, reports.as_ref());
-        atoms.extend(reports);
-        self.settle_survivors(view, &mut atoms);
-        atoms.extend(self.decide_volumes(view));
+    fn take_reports(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
+        let mut change_sets = self.batch.take_nodes(view);
+        change_sets.extend(self.networks.take_laggards(view, self.clock.now()));
+        let reports = self.batch.take_reports();
+        self.record_latencies(view, reports.as_ref());
+        change_sets.extend(reports);
+        self.adopt_unknown_tasks(view, &mut change_sets);
+        change_sets.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
             // The events from these changes trigger the next batch.
-            let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);
-            atoms.extend(changes.map(dispatch_atom));
+            let changes =
+                dispatch::decide_images(view).into_iter().take(CHANGE_SETS_PER_PROPOSAL_MAX);
+            change_sets.extend(changes.map(dispatch_change_set));
         }
-        if self.gathered.has_reports() {
+        if self.batch.has_reports() {
             self.flush_soon();
         }
-        atoms
+        change_sets
     }
 
     fn subscribe(&mut self, wanted: &v1::LogSubscription, tasks: &[TaskId]) -> SubscribedNodes {
@@ -531,12 +543,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
         }
         for (node, tasks) in by_node {
-            let tasks = tasks.iter().map(|id| wire::bytes_of(id.0)).collect();
+            let tasks = tasks.iter().map(|id| wire::id_bytes(id.0)).collect();
             let message = v1::LogSubscription { tasks, ..wanted.clone() };
-            let session = self.sessions.get(&node).filter(|session| session.greeted);
+            let session = self.sessions.get(&node).filter(|session| session.has_hello);
             match session.is_some_and(|session| session.send(Out::Subscribe(message))) {
                 true => reached.nodes.push(node),
-                false => reached.away.push(node),
+                false => reached.unreachable.push(node),
             }
         }
         self.subscriptions.insert(id, reached.nodes.iter().copied().collect());
@@ -544,7 +556,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn call(&self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
-        let session = self.sessions.get(&node).filter(|session| session.greeted);
+        let session = self.sessions.get(&node).filter(|session| session.has_hello);
         let session = session.ok_or("it has no session with the managers")?;
         if !session.answers_calls {
             return Err("its version of Shoal does not answer other nodes: upgrade it first");
@@ -554,17 +566,17 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     fn unsubscribe(&mut self, id: base::Id) {
         for node in self.subscriptions.remove(&id).unwrap_or_default() {
-            self.send(node, Out::Unsubscribe(v1::LogUnsubscribe { id: wire::bytes_of(id) }));
+            self.send(node, Out::Unsubscribe(v1::LogUnsubscribe { id: wire::id_bytes(id) }));
         }
     }
 }
 
-pub(super) fn dispatch_atom(change: Change) -> ChangeSet {
-    ChangeSet::one(Author::Dispatch, change)
+pub(super) fn dispatch_change_set(change: Change) -> ChangeSet {
+    ChangeSet::one(ChangeAuthor::Dispatch, change)
 }
 
 /// From the last heartbeat until a node is down: never less than two heartbeats.
-fn grace(view: &Snapshot) -> Millis {
+fn down_grace(view: &Snapshot) -> Millis {
     let spec = view.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
     spec.down_grace.max(Millis(spec.heartbeat().0.saturating_mul(2)))
 }
@@ -582,10 +594,11 @@ async fn read_session(
         let Ok(_share) = Arc::clone(&waiting).acquire_many_owned(bytes as u32).await else {
             return;
         };
-        let message = Message::FromNode { node, session, message: Box::new(message), _share };
+        let message =
+            DispatcherCommand::FromNode { node, session, message: Box::new(message), _share };
         if handle.inbox.send(message).await.is_err() {
             return;
         }
     }
-    let _ = handle.inbox.send(Message::Detached { node, session }).await;
+    let _ = handle.inbox.send(DispatcherCommand::Detached { node, session }).await;
 }

@@ -5,21 +5,21 @@
 
 use std::collections::BTreeSet;
 
-use dispatch::{Reading, Verdict, lost_tasks};
+use dispatch::{ClockReading, ClockVerdict, lost_tasks};
 use interfaces::Clock;
 use interfaces::store::Store;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
-use types::{Condition, ConditionCode, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
+use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
-use super::run::Dispatcher;
+use super::event_loop::Dispatcher;
 use crate::options::CONDITION_BYTES_MAX;
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
-    pub(super) fn take_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
+    pub(super) fn handle_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
         if let Some(ahead) = beat.clock_ahead_ms {
-            self.clocks.read(node, Reading::new(ahead, beat.clock_error_ms));
+            self.clocks.record(node, ClockReading::new(ahead, beat.clock_error_ms));
         }
         if let Some(session) = self.sessions.get_mut(&node) {
             session.conditions = Some(reported(beat.conditions));
@@ -52,24 +52,24 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if news.is_some() {
             self.flush_soon();
         }
-        self.gathered.set_status(node, news);
+        self.batch.set_status(node, news);
     }
 
     fn connected_managers(&self) -> BTreeSet<NodeId> {
-        let greeted = |id: &&NodeId| self.sessions.get(id).is_some_and(|session| session.greeted);
+        let greeted = |id: &&NodeId| self.sessions.get(id).is_some_and(|session| session.has_hello);
         self.managers.iter().filter(greeted).copied().collect()
     }
 
     /// Returns the node's current conditions; those that cannot be judged now stay as they are in
     /// `known`.
-    fn conditions_of(&mut self, node: NodeId, known: &NodeStatus) -> Vec<Condition> {
+    fn conditions_of(&mut self, node: NodeId, known: &NodeStatus) -> Vec<NodeCondition> {
         let kept = |clock: bool| {
-            let of_clock = move |c: &&Condition| (c.code == ConditionCode::ClockOff) == clock;
+            let of_clock = move |c: &&NodeCondition| (c.code == ConditionCode::ClockOff) == clock;
             known.conditions.iter().filter(of_clock).cloned()
         };
-        let told = self.sessions.get(&node).and_then(|session| session.conditions.clone());
-        let paths = told.is_some().then(|| self.path_condition(node)).flatten();
-        let mut conditions = told.unwrap_or_else(|| kept(false).collect());
+        let reported = self.sessions.get(&node).and_then(|session| session.conditions.clone());
+        let paths = reported.is_some().then(|| self.path_condition(node)).flatten();
+        let mut conditions = reported.unwrap_or_else(|| kept(false).collect());
         conditions.retain(|condition| condition.code != ConditionCode::DataPathBehind);
         let behind = self.sessions.get(&node).and_then(|s| s.is_behind(self.clock.monotonic()));
         if behind.unwrap_or_else(|| known.has(ConditionCode::DataPathBehind)) {
@@ -77,27 +77,27 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         conditions.extend(paths);
         let managers = self.connected_managers();
-        match self.clocks.judge(node, &managers) {
-            Verdict::Unknown => conditions.extend(kept(true)),
-            Verdict::Right => {}
-            Verdict::Off(condition) => conditions.push(condition),
+        match self.clocks.evaluate(node, &managers) {
+            ClockVerdict::Unknown => conditions.extend(kept(true)),
+            ClockVerdict::InSync => {}
+            ClockVerdict::Skewed(condition) => conditions.push(condition),
         }
         conditions.sort();
         conditions
     }
 
-    pub(super) fn take_report(&mut self, node: NodeId, report: v1::StatusReport) {
+    pub(super) fn handle_report(&mut self, node: NodeId, report: v1::StatusReport) {
         let mut named = BTreeSet::new();
         for task in report.tasks {
             let id = wire::id::<TaskId>(&task.task, "task");
-            let status = super::bounds::status(task.status).try_into();
+            let status = super::report_limits::status(task.status).try_into();
             match (id, status) {
                 // A node speaks only for its own tasks.
                 (Ok(id), _) if self.view.task(id).is_none_or(|task| task.node != Some(node)) => {}
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
-                    let status = self.dated(node, id, status);
-                    self.gathered.report(id, status);
+                    let status = self.with_leader_time(node, id, status);
+                    self.batch.report(id, status);
                 }
                 (Err(fault), _) | (_, Err(fault)) => {
                     tracing::warn!(node.id = %node, %fault, "report passed over");
@@ -105,31 +105,31 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
         }
         if report.complete {
-            self.take_inventory(node, &named);
+            self.handle_inventory(node, &named);
         }
         self.flush_soon();
     }
 
     /// Converts a status to the managers' time, since the node's clock may be wrong.
-    fn dated(&self, node: NodeId, task: TaskId, status: TaskStatus) -> TaskStatus {
+    fn with_leader_time(&self, node: NodeId, task: TaskId, status: TaskStatus) -> TaskStatus {
         let known = self.view.task(task).map(|task| &task.status);
         let now = self.clock.now();
         // A repeated status is not a change, even if the clock offset was measured again.
         let at = match known.filter(|known| known.state == status.state) {
             Some(known) => known.at.min(now),
-            None => self.clocks.date(node, status.at, now),
+            None => self.clocks.to_leader_time(node, status.at, now),
         };
         TaskStatus { at, ..status }
     }
 
     /// Marks tasks as lost if the node once accepted them but no longer has them, because it will
     /// never report on them again.
-    fn take_inventory(&mut self, node: NodeId, named: &BTreeSet<TaskId>) {
+    fn handle_inventory(&mut self, node: NodeId, named: &BTreeSet<TaskId>) {
         let lost = lost_tasks(&self.view, node, named, self.clock.now());
         let is_whole = lost.is_empty();
         for (task, status) in lost {
             tracing::warn!(node.id = %node, task.id = %task, "node has lost a task");
-            self.gathered.report(task, status);
+            self.batch.report(task, status);
         }
         if let Some(session) = self.sessions.get_mut(&node) {
             session.inventory = match is_whole {
@@ -142,25 +142,25 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 }
 
-fn data_path_behind() -> Condition {
+fn data_path_behind() -> NodeCondition {
     let seconds = BEHIND_AFTER.0 / 1_000;
     let message = format!(
         "networks are not as the managers said for over {seconds} s: see the log of its daemon"
     );
-    Condition::new(ConditionCode::DataPathBehind, message)
+    NodeCondition::new(ConditionCode::DataPathBehind, message)
 }
 
 /// Conditions that the managers determine, not the node.
-const OF_MANAGERS: [ConditionCode; 3] =
+const MANAGER_CONDITIONS: [ConditionCode; 3] =
     [ConditionCode::ClockOff, ConditionCode::DataPathBehind, ConditionCode::PeerPath];
 
 /// Reads the conditions that a node reports about itself, bounded in number and length. Those about
 /// its clock, its paths and a data path that is behind are left out: the managers judge them.
-fn reported(conditions: Vec<v1::Condition>) -> Vec<Condition> {
-    let mut known: Vec<Condition> = Vec::new();
+fn reported(conditions: Vec<v1::Condition>) -> Vec<NodeCondition> {
+    let mut known: Vec<NodeCondition> = Vec::new();
     for condition in conditions.into_iter().take(ConditionCode::ALL.len()) {
-        let Ok(mut condition) = Condition::try_from(condition) else { continue };
-        if OF_MANAGERS.contains(&condition.code) {
+        let Ok(mut condition) = NodeCondition::try_from(condition) else { continue };
+        if MANAGER_CONDITIONS.contains(&condition.code) {
             continue;
         }
         let end = condition.message.floor_char_boundary(CONDITION_BYTES_MAX);
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_says_of_itself_is_bounded_and_not_about_its_clock() {
+    fn reported_conditions_are_bounded_and_exclude_the_clock() {
         let port = v1::PortBinding { protocol: 6, port: 80, address: String::new() };
         let of = |code: i32, message: &str| v1::Condition {
             code,

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use dispatch::{DataFileChanges, Difference};
+use dispatch::{AssignmentChanges, SecretChanges};
 use prost::Message;
 use state::Snapshot;
 use types::{
-    DataId, EndpointMode, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
-    Service, ServiceId, Task, TaskId, limits,
+    EndpointMode, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
+    SecretOrConfigId, Service, ServiceId, Task, TaskId, limits,
 };
-use wire::bytes_of;
+use wire::id_bytes;
 use wire::v1;
 use wire::v1::{
     AssignedNetwork, AssignedRevision, Assignments, DataFileItem, DataFiles, Directive,
@@ -40,7 +40,7 @@ impl<M: Message + Clone> MessageList<M> {
     }
 
     /// An oversized part gets a message to itself.
-    fn place<T: Message>(
+    fn push_all<T: Message>(
         &mut self,
         parts: impl IntoIterator<Item = T>,
         list: fn(&mut M) -> &mut Vec<T>,
@@ -75,7 +75,7 @@ const FIELD_BYTES: usize = 6;
 /// Builds the messages for these assignment changes. A task follows the revision that it runs.
 pub(crate) fn assignments(
     view: &Snapshot,
-    difference: &Difference,
+    difference: &AssignmentChanges,
     full: bool,
 ) -> Vec<Assignments> {
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
@@ -83,13 +83,13 @@ pub(crate) fn assignments(
     let mut filled = MessageList::new(head.clone(), head);
     let revisions = difference.revisions.iter();
     let revisions = revisions.filter_map(|(service, number)| revision(view, *service, *number));
-    filled.place(revisions, |to| &mut to.revisions);
+    filled.push_all(revisions, |to| &mut to.revisions);
     for id in &difference.removed {
-        let id = bytes_of(id.0);
+        let id = id_bytes(id.0);
         filled.with_room(id.len() + FIELD_BYTES).removed.push(id);
     }
     let tasks = difference.tasks.iter().filter_map(|id| assignment(view, *id));
-    filled.place(tasks, |to| &mut to.tasks);
+    filled.push_all(tasks, |to| &mut to.tasks);
     filled.finish(|message| &mut message.more)
 }
 
@@ -97,7 +97,7 @@ fn revision(view: &Snapshot, service: types::ServiceId, number: u64) -> Option<A
     let revision = view.revision(service, number)?;
     let known = view.service(service);
     Some(AssignedRevision {
-        service: bytes_of(service.0),
+        service: id_bytes(service.0),
         revision: number,
         service_name: known.map_or_else(|| service.to_string(), |s| s.spec.name.clone()),
         service_labels: known.map(|s| s.spec.labels.clone()).unwrap_or_default(),
@@ -117,8 +117,8 @@ fn without_login(spec: &types::TaskSpec) -> v1::TaskSpec {
 fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
     let task = view.task(id)?;
     Some(TaskAssignment {
-        task: bytes_of(task.id.0),
-        service: bytes_of(task.service.0),
+        task: id_bytes(task.id.0),
+        service: id_bytes(task.service.0),
         revision: task.revision,
         slot: task.slot.number(),
         desired: task.desired as i32,
@@ -145,14 +145,14 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     Some(AssignedNetwork {
         network: given.map(Into::into),
         host_ports: revision.host_ports.iter().map(host_port).collect(),
-        drain_min_ms: if named { limits::TASK_NAME_TTL.0 } else { 0 },
+        drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
-        listens: service.map(|service| listens(service)).unwrap_or_default(),
+        listens: service.map(|service| published_tcp_ports(service)).unwrap_or_default(),
     })
 }
 
 /// The TCP ports on which outside clients reach the service's tasks.
-fn listens(service: &Service) -> Vec<u32> {
+fn published_tcp_ports(service: &Service) -> Vec<u32> {
     let tcp = service.spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
     tcp.map(|port| port.target.into()).collect::<BTreeSet<_>>().into_iter().collect()
 }
@@ -162,10 +162,10 @@ fn host_port(port: &PortSpec) -> wire::v1::HostPort {
     (&HostPort { protocol, target, published, host: host.clone() }).into()
 }
 
-fn content(view: &Snapshot, id: DataId) -> Option<DataFileItem> {
+fn content(view: &Snapshot, id: SecretOrConfigId) -> Option<DataFileItem> {
     if let Some(object) = view.data(id) {
         return Some(DataFileItem {
-            id: bytes_of(id.0),
+            id: id_bytes(id.0),
             version: object.meta.version,
             name: object.spec.name.clone(),
             kind: object.kind as u32,
@@ -176,24 +176,28 @@ fn content(view: &Snapshot, id: DataId) -> Option<DataFileItem> {
     let service = view.service(ServiceId(id.0))?;
     let login = service.spec.task.container.registry_auth.0.clone();
     Some(DataFileItem {
-        id: bytes_of(id.0),
+        id: id_bytes(id.0),
         version: service.meta.spec_version,
-        kind: wire::LOGIN,
+        kind: wire::REGISTRY_LOGIN_KIND,
         data: login.into(),
         ..DataFileItem::default()
     })
 }
 
 /// Secrets and configs, in as many messages as it takes; none when there is nothing new.
-pub(crate) fn data_files(view: &Snapshot, changes: &DataFileChanges, full: bool) -> Vec<DataFiles> {
-    if !full && *changes == DataFileChanges::default() {
+pub(crate) fn secrets_and_configs(
+    view: &Snapshot,
+    changes: &SecretChanges,
+    full: bool,
+) -> Vec<DataFiles> {
+    if !full && *changes == SecretChanges::default() {
         return Vec::new();
     }
-    let removed = changes.removed.iter().map(|id| bytes_of(id.0)).collect();
+    let removed = changes.removed.iter().map(|id| id_bytes(id.0)).collect();
     let first = DataFiles { full, removed, ..DataFiles::default() };
     let mut filled = MessageList::new(DataFiles::default(), first);
-    let items = changes.given.iter().filter_map(|id| content(view, *id));
-    filled.place(items, |to| &mut to.items);
+    let items = changes.added.iter().filter_map(|id| content(view, *id));
+    filled.push_all(items, |to| &mut to.items);
     filled.finish(|message| &mut message.more)
 }
 
@@ -208,7 +212,7 @@ pub(crate) fn images(
     for ((name, id), image) in view.image_table().changes_since(&known.unwrap_or_default()) {
         match image {
             Some(image) => {
-                let named_by = view.namer_of(image) as i32;
+                let named_by = view.image_named_by(image) as i32;
                 message.changed.push(v1::SharedImage { named_by, ..image.into() });
             }
             None => message.removed.push(v1::ImageKey { name: name.clone(), id: id.clone() }),
@@ -230,12 +234,12 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
         ..head.clone()
     };
     let mut filled = MessageList::new(head, first);
-    filled.place(whole.removed_peers, |to| &mut to.removed_peers);
-    filled.place(whole.removed_services, |to| &mut to.removed_services);
-    filled.place(whole.removed_endpoints, |to| &mut to.removed_endpoints);
-    filled.place(whole.peers, |to| &mut to.peers);
-    filled.place(whole.services, |to| &mut to.services);
-    filled.place(whole.endpoints, |to| &mut to.endpoints);
+    filled.push_all(whole.removed_peers, |to| &mut to.removed_peers);
+    filled.push_all(whole.removed_services, |to| &mut to.removed_services);
+    filled.push_all(whole.removed_endpoints, |to| &mut to.removed_endpoints);
+    filled.push_all(whole.peers, |to| &mut to.peers);
+    filled.push_all(whole.services, |to| &mut to.services);
+    filled.push_all(whole.endpoints, |to| &mut to.endpoints);
     filled.finish(|message| &mut message.more)
 }
 
@@ -266,13 +270,13 @@ pub(crate) fn manager_addresses(view: &Snapshot) -> Vec<String> {
 mod tests {
     use std::sync::Arc;
 
-    use state::{Author, Change, ChangeSet, Stamp};
+    use state::{Change, ChangeAuthor, ChangeSet, EntryStamp};
     use testkit::fixture;
 
     use super::*;
 
     #[test]
-    fn specs_of_any_size_fit_into_what_the_protocol_takes() {
+    fn specs_of_any_size_fit_the_message_limit() {
         let services =
             (0..24).map(|n| format!("service s{n} replicas=1\ntask s{n}.1 @a running\n"));
         let text = format!("now 12:00:00\nnode a ready\n{}", services.collect::<String>());
@@ -283,10 +287,10 @@ mod tests {
                 (0..7).map(|n| format!("V{n}={}", "x".repeat(120_000))).collect();
             let (id, expect) = (service.id, service.meta.spec_version);
             let change = Change::UpdateService { id, expect, spec: Arc::new(spec) };
-            let stamp = Stamp { index: view.index() + 1, time: view.time() };
-            view.apply(stamp, &ChangeSet::one(Author::Api, change), &mut Vec::new()).unwrap();
+            let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
+            view.apply(stamp, &ChangeSet::one(ChangeAuthor::Api, change), &mut Vec::new()).unwrap();
         }
-        let difference = Difference {
+        let difference = AssignmentChanges {
             revisions: view.services().map(|service| (service.id, service.revision)).collect(),
             tasks: view.tasks().map(|task| task.id).collect(),
             removed: vec![TaskId::MAX],

@@ -3,40 +3,40 @@
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
 //! the leader has sessions, and it closes them when it loses leadership.
 
-mod bounds;
-mod hearing;
+mod event_loop;
+mod heartbeats;
 mod messages;
+mod network_check;
 mod networks;
-mod node_report;
-mod paths;
 mod report_batch;
-mod run;
+mod report_limits;
 mod session;
-mod silence;
-mod survivors;
+mod session_info;
+mod suspicion;
+mod unknown_tasks;
 pub(crate) mod volume_orders;
 mod volumes;
 
 use std::collections::BTreeMap;
 
-use interfaces::Link;
+use interfaces::SessionLink;
 use pki::TlsConn;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{BadPath, NetworkCheck, NodeId, TaskId};
 use wire::v1::{LogSubscription, ManagerMessage, NodeMessage};
 
-use crate::calls::Calls;
+use crate::callbacks::PendingCalls;
 use crate::options::INBOX_MAX;
 
+pub use event_loop::Dispatcher;
 pub(crate) use messages::manager_addresses as dispatcher_addresses;
-pub use run::Dispatcher;
 
 /// A message to the dispatcher's loop.
-pub(crate) enum Message {
+pub(crate) enum DispatcherCommand {
     Attach {
         node: NodeId,
         address: String,
-        link: Link<ManagerMessage, NodeMessage>,
+        link: SessionLink<ManagerMessage, NodeMessage>,
     },
     FromNode {
         node: NodeId,
@@ -57,7 +57,7 @@ pub(crate) enum Message {
     Unsubscribe {
         id: base::Id,
     },
-    Check(paths::Question),
+    Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),
     Call {
         call: wire::v1::Call,
@@ -73,19 +73,19 @@ pub(crate) type CheckResult = Result<NetworkCheck, String>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubscribedNodes {
     pub nodes: Vec<NodeId>,
-    pub away: Vec<NodeId>,
+    pub unreachable: Vec<NodeId>,
 }
 
 /// How others talk to the dispatcher.
 #[derive(Clone, Debug)]
 pub struct DispatcherHandle {
-    inbox: mpsc::Sender<Message>,
+    inbox: mpsc::Sender<DispatcherCommand>,
     bad_paths: watch::Receiver<BadPaths>,
     greetings: watch::Receiver<Sessions>,
-    pub(crate) volumes: watch::Sender<::volumes::Facts>,
+    pub(crate) volumes: watch::Sender<::volumes::VolumeReports>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
-    pub(crate) survivors: watch::Sender<BTreeMap<NodeId, Vec<dispatch::Survivor>>>,
-    calls: Calls,
+    pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
+    calls: PendingCalls,
 }
 
 /// A node's session, and the level of the format that it reads.
@@ -100,27 +100,27 @@ pub(crate) struct SessionInfo {
 pub(crate) type Sessions = BTreeMap<NodeId, SessionInfo>;
 
 /// The loop's ends of the handle's channels.
-pub(crate) struct Ends {
-    pub inbox: mpsc::Receiver<Message>,
-    pub said: node_report::NodeReport,
+pub(crate) struct DispatcherChannels {
+    pub inbox: mpsc::Receiver<DispatcherCommand>,
+    pub published: session_info::SessionPublisher,
 }
 
 /// Bad paths that each node reports; nodes that see none are left out.
 pub(crate) type BadPaths = BTreeMap<NodeId, Vec<BadPath>>;
 
 impl DispatcherHandle {
-    pub(crate) fn new() -> (Self, Ends) {
+    pub(crate) fn new() -> (Self, DispatcherChannels) {
         let (inbox, messages) = mpsc::channel(INBOX_MAX);
-        let (said, bad_paths, greetings) = node_report::NodeReport::new();
-        let ends = Ends { inbox: messages, said };
+        let (published, bad_paths, greetings) = session_info::SessionPublisher::new();
+        let ends = DispatcherChannels { inbox: messages, published };
         (
             Self {
                 inbox,
                 bad_paths,
                 greetings,
                 volumes: watch::Sender::default(),
-                survivors: watch::Sender::default(),
-                calls: Calls::default(),
+                unknown_tasks: watch::Sender::default(),
+                calls: PendingCalls::default(),
             },
             ends,
         )
@@ -131,8 +131,8 @@ impl DispatcherHandle {
     }
 
     /// The format level that each connected node supports.
-    pub(crate) fn levels(&self) -> BTreeMap<NodeId, u32> {
-        self.greetings.borrow().iter().map(|(node, one)| (*node, one.level)).collect()
+    pub(crate) fn format_levels(&self) -> BTreeMap<NodeId, u32> {
+        self.greetings.borrow().iter().map(|(node, item)| (*node, item.level)).collect()
     }
 
     /// Gives a node's session to the dispatcher; waits while its inbox is full.
@@ -140,23 +140,23 @@ impl DispatcherHandle {
         &self,
         node: NodeId,
         address: String,
-        link: Link<ManagerMessage, NodeMessage>,
+        link: SessionLink<ManagerMessage, NodeMessage>,
     ) {
         // A dispatcher that has stopped drops the link, which ends the session.
-        let _ = self.inbox.send(Message::Attach { node, address, link }).await;
+        let _ = self.inbox.send(DispatcherCommand::Attach { node, address, link }).await;
     }
 
     /// Asks the nodes of `tasks` for their logs; lines come back through `PublishLogs`.
     pub async fn subscribe(&self, wanted: LogSubscription, tasks: Vec<TaskId>) -> SubscribedNodes {
-        let (reached, answer) = oneshot::channel();
-        let message = Message::Subscribe { wanted: Box::new(wanted), tasks, reached };
+        let (reached, response) = oneshot::channel();
+        let message = DispatcherCommand::Subscribe { wanted: Box::new(wanted), tasks, reached };
         let _ = self.inbox.send(message).await;
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 
     /// Where the connections of nodes that are called arrive.
     #[must_use]
-    pub fn calls(&self) -> &Calls {
+    pub fn calls(&self) -> &PendingCalls {
         &self.calls
     }
 
@@ -173,21 +173,24 @@ impl DispatcherHandle {
         node: NodeId,
         peer: Option<wire::v1::PeerCall>,
     ) -> Result<TlsConn, &'static str> {
-        let call = wire::v1::Call { id: wire::bytes_of(id), peer };
-        let called = self.calls.expect(id, node)?;
-        let (told, answer) = oneshot::channel();
-        let _ = self.inbox.send(Message::Call { call, node, told }).await;
-        answer.await.unwrap_or(Err("this manager does not lead any more"))?;
-        called.answered().await.ok_or("it did not open a connection to the managers in time")
+        let call = wire::v1::Call { id: wire::id_bytes(id), peer };
+        let called = self.calls.register(id, node)?;
+        let (reported, response) = oneshot::channel();
+        let _ = self.inbox.send(DispatcherCommand::Call { call, node, told: reported }).await;
+        response.await.unwrap_or(Err("this manager does not lead any more"))?;
+        called
+            .wait_for_connection()
+            .await
+            .ok_or("it did not open a connection to the managers in time")
     }
 
     /// Tells a node to remove a task that a restored backup doesn't contain.
-    pub(crate) async fn dismiss(&self, node: NodeId, task: TaskId) {
-        let _ = self.inbox.send(Message::Dismiss(node, task)).await;
+    pub(crate) async fn remove_unknown_task(&self, node: NodeId, task: TaskId) {
+        let _ = self.inbox.send(DispatcherCommand::Dismiss(node, task)).await;
     }
 
     /// Ends a subscription on every node.
     pub async fn unsubscribe(&self, id: base::Id) {
-        let _ = self.inbox.send(Message::Unsubscribe { id }).await;
+        let _ = self.inbox.send(DispatcherCommand::Unsubscribe { id }).await;
     }
 }

@@ -6,88 +6,99 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
-use dispatch::{Departures, NetworkMap, ReleasedStop};
+use dispatch::{DrainingTasks, NetworkMap, ReleasedStop};
 use interfaces::Clock;
 use interfaces::store::Store;
-use state::{Author, Change, ChangeSet, Event, Plan, Snapshot};
-use types::{ConditionCode, NodeId, NodeState, Reason, ServiceId, Task};
+use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
+use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task};
 use wire::v1;
 
-use super::run::{Dispatcher, dispatch_atom};
+use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::session::Session;
-use super::silence::Silence;
+use super::suspicion::SuspicionTracker;
 
 type Sessions = BTreeMap<NodeId, Session>;
 
 /// The network map, and the stops that wait for nodes to apply it.
 #[derive(Default)]
-pub(super) struct Networks {
+pub(super) struct NetworkSync {
     /// The snapshot that the network map was derived from.
-    pub(super) told: Snapshot,
+    pub(super) view: Snapshot,
     network_map: NetworkMap,
-    pub(super) departures: Departures,
+    pub(super) draining: DrainingTasks,
     /// Services of whose tasks some have left lately, and who did not let go of them in time.
     laggards: BTreeMap<ServiceId, BTreeSet<NodeId>>,
 }
 
-impl Networks {
-    pub(super) fn mark(&mut self, event: &Event) {
-        self.network_map.mark(&self.told, event);
-        if let Event::Task { task, .. } = event
-            && self.told.task(*task).is_none_or(|task| task.status.state.is_terminal())
+impl NetworkSync {
+    pub(super) fn mark(&mut self, event: &StateEvent) {
+        self.network_map.apply_event(&self.view, event);
+        if let StateEvent::Task { task, .. } = event
+            && self.view.task(*task).is_none_or(|task| task.status.state.is_terminal())
         {
-            self.departures.forget(*task);
+            self.draining.forget(*task);
         }
     }
 
-    pub(super) fn is_touched(&self) -> bool {
-        self.network_map.is_touched()
+    pub(super) fn is_dirty(&self) -> bool {
+        self.network_map.is_dirty()
     }
 
     /// Sends a node what it doesn't know yet, networks first. Returns `false` if its queue is full.
     #[must_use]
-    pub(super) fn tell(&mut self, node: NodeId, session: &mut Session, now: Millis) -> bool {
-        let (network_map, departures) = (&self.network_map, &mut self.departures);
+    pub(super) fn send_updates(
+        &mut self,
+        node: NodeId,
+        session: &mut Session,
+        now: Millis,
+    ) -> bool {
+        let (network_map, departures) = (&self.network_map, &mut self.draining);
         let index = network_map.index();
-        let holds =
-            |task: &Task| departures.holds(task.id, network_map.networks_of(task.id), index, now);
-        session.update_network_map(&self.told, node, network_map, now)
-            && session.update(&self.told, node, holds)
+        let holds = |task: &Task| {
+            departures.should_delay_stop(task.id, network_map.networks_of(task.id), index, now)
+        };
+        session.update_network_map(&self.view, node, network_map, now)
+            && session.update(&self.view, node, holds)
     }
 
     /// Releases the stops that no longer have to wait, and returns their tasks' nodes.
-    fn release(&mut self, sessions: &Sessions, silence: &Silence, now: Millis) -> Vec<NodeId> {
+    fn release(
+        &mut self,
+        sessions: &Sessions,
+        silence: &SuspicionTracker,
+        now: Millis,
+    ) -> Vec<NodeId> {
         let network_map = &self.network_map;
         let lowest = |nodes: &mut dyn Iterator<Item = NodeId>| {
             let sessions = nodes.filter_map(|node| sessions.get(&node));
-            let told = sessions.filter(|session| session.greeted);
-            told.map(|session| session.programmed).min().unwrap_or(u64::MAX)
+            let reported = sessions.filter(|session| session.has_hello);
+            reported.map(|session| session.programmed).min().unwrap_or(u64::MAX)
         };
         let mut known = BTreeMap::new();
         let live = |network| network_map.members(network).filter(|node| !silence.is_silent(*node));
         let passed = |network| *known.entry(network).or_insert_with(|| lowest(&mut live(network)));
-        let mut gone = self.departures.let_go(now, passed);
+        let mut gone = self.draining.release(now, passed);
         // Networks of thousands of nodes are looked through only where one of them is behind.
         let mut slowest = BTreeMap::new();
-        for one in &mut gone {
-            one.networks.retain(|network| {
+        for item in &mut gone {
+            item.networks.retain(|network| {
                 let all = || lowest(&mut network_map.members(*network));
-                *slowest.entry(*network).or_insert_with(all) < one.index
+                *slowest.entry(*network).or_insert_with(all) < item.index
             });
         }
-        gone.iter().for_each(|one| self.name_laggards(one, sessions));
-        gone.iter().filter_map(|one| self.told.task(one.task)?.node).collect()
+        gone.iter().for_each(|item| self.record_laggards(item, sessions));
+        gone.iter().filter_map(|item| self.view.task(item.task)?.node).collect()
     }
 
     /// Records the nodes that were too slow, and those that were not waited for.
-    fn name_laggards(&mut self, departed: &ReleasedStop, sessions: &Sessions) {
-        let Some(service) = self.told.task(departed.task).map(|task| task.service) else { return };
+    fn record_laggards(&mut self, departed: &ReleasedStop, sessions: &Sessions) {
+        let Some(service) = self.view.task(departed.task).map(|task| task.service) else { return };
         let laggards = self.laggards.entry(service).or_default();
         for network in &departed.networks {
             for node in self.network_map.members(*network) {
-                let session = sessions.get(&node).filter(|session| session.greeted);
+                let session = sessions.get(&node).filter(|session| session.has_hello);
                 if session.is_some_and(|session| session.programmed < departed.index) {
-                    let (task, name) = (departed.task, self.told.node(node).map(|n| n.hostname()));
+                    let (task, name) = (departed.task, self.view.node(node).map(|n| n.hostname()));
                     tracing::warn!(
                         task.id = %task, node.id = %node, name,
                         "node may still send to a task that is stopped now"
@@ -101,37 +112,37 @@ impl Networks {
     /// Returns the changes that record, as a service reason, which nodes were too slow to stop
     /// routing to a task. The reason is cleared when the next tasks drain in time.
     pub(super) fn take_laggards(&mut self, view: &Snapshot, now: Timestamp) -> Vec<ChangeSet> {
-        let decider = Author::Dispatch.name();
+        let decider = ChangeAuthor::Dispatch.name();
         let mut plan = Plan::default();
         for (id, nodes) in std::mem::take(&mut self.laggards) {
             let Some(service) = view.service(id) else { continue };
             let known = service.reasons.iter().find(|reason| reason.decider == decider);
             let names: Vec<&str> =
                 nodes.iter().filter_map(|id| Some(view.node(*id)?.hostname())).collect();
-            let reason = (!names.is_empty()).then(|| Reason {
+            let reason = (!names.is_empty()).then(|| ServiceReason {
                 decider: decider.into(),
                 code: "still-sent-to".into(),
                 message: format!("a task was stopped before {} had let go of it", names.join(", ")),
                 count: names.len() as u64,
                 since: now,
             });
-            if plan.rewrites_reason(now, known, reason.as_ref()) {
+            if plan.should_update_reason(now, known, reason.as_ref()) {
                 let change = Change::SetReason { service: id, decider: decider.into(), reason };
-                plan.atoms.push(dispatch_atom(change));
+                plan.change_sets.push(dispatch_change_set(change));
             }
         }
-        plan.atoms
+        plan.change_sets
     }
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// A node has applied a network map update.
-    pub(super) fn programmed(&mut self, node: NodeId, done: v1::Programmed) {
+    pub(super) fn handle_programmed(&mut self, node: NodeId, done: v1::Programmed) {
         let epoch = self.view.cluster().map_or(0, |cluster| cluster.epoch);
         let Some(session) = self.sessions.get_mut(&node) else { return };
         if done.epoch == epoch {
-            session.passes(done.index, self.clock.monotonic());
-            if self.networks.departures.next_deadline().is_some() {
+            session.set_programmed(done.index, self.clock.monotonic());
+            if self.networks.draining.next_deadline().is_some() {
                 self.flush_soon();
             }
             let behind = ConditionCode::DataPathBehind;
@@ -142,55 +153,55 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     /// Restarts the node's suspicion timer.
-    pub(super) fn not_silent(&mut self, node: NodeId) {
-        if self.silence.heard(node, self.clock.monotonic()) {
-            self.judge_silence();
+    pub(super) fn mark_responsive(&mut self, node: NodeId) {
+        if self.silence.record_heartbeat(node, self.clock.monotonic()) {
+            self.update_suspects();
         }
     }
 
     /// Nodes that have been silent for too long are suspected.
-    pub(super) fn expire_silence(&mut self, now: Millis) {
+    pub(super) fn suspect_silent_nodes(&mut self, now: Millis) {
         if self.silence.expire(now) {
-            self.judge_silence();
+            self.update_suspects();
         }
     }
 
-    pub(super) fn judge_silence(&mut self) {
-        for (node, suspected) in self.silence.judge(&self.view) {
-            self.networks.network_map.suspect(&self.networks.told, node, suspected);
+    pub(super) fn update_suspects(&mut self) {
+        for (node, suspected) in self.silence.verdicts(&self.view) {
+            self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
         }
         self.flush_soon();
     }
 
     /// A node counts as down: its tasks get no new connections while others can.
-    pub(super) fn judge_lost(&mut self, node: NodeId) {
+    pub(super) fn suspect_down_node(&mut self, node: NodeId) {
         let suspected = self.silence.is_silent(node);
-        self.networks.network_map.suspect(&self.networks.told, node, suspected);
+        self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
     }
 
     /// Rebuilds the network map and resends it in full.
     pub(super) fn rebuild_network_map(&mut self) {
         let networks = &mut self.networks;
-        networks.told = self.view.clone();
-        networks.network_map.rebuild(&networks.told);
-        networks.departures = Departures::default();
-        self.sessions.values_mut().for_each(Session::forget_heard);
+        networks.view = self.view.clone();
+        networks.network_map.rebuild(&networks.view);
+        networks.draining = DrainingTasks::default();
+        self.sessions.values_mut().for_each(Session::reset_network_map);
     }
 
-    pub(super) fn release_departures(&mut self) {
-        if self.networks.departures.next_deadline().is_some() {
+    pub(super) fn release_drained_tasks(&mut self) {
+        if self.networks.draining.next_deadline().is_some() {
             let now = self.clock.monotonic();
             self.dirty.extend(self.networks.release(&self.sessions, &self.silence, now));
         }
     }
 
     /// Sends network map changes to the nodes they affect.
-    pub(super) fn tell_network_map(&mut self) {
+    pub(super) fn send_network_map(&mut self) {
         let now = self.clock.monotonic();
-        for node in self.networks.network_map.take_touched() {
+        for node in self.networks.network_map.take_dirty() {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let Networks { told, network_map, .. } = &self.networks;
-            if !session.update_network_map(told, node, network_map, now) {
+            let NetworkSync { view, network_map, .. } = &self.networks;
+            if !session.update_network_map(view, node, network_map, now) {
                 tracing::warn!(node.id = %node, "node does not take its messages, disconnected");
                 self.end_session(node);
             }

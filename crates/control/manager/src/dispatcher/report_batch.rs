@@ -7,7 +7,7 @@ use std::mem::take;
 use state::{Change, ChangeSet, Snapshot};
 use types::{NodeDescription, NodeId, NodeStatus, TaskId, TaskStatus, limits};
 
-use super::run::dispatch_atom;
+use super::event_loop::dispatch_change_set;
 use crate::options::{REPORT_BYTES_PER_PROPOSAL_MAX, REPORTS_PER_PROPOSAL_MAX};
 
 #[derive(Default)]
@@ -54,15 +54,15 @@ impl ReportBatch {
         }
         let mut described = Vec::new();
         for (id, whole) in take(&mut self.descriptions).into_iter().filter(|(id, _)| exists(id)) {
-            let description = Box::new(whole.clone().fitted(level));
+            let description = Box::new(whole.clone().downgraded_to(level));
             if *description != whole {
                 self.shortened.insert(id, whole);
             }
-            described.push(dispatch_atom(Change::DescribeNode { id, description }));
+            described.push(dispatch_change_set(Change::DescribeNode { id, description }));
         }
         let statuses = take(&mut self.statuses).into_iter().filter(|(id, _)| exists(id));
         let statuses =
-            statuses.map(|(id, status)| dispatch_atom(Change::SetNodeStatus { id, status }));
+            statuses.map(|(id, status)| dispatch_change_set(Change::SetNodeStatus { id, status }));
         described.into_iter().chain(statuses).collect()
     }
 
@@ -75,22 +75,22 @@ impl ReportBatch {
             bytes += prost::Message::encoded_len(&wire::v1::TaskStatus::from(&report.1));
             reports.push(report);
         }
-        (!reports.is_empty()).then(|| dispatch_atom(Change::ReportTasks(reports)))
+        (!reports.is_empty()).then(|| dispatch_change_set(Change::ReportTasks(reports)))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use state::Restore;
+    use state::SnapshotBuilder;
     use testkit::{fixture, node_id};
 
     use super::*;
 
     #[test]
-    fn what_older_managers_cannot_read_is_stored_once_all_can() {
+    fn new_description_fields_are_stored_once_all_managers_support_them() {
         let ready = fixture("node a ready").view;
         let at_level = |format_level| {
-            let mut restore = Restore::new(1, base::Timestamp(1));
+            let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
             let cluster = (**ready.cluster().unwrap()).clone();
             restore.cluster(types::Cluster { format_level, ..cluster });
             ready.nodes().for_each(|node| restore.node((**node).clone()));
@@ -104,8 +104,8 @@ mod tests {
             atoms.iter().flat_map(|atom| &atom.changes).filter_map(trust).collect()
         };
         let mut gathered = ReportBatch::default();
-        let said = NodeDescription { trust: "roots".into(), ..NodeDescription::default() };
-        gathered.describe(node_id("a"), said);
+        let output = NodeDescription { trust: "roots".into(), ..NodeDescription::default() };
+        gathered.describe(node_id("a"), output);
         assert_eq!(stored(gathered.take_nodes(&at_level(1))), [""]);
         assert_eq!(stored(gathered.take_nodes(&at_level(1))), [""; 0]);
         let newest = at_level(limits::FORMAT_LEVEL);

@@ -3,11 +3,11 @@
 //! A node that doesn't keep up is disconnected instead of waited for.
 
 use base::Millis;
-use dispatch::{NetworkMap, SentAssignments, SentDataFiles, SentNetworkMap};
+use dispatch::{NetworkMap, SentAssignments, SentNetworkMap, SentSecrets};
 use state::Snapshot;
 use tokio::sync::mpsc;
 use types::limits::BEHIND_AFTER;
-use types::{BadPath, Condition, NodeId, Task};
+use types::{BadPath, NodeCondition, NodeId, Task};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
 use super::messages;
@@ -28,7 +28,7 @@ pub(crate) struct Session {
     pub number: u64,
     pub address: String,
     /// The node has sent its hello.
-    pub greeted: bool,
+    pub has_hello: bool,
     /// The node opens connections on request.
     pub answers_calls: bool,
     pub inventory: Inventory,
@@ -36,20 +36,20 @@ pub(crate) struct Session {
     pub is_unsettled: bool,
     pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
-    pub conditions: Option<Vec<Condition>>,
+    pub conditions: Option<Vec<NodeCondition>>,
     /// Bad paths to other nodes that the node reports.
     pub bad_paths: Vec<BadPath>,
     /// The index up to which the node has applied the network map.
     pub programmed: u64,
     /// Index of an update that it has not carried out, and since when; `None`: it owes nothing.
-    owed: Option<(u64, Millis)>,
+    pending_update: Option<(u64, Millis)>,
     /// Index of the last update.
-    last_told: u64,
+    last_sent_index: u64,
     tx: mpsc::Sender<ManagerMessage>,
-    heard: SentNetworkMap,
-    told: SentAssignments,
-    sent_data_files: SentDataFiles,
-    told_any: bool,
+    sent_network_map: SentNetworkMap,
+    sent_assignments: SentAssignments,
+    sent_secrets: SentSecrets,
+    has_sent_assignments: bool,
     sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
 }
@@ -59,7 +59,7 @@ impl Session {
         Self {
             number,
             address,
-            greeted: false,
+            has_hello: false,
             answers_calls: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
@@ -67,31 +67,31 @@ impl Session {
             conditions: None,
             bad_paths: Vec::new(),
             programmed: 0,
-            owed: None,
-            last_told: 0,
+            pending_update: None,
+            last_sent_index: 0,
             tx,
-            heard: SentNetworkMap::default(),
-            told: SentAssignments::default(),
-            sent_data_files: SentDataFiles::default(),
-            told_any: false,
+            sent_network_map: SentNetworkMap::default(),
+            sent_assignments: SentAssignments::default(),
+            sent_secrets: SentSecrets::default(),
+            has_sent_assignments: false,
             sent_images: None,
             directive: None,
         }
     }
 
     /// The node has applied its updates up to `index`.
-    pub(crate) fn passes(&mut self, index: u64, now: Millis) {
+    pub(crate) fn set_programmed(&mut self, index: u64, now: Millis) {
         self.programmed = self.programmed.max(index);
-        if self.programmed >= self.last_told {
-            self.owed = None;
-        } else if self.owed.is_some_and(|(owed, _)| owed <= self.programmed) {
-            self.owed = Some((self.last_told, now));
+        if self.programmed >= self.last_sent_index {
+            self.pending_update = None;
+        } else if self.pending_update.is_some_and(|(owed, _)| owed <= self.programmed) {
+            self.pending_update = Some((self.last_sent_index, now));
         }
     }
 
     /// `true` if the node takes too long to apply updates. `None` until it has applied the first.
     pub(crate) fn is_behind(&self, now: Millis) -> Option<bool> {
-        let late = self.owed.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);
+        let late = self.pending_update.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);
         (late || self.programmed > 0).then_some(late)
     }
 
@@ -102,8 +102,8 @@ impl Session {
     }
 
     /// Makes the next network map update a full one.
-    pub(crate) fn forget_heard(&mut self) {
-        self.heard = SentNetworkMap::default();
+    pub(crate) fn reset_network_map(&mut self) {
+        self.sent_network_map = SentNetworkMap::default();
     }
 
     /// Sends network map changes. Returns `false` if the node doesn't keep up.
@@ -115,12 +115,14 @@ impl Session {
         network_map: &NetworkMap,
         now: Millis,
     ) -> bool {
-        if !self.greeted {
+        if !self.has_hello {
             return true;
         }
-        let Some(update) = network_map.update(view, node, &mut self.heard) else { return true };
-        self.last_told = update.index;
-        self.owed.get_or_insert((update.index, now));
+        let Some(update) = network_map.update(view, node, &mut self.sent_network_map) else {
+            return true;
+        };
+        self.last_sent_index = update.index;
+        self.pending_update.get_or_insert((update.index, now));
         let messages = messages::network_map(view, update);
         messages.into_iter().all(|message| self.send(Out::NetworkMap(message)))
     }
@@ -134,7 +136,7 @@ impl Session {
         node: NodeId,
         holds: impl FnMut(&Task) -> bool,
     ) -> bool {
-        if !self.greeted {
+        if !self.has_hello {
             return true;
         }
         if let Some(images) = messages::images(view, &mut self.sent_images)
@@ -153,17 +155,17 @@ impl Session {
         if self.inventory != Inventory::Settled {
             return true;
         }
-        let full = !self.told_any;
-        let changes = self.sent_data_files.update(view, node);
-        let data_files = messages::data_files(view, &changes, full);
+        let full = !self.has_sent_assignments;
+        let changes = self.sent_secrets.update(view, node);
+        let data_files = messages::secrets_and_configs(view, &changes, full);
         if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
             return false;
         }
-        let difference = self.told.update(view, node, holds);
+        let difference = self.sent_assignments.update(view, node, holds);
         if difference.is_empty() && !full {
             return true;
         }
-        self.told_any = true;
+        self.has_sent_assignments = true;
         let messages = messages::assignments(view, &difference, full);
         messages.into_iter().all(|message| self.send(Out::Assignments(message)))
     }
@@ -174,21 +176,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_behind_when_it_owes_an_update_for_too_long() {
+    fn a_node_is_behind_when_an_update_stays_unapplied() {
         let mut session = Session::new(1, String::new(), mpsc::channel(1).0);
         assert_eq!(session.is_behind(Millis(0)), None);
         let owes = |session: &mut Session, index, at| {
-            session.last_told = index;
-            session.owed.get_or_insert((index, Millis(at)));
+            session.last_sent_index = index;
+            session.pending_update.get_or_insert((index, Millis(at)));
         };
         owes(&mut session, 5, 100);
         owes(&mut session, 9, 200);
         let late = Millis(100 + BEHIND_AFTER.0);
         assert_eq!(session.is_behind(late), Some(true));
-        session.passes(5, late);
+        session.set_programmed(5, late);
         assert_eq!(session.is_behind(late), Some(false), "it makes progress");
         assert_eq!(session.is_behind(Millis(late.0 + BEHIND_AFTER.0)), Some(true));
-        session.passes(9, late);
+        session.set_programmed(9, late);
         assert_eq!(session.is_behind(Millis::MAX), Some(false));
     }
 }

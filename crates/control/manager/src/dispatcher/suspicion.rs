@@ -6,30 +6,30 @@
 use std::collections::BTreeSet;
 
 use base::Millis;
-use dispatch::Liveness;
+use dispatch::HeartbeatTracker;
 use state::Snapshot;
 use types::limits::{SUSPECTS_ONE_IN, SUSPICION_PERIOD};
 use types::{Node, NodeId};
 
 #[derive(Default)]
-pub(super) struct Silence {
-    deadlines: Liveness,
+pub(super) struct SuspicionTracker {
+    deadlines: HeartbeatTracker,
     silent: BTreeSet<NodeId>,
 }
 
-impl Silence {
+impl SuspicionTracker {
     pub(super) fn watch(&mut self, node: NodeId, now: Millis) {
         self.deadlines.watch(node, now, SUSPICION_PERIOD);
     }
 
     /// A node that is down when this leader takes over is silent from the start.
-    pub(super) fn presume(&mut self, node: NodeId) {
+    pub(super) fn mark_silent(&mut self, node: NodeId) {
         self.silent.insert(node);
     }
 
     /// Returns whether the node was silent before.
-    pub(super) fn heard(&mut self, node: NodeId, now: Millis) -> bool {
-        self.deadlines.heard(node, now, SUSPICION_PERIOD);
+    pub(super) fn record_heartbeat(&mut self, node: NodeId, now: Millis) -> bool {
+        self.deadlines.record_heartbeat(node, now, SUSPICION_PERIOD);
         self.silent.remove(&node)
     }
 
@@ -55,7 +55,7 @@ impl Silence {
     }
 
     /// Returns whether each node is suspected.
-    pub(super) fn judge(&self, view: &Snapshot) -> Vec<(NodeId, bool)> {
+    pub(super) fn verdicts(&self, view: &Snapshot) -> Vec<(NodeId, bool)> {
         let up = |node: &Node| !node.is_lost();
         let all = view.nodes().filter(|node| up(node)).count();
         let silent = view.nodes().filter(|node| up(node) && self.is_silent(node.id)).count();

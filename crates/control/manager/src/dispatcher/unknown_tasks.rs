@@ -6,30 +6,30 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dispatch::Survivor;
+use dispatch::UnknownTask;
 use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot};
 use types::{
-    Fault, Labels, Meta, NodeId, ServiceId, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus,
-    limits,
+    Fault, Labels, NodeId, ObjectMeta, ServiceId, Slot, Task, TaskId, TaskSpec, TaskState,
+    TaskStatus, limits,
 };
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
-use super::run::{Dispatcher, dispatch_atom};
-use crate::options::ATOMS_PER_PROPOSAL_MAX;
+use super::event_loop::{Dispatcher, dispatch_change_set};
+use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Epoch and incarnation of these managers.
     pub(super) fn lineage(&self) -> (u64, u64) {
         (
             self.view.cluster().map_or(0, |cluster| cluster.epoch),
-            self.view.restoration().map_or(0, |restored| restored.incarnation),
+            self.view.restore_info().map_or(0, |restored| restored.incarnation),
         )
     }
 
     /// `true` if the node belongs to a later epoch, or to another restore of the same file.
-    pub(super) fn follows_others(&self, node: NodeId, hello: &v1::Hello) -> bool {
+    pub(super) fn has_other_lineage(&self, node: NodeId, hello: &v1::Hello) -> bool {
         let (epoch, incarnation) = self.lineage();
         let knows_restores = hello.incarnation != 0;
         let is_lost = hello.epoch > epoch
@@ -40,41 +40,41 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         is_lost
     }
 
-    pub(super) fn take_survivors(&mut self, node: NodeId, message: v1::Survivors) {
+    pub(super) fn handle_unknown_tasks(&mut self, node: NodeId, message: v1::Survivors) {
         let Some(session) =
-            self.sessions.get_mut(&node).filter(|_| self.view.restoration().is_some())
+            self.sessions.get_mut(&node).filter(|_| self.view.restore_info().is_some())
         else {
             return;
         };
-        let is_first = self.reported_survivors.insert(node);
+        let is_first = self.reported_unknown_tasks.insert(node);
         session.is_unsettled = true;
-        let tasks = message.tasks.into_iter().take(limits::SURVIVORS_PER_NODE_MAX);
+        let tasks = message.tasks.into_iter().take(limits::UNKNOWN_TASKS_PER_NODE_MAX);
         let templates = Templates::new(message.revisions);
         let read = tasks.filter_map(|task| {
-            survivor(node, task, &templates)
+            unknown_task(node, task, &templates)
                 .inspect_err(|fault| tracing::warn!(node.id = %node, %fault, "report passed over"))
                 .ok()
         });
-        let read: Vec<Survivor> = read.collect();
-        self.handle.survivors.send_modify(|known| match is_first {
+        let read: Vec<UnknownTask> = read.collect();
+        self.handle.unknown_tasks.send_modify(|known| match is_first {
             true => drop(known.insert(node, read)),
             false => update_statuses(known.entry(node).or_default(), read),
         });
         self.flush_soon();
     }
 
-    pub(super) fn dismiss(&mut self, node: NodeId, task: TaskId) {
-        self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::bytes_of(task.0)] }));
+    pub(super) fn remove_unknown_task(&mut self, node: NodeId, task: TaskId) {
+        self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::id_bytes(task.0)] }));
     }
 
     /// Appends adoptions to the change sets, whose reports may free slots for them.
-    pub(super) fn settle_survivors(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
-        if view.awaited().is_empty() && self.handle.survivors.borrow().is_empty() {
+    pub(super) fn adopt_unknown_tasks(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
+        if view.awaited_workers().is_empty() && self.handle.unknown_tasks.borrow().is_empty() {
             return;
         }
-        self.handle.survivors.send_modify(|known| {
+        self.handle.unknown_tasks.send_modify(|known| {
             known.retain(|node, list| {
-                list.retain(|one| view.task(one.task.id).is_none());
+                list.retain(|item| view.task(item.task.id).is_none());
                 !list.is_empty() && view.node(*node).is_some()
             })
         });
@@ -82,26 +82,26 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         // node.
         let facts = self.handle.volumes.clone();
         let has_reported = |node: &NodeId| facts.borrow().reports.contains_key(node);
-        let (mut copy, mut known) = (view.clone(), self.handle.survivors.borrow().clone());
+        let (mut copy, mut known) = (view.clone(), self.handle.unknown_tasks.borrow().clone());
         known.retain(|node, _| has_reported(node));
-        self.volumes.next_look = Some(self.clock.monotonic());
+        self.volumes.next_poll = Some(self.clock.monotonic());
         copy.apply_proposal(
             view.index() + 1,
             &Proposal::new(view.time(), atoms.clone()),
             &mut Vec::new(),
         );
         let now = self.clock.now();
-        let is_recent = view.restoration().is_some_and(|restored| restored.is_recent(now));
-        let room = atoms.len() + ATOMS_PER_PROPOSAL_MAX;
-        for (node, one) in
-            known.iter().flat_map(|(node, list)| list.iter().map(move |one| (*node, one)))
+        let is_recent = view.restore_info().is_some_and(|restored| restored.is_recent(now));
+        let room = atoms.len() + CHANGE_SETS_PER_PROPOSAL_MAX;
+        for (node, item) in
+            known.iter().flat_map(|(node, list)| list.iter().map(move |item| (*node, item)))
         {
             let is_of_job =
-                view.service(one.task.service).is_some_and(|service| service.spec.mode.is_job());
-            if is_of_job && one.task.status.state.is_terminal() {
-                self.dismiss(node, one.task.id);
-            } else if one.try_adoption(&mut copy, now).is_ok() {
-                atoms.push(dispatch_atom(one.adoption()));
+                view.service(item.task.service).is_some_and(|service| service.spec.mode.is_job());
+            if is_of_job && item.task.status.state.is_terminal() {
+                self.remove_unknown_task(node, item.task.id);
+            } else if item.try_adopt(&mut copy, now).is_ok() {
+                atoms.push(dispatch_change_set(item.adoption()));
             }
             if atoms.len() >= room {
                 return self.flush_soon();
@@ -113,29 +113,35 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             .filter(|(id, session)| session.is_unsettled && has_reported(id))
         {
             session.is_unsettled = false;
-            let unknown =
-                known.get(id).into_iter().flatten().filter(|one| copy.task(one.task.id).is_none());
-            let held = unknown.filter(|_| is_recent).flat_map(|one| one.task.held());
+            let unknown = known
+                .get(id)
+                .into_iter()
+                .flatten()
+                .filter(|item| copy.task(item.task.id).is_none());
+            let held = unknown.filter(|_| is_recent).flat_map(|item| item.task.held_network());
             let in_use: Vec<_> = held.copied().collect();
-            if !in_use.is_empty() || view.awaited().contains(id) {
-                atoms.push(dispatch_atom(Change::SettleNode { id: *id, in_use }));
+            if !in_use.is_empty() || view.awaited_workers().contains(id) {
+                atoms.push(dispatch_change_set(Change::SettleNode { id: *id, in_use }));
             }
         }
-        let given_up =
-            view.awaited().iter().filter(|id| copy.node(**id).is_none_or(|node| node.is_lost()));
+        let given_up = view
+            .awaited_workers()
+            .iter()
+            .filter(|id| copy.node(**id).is_none_or(|node| node.is_lost()));
         atoms.extend(
-            given_up.map(|id| dispatch_atom(Change::SettleNode { id: *id, in_use: Vec::new() })),
+            given_up
+                .map(|id| dispatch_change_set(Change::SettleNode { id: *id, in_use: Vec::new() })),
         );
     }
 }
 
 /// Keeps the tasks that are still reported, with their new status. Everything else stays as an
 /// administrator may already have seen it.
-fn update_statuses(known: &mut Vec<Survivor>, reported: Vec<Survivor>) {
+fn update_statuses(known: &mut Vec<UnknownTask>, reported: Vec<UnknownTask>) {
     let mut statuses: BTreeMap<TaskId, TaskStatus> =
-        reported.into_iter().map(|one| (one.task.id, one.task.status)).collect();
-    known.retain_mut(|one| {
-        statuses.remove(&one.task.id).map(|status| one.task.status = status).is_some()
+        reported.into_iter().map(|item| (item.task.id, item.task.status)).collect();
+    known.retain_mut(|item| {
+        statuses.remove(&item.task.id).map(|status| item.task.status = status).is_some()
     });
 }
 
@@ -164,7 +170,11 @@ impl Templates {
     }
 }
 
-fn survivor(node: NodeId, form: v1::Survivor, templates: &Templates) -> Result<Survivor, Fault> {
+fn unknown_task(
+    node: NodeId,
+    form: v1::Survivor,
+    templates: &Templates,
+) -> Result<UnknownTask, Fault> {
     let given = form.assignment.unwrap_or_default();
     let service: ServiceId = wire::id(&given.service, "service")?;
     let template = templates.0.get(&(service, given.revision)).cloned();
@@ -174,15 +184,15 @@ fn survivor(node: NodeId, form: v1::Survivor, templates: &Templates) -> Result<S
         given.network.and_then(|network| network.network).map(TryInto::try_into).transpose()?;
     let task = Task {
         id: wire::id(&given.task, "task")?,
-        meta: Meta::default(),
+        meta: ObjectMeta::default(),
         service,
         revision: given.revision,
         slot: Slot::from_number(given.slot),
         node: Some(node),
         desired: TaskState::Running,
-        status: super::bounds::status(form.status).try_into()?,
+        status: super::report_limits::status(form.status).try_into()?,
         network: network.map(Box::new),
         claims: (!given.claims.is_empty()).then(|| Box::new(wire::names_from_wire(given.claims))),
     };
-    Ok(Survivor { task, service_name, service_labels, spec })
+    Ok(UnknownTask { task, service_name, service_labels, spec })
 }

@@ -6,14 +6,14 @@ use interfaces::volumes::BackupKeys;
 use state::Snapshot;
 use types::volume_policy::{BACKUP_SECRET, VERIFY_COMMAND};
 use types::{
-    DataKind, Mount, NodeId, Secret, Service, Slot, VerifyContainer, VerifyMount, Volume,
-    VolumeAction, VolumeId,
+    Mount, NodeId, RedactedString, SecretOrConfigKind, Service, Slot, VerifyContainer, VerifyMount,
+    Volume, VolumeAction, VolumeId,
 };
-use volumes::Input;
+use volumes::VolumeInput;
 use wire::v1;
 
 /// The orders of each node that has reported in its session.
-pub(super) fn orders(input: Input<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
+pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
     let (mut orders, mut having) = (BTreeMap::new(), BTreeMap::<VolumeId, BTreeSet<NodeId>>::new());
     for (node, report) in input.facts.reports.iter().filter(|(_, report)| report.is_current) {
         orders.insert(*node, v1::VolumeOrders::default());
@@ -21,13 +21,15 @@ pub(super) fn orders(input: Input<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
             .volumes
             .replicas
             .iter()
-            .for_each(|one| _ = having.entry(one.id).or_default().insert(*node));
+            .for_each(|item| _ = having.entry(item.id).or_default().insert(*node));
     }
     for volume in input.view.volumes() {
         let mut nodes = having.remove(&volume.id).unwrap_or_default();
-        nodes.extend(volume.home.into_iter().chain(volume.holder));
+        nodes.extend(volume.primary.into_iter().chain(volume.standby));
         nodes.extend(volume.job.as_ref().map(|job| job.node));
-        for node in nodes.into_iter().filter(|node| volumes::concerns(input, volume, *node)) {
+        for node in
+            nodes.into_iter().filter(|node| volumes::should_send_record(input, volume, *node))
+        {
             orders
                 .entry(node)
                 .and_modify(|known| known.orders.push(order(input.view, volume, node)));
@@ -38,23 +40,23 @@ pub(super) fn orders(input: Input<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
 
 fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let job = volume.job.as_ref().filter(|job| job.node == node);
-    let keys =
-        (volume.home == Some(node) || job.is_some()).then(|| backup_keys(view, volume, Some(node)));
+    let keys = (volume.primary == Some(node) || job.is_some())
+        .then(|| backup_keys(view, volume, Some(node)));
     let (password, target_secret) =
         keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();
     let verify = job.filter(|job| job.action == VolumeAction::Verify);
     v1::VolumeOrder {
         volume: Some(volume.into()),
         holder_address: volume
-            .holder
-            .and_then(|holder| Some(view.node(holder)?.manager.clone()?.address)),
+            .standby
+            .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
         password,
         target_secret: target_secret.flatten().map(|secret| secret.0),
         images: services(view, volume)
-            .filter(|_| volume.holder == Some(node))
+            .filter(|_| volume.standby == Some(node))
             .map(|service| service.spec.task.container.image.clone())
             .collect(),
-        group: volumes::group_of(view, volume).iter().map(|id| wire::bytes_of(id.0)).collect(),
+        group: volumes::group_of(view, volume).iter().map(|id| wire::id_bytes(id.0)).collect(),
         verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
     }
 }
@@ -89,21 +91,23 @@ pub(crate) fn backup_keys(
             service.and_then(|service| service.spec.labels.get("com.docker.stack.namespace"));
         let is_manager = |node: NodeId| view.node(node).is_some_and(|node| node.manager.is_some());
         // The labels were written on the primary, or have come along with the volume.
-        let sources = volume.home.into_iter().chain(volume.arrival.map(|arrival| arrival.from));
+        let sources = volume.primary.into_iter().chain(volume.handover.map(|arrival| arrival.from));
         let is_trusted = service.is_some() || sources.chain(node).all(is_manager);
         let mut names =
             stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
-        names.find_map(|name| view.data_by_name(DataKind::Secret, &name)).filter(|_| is_trusted)
+        names
+            .find_map(|name| view.secret_or_config_by_name(SecretOrConfigKind::Secret, &name))
+            .filter(|_| is_trusted)
     });
     let text = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
-    Some(BackupKeys { password, target_secret: text.map(Secret), verify: None })
+    Some(BackupKeys { password, target_secret: text.map(RedactedString), verify: None })
 }
 
 /// The container for `shoal.backup-verify-command`. A command that a node has set on its own volume
 /// runs only on that node, which is certain while the volume is in its first generation.
 fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<VerifyContainer> {
     volume.labels.get(VERIFY_COMMAND)?;
-    let is_own = volume.generation == 1 && volume.home == Some(node);
+    let is_own = volume.generation == 1 && volume.primary == Some(node);
     let service = service_with_label(view, volume, VERIFY_COMMAND)
         .or_else(|| services(view, volume).find(|_| is_own))?;
     let slots = view.tasks_of_service(service.id).map(|task| task.slot).chain([Slot::Replica(1)]);
@@ -116,7 +120,7 @@ fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<Ve
         service.spec.followed_volumes(slot).map(mount).collect()
     };
     let mounts =
-        slots.map(mounts_of).find(|all| all.iter().any(|one| one.volume == volume.name))?;
+        slots.map(mounts_of).find(|all| all.iter().any(|item| item.volume == volume.name))?;
     let task = &service.spec.task;
     Some(VerifyContainer {
         image: task.container.image.clone(),
@@ -133,16 +137,19 @@ fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<Ve
 mod tests {
     use std::sync::Arc;
 
-    use state::{Author, Change};
+    use state::{Change, ChangeAuthor};
     use testkit::{apply, fixture, node_id, service_id};
-    use types::{DataContent, DataId, DataSpec, Labels, ServiceSpec, VolumeJob, VolumeOptions};
+    use types::{
+        Labels, SecretOrConfigId, SecretOrConfigSpec, SensitiveBytes, ServiceSpec, VolumeJob,
+        VolumeOptions,
+    };
 
     use super::*;
 
     /// The worker b is verifying a volume with these labels, which a service may have set.
     fn scene(is_from_service: bool) -> (Snapshot, Volume) {
-        let made = fixture("node a ready\nnode b ready\nservice db replicas=1");
-        let mut view = made.view;
+        let created = fixture("node a ready\nnode b ready\nservice db replicas=1");
+        let mut view = created.view;
         let labels =
             [("shoal.backup", "s3://vault"), (BACKUP_SECRET, "key"), (VERIFY_COMMAND, "check")];
         let labels: Labels = labels.map(|(key, value)| (key.into(), value.into())).into();
@@ -159,26 +166,34 @@ mod tests {
         let expect = service.meta.spec_version;
         apply(
             &mut view,
-            Author::Api,
+            ChangeAuthor::Api,
             Change::UpdateService { id: service.id, expect, spec: spec.into() },
         );
-        let spec = DataSpec {
+        let spec = SecretOrConfigSpec {
             name: "key".into(),
-            content: DataContent(b"hush".into()),
-            ..DataSpec::default()
+            content: SensitiveBytes(b"hush".into()),
+            ..SecretOrConfigSpec::default()
         };
         apply(
             &mut view,
-            Author::Api,
-            Change::CreateData { id: DataId::MAX, kind: DataKind::Secret, spec: spec.into() },
+            ChangeAuthor::Api,
+            Change::CreateSecretOrConfig {
+                id: SecretOrConfigId::MAX,
+                kind: SecretOrConfigKind::Secret,
+                spec: spec.into(),
+            },
         );
-        apply(&mut view, Author::Dispatch, Change::SetBackupKey(Secret("word".into())));
+        apply(
+            &mut view,
+            ChangeAuthor::Dispatch,
+            Change::SetBackupKey(RedactedString("word".into())),
+        );
         let volume = Volume {
-            home: Some(node_id("a")),
+            primary: Some(node_id("a")),
             services: vec![service.id],
             labels,
             job: Some(VolumeJob::new(1, node_id("b"), VolumeAction::Verify)),
-            ..Volume::new(VolumeId::MAX, "data".into(), made.now)
+            ..Volume::new(VolumeId::MAX, "data".into(), created.now)
         };
         (view, volume)
     }
@@ -194,7 +209,7 @@ mod tests {
             assert_eq!(granted, [is_from_service; 3]);
         }
         let (view, mut volume) = scene(false);
-        volume.home = Some(node_id("b"));
+        volume.primary = Some(node_id("b"));
         assert!(order(&view, &volume, node_id("b")).verify.is_some());
         assert_eq!(order(&view, &volume, node_id("a")).password, None);
         volume.generation = 2;

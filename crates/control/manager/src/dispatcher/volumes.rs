@@ -8,43 +8,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use interfaces::{Clock, Store};
-use state::{Change, ChangeSet, Event, Snapshot};
+use state::{Change, ChangeSet, Snapshot, StateEvent};
 use tokio::task::JoinSet;
-use types::{NodeId, NodeVolumes, Secret, VolumeId, limits};
-use volumes::{CONFIRMATION_MAX, Facts, Input, Memory, NodeReport};
+use types::{NodeId, NodeVolumes, RedactedString, VolumeId, limits};
+use volumes::{CONFIRMATION_MAX, NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
-use super::run::{Dispatcher, dispatch_atom};
+use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::volume_orders::orders;
-use crate::options::ATOMS_PER_PROPOSAL_MAX;
+use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
 /// How often timeouts and schedules are checked, and leadership is confirmed.
-const LOOK_PERIOD: Millis = Millis(500);
+const POLL_PERIOD: Millis = Millis(500);
 /// Events and reports are gathered this long; a move waits for it several times.
 const GATHER_PERIOD: Millis = Millis(5);
 
 #[derive(Default)]
-pub(super) struct Volumes {
-    pub next_look: Option<Millis>,
+pub(super) struct VolumeDriverState {
+    pub next_poll: Option<Millis>,
     /// Volumes with a new generation that was proposed, and may or may not be stored.
     pub undecided: BTreeSet<VolumeId>,
-    memory: Memory,
+    memory: VolumeTimers,
     /// The names of each primary's replicated volumes.
-    copied: BTreeMap<NodeId, Vec<String>>,
+    replicated: BTreeMap<NodeId, Vec<String>>,
     confirming: JoinSet<Option<Millis>>,
     /// The beginning of the last read that a quorum confirmed.
     confirmed: Option<Millis>,
 }
 
-impl Volumes {
+impl VolumeDriverState {
     pub(super) fn is_due(&self, now: Millis) -> bool {
-        self.next_look.is_some_and(|at| at <= now)
+        self.next_poll.is_some_and(|at| at <= now)
     }
 
     fn confirmed(&mut self) -> Option<Millis> {
-        if let Some(Ok(Some(begun))) = self.confirming.try_join_next() {
-            self.confirmed = Some(begun);
+        if let Some(Ok(Some(started))) = self.confirming.try_join_next() {
+            self.confirmed = Some(started);
         }
         self.confirmed
     }
@@ -53,42 +53,45 @@ impl Volumes {
 impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn reset_volumes(&mut self, leads: bool) {
         let now = self.clock.monotonic();
-        self.volumes = Volumes { next_look: leads.then_some(now), ..Volumes::default() };
-        self.handle.volumes.send_replace(Facts { leads_since: now, ..Facts::default() });
+        self.volumes =
+            VolumeDriverState { next_poll: leads.then_some(now), ..VolumeDriverState::default() };
+        self.handle
+            .volumes
+            .send_replace(VolumeReports { leads_since: now, ..VolumeReports::default() });
     }
 
-    pub(super) fn look_at_volumes_soon(&mut self) {
+    pub(super) fn schedule_volume_decision(&mut self) {
         let soon = Millis(self.clock.monotonic().0 + GATHER_PERIOD.0);
-        self.volumes.next_look = Some(self.volumes.next_look.map_or(soon, |at| at.min(soon)));
+        self.volumes.next_poll = Some(self.volumes.next_poll.map_or(soon, |at| at.min(soon)));
     }
 
-    pub(super) fn mark_volumes(&mut self, event: &Event) {
+    pub(super) fn mark_volumes(&mut self, event: &StateEvent) {
         let concerns = match event {
-            Event::Volume(_) | Event::Cluster => true,
-            Event::Service(service) | Event::Task { service, .. } => {
+            StateEvent::Volume(_) | StateEvent::Cluster => true,
+            StateEvent::Service(service) | StateEvent::Task { service, .. } => {
                 self.view.service(*service).is_some_and(|service| service.spec.follows_volumes())
             }
             _ => false,
         };
         if concerns {
-            self.look_at_volumes_soon();
+            self.schedule_volume_decision();
         }
     }
 
     /// Called when a session ends. The report is kept for listings as long as the node exists.
-    pub(super) fn outdate_volumes(&mut self, node: NodeId) {
+    pub(super) fn mark_volume_report_stale(&mut self, node: NodeId) {
         self.handle.volumes.send_modify(|facts| match facts.reports.get_mut(&node) {
             Some(report) if self.view.node(node).is_some() => report.is_current = false,
             _ => drop(facts.reports.remove(&node)),
         });
     }
 
-    pub(super) fn take_volumes(&mut self, node: NodeId, form: v1::NodeVolumes) {
-        let form = super::bounds::volumes(form);
+    pub(super) fn handle_volume_report(&mut self, node: NodeId, form: v1::NodeVolumes) {
+        let form = super::report_limits::volumes(form);
         let seen = form
             .seen
             .iter()
-            .filter_map(|one| Some((VolumeId::from_bytes(&one.id)?, one.number)))
+            .filter_map(|item| Some((VolumeId::from_bytes(&item.id)?, item.number)))
             .collect();
         let at = Millis(self.clock.monotonic().0.saturating_sub(form.delay_ms));
         let volumes = match NodeVolumes::try_from(form) {
@@ -97,8 +100,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         };
         // Ages and sizes change with every report. Only decide early if a state has changed.
         let gist = |volumes: &NodeVolumes| {
-            let states =
-                volumes.replicas.iter().map(|one| (one.generation, one.state, one.outcome.clone()));
+            let states = volumes
+                .replicas
+                .iter()
+                .map(|item| (item.generation, item.state, item.outcome.clone()));
             (states.collect::<Vec<_>>(), volumes.local.len())
         };
         let before = self
@@ -110,9 +115,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             .filter(|old| old.is_current)
             .map(|old| gist(&old.volumes));
         if before != Some(gist(&volumes)) {
-            self.look_at_volumes_soon();
+            self.schedule_volume_decision();
         }
-        let report = NodeReport { volumes, seen, at, is_current: true };
+        let report = NodeVolumeReport { volumes, seen, at, is_current: true };
         self.handle.volumes.send_modify(|facts| drop(facts.reports.insert(node, report)));
     }
 
@@ -122,7 +127,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         // be writing when the new leader fails the volume over.
         let is_confirmed =
             self.volumes.confirmed().is_some_and(|at| now.0 <= at.0 + CONFIRMATION_MAX.0);
-        let Some(names) = self.volumes.copied.get(&node).filter(|_| is_confirmed) else {
+        let Some(names) = self.volumes.replicated.get(&node).filter(|_| is_confirmed) else {
             return Vec::new();
         };
         // The loop's own copy may lack what it has just proposed.
@@ -130,10 +135,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         // Once a failover is proposed it may be committed, so its old primary gets no more
         // renewals.
         let own = names.iter().filter_map(|name| view.volume(name)).filter(|volume| {
-            volume.home == Some(node) && !self.volumes.undecided.contains(&volume.id)
+            volume.primary == Some(node) && !self.volumes.undecided.contains(&volume.id)
         });
         own.map(|volume| v1::VolumeNumber {
-            id: wire::bytes_of(volume.id.0),
+            id: wire::id_bytes(volume.id.0),
             number: volume.generation,
         })
         .collect()
@@ -152,7 +157,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             known.send_modify(|facts| facts.leads_since = monotonic);
         }
         let facts = known.borrow();
-        let input = Input { view, facts: &facts, now: self.clock.now(), monotonic };
+        let input = VolumeInput { view, facts: &facts, now: self.clock.now(), monotonic };
         let (mut atoms, orders) = (volumes::decide(input, &mut self.volumes.memory), orders(input));
         let has_any = view.volumes().next().is_some()
             || view.services().any(|service| service.spec.follows_volumes())
@@ -162,7 +167,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 .flat_map(|report| &report.volumes.local)
                 .any(|local| !local.labels.is_empty());
         drop(facts);
-        self.volumes.next_look = has_any.then_some(Millis(monotonic.0 + LOOK_PERIOD.0));
+        self.volumes.next_poll = has_any.then_some(Millis(monotonic.0 + POLL_PERIOD.0));
         for (node, orders) in orders {
             if let Some(session) = self
                 .sessions
@@ -173,41 +178,40 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 self.send(node, Out::Volumes(orders));
             }
         }
-        self.confirm(view, monotonic);
-        atoms.truncate(ATOMS_PER_PROPOSAL_MAX);
+        self.confirm_leadership(view, monotonic);
+        atoms.truncate(CHANGE_SETS_PER_PROPOSAL_MAX);
         // Any entry that is stored settles those before it.
         if atoms.is_empty() && !self.volumes.undecided.is_empty() {
-            atoms.push(dispatch_atom(Change::ReportTasks(Vec::new())));
+            atoms.push(dispatch_change_set(Change::ReportTasks(Vec::new())));
         }
         for change in atoms.iter().flat_map(|atom| &atom.changes) {
             if let Change::SetVolume(new) = change
                 && view.volume(&new.name).is_some_and(|old| old.generation < new.generation)
             {
-                let home = new.home.map(|node| view.node_name(node));
-                tracing::info!(volume = new.name, home, ?new.arrival, "volume moves");
+                let home = new.primary.map(|node| view.node_name(node));
+                tracing::info!(volume = new.name, home, new.arrival = ?new.handover, "volume moves");
                 self.volumes.undecided.insert(new.id);
             }
         }
         let lacks_key = view.cluster().is_some_and(|cluster| {
             cluster.backup_key.0.is_empty() && cluster.format_level >= limits::PEERS_LEVEL
         });
-        if lacks_key && let Ok(key) = crate::fresh_unlock_key() {
-            atoms.push(dispatch_atom(Change::SetBackupKey(Secret(key))));
+        if lacks_key && let Ok(key) = crate::new_unlock_key() {
+            atoms.push(dispatch_change_set(Change::SetBackupKey(RedactedString(key))));
         }
         atoms
     }
 
-    fn confirm(&mut self, view: &Snapshot, now: Millis) {
+    fn confirm_leadership(&mut self, view: &Snapshot, now: Millis) {
         let volumes = &mut self.volumes;
-        volumes.copied.clear();
-        for volume in view.volumes().filter(|volume| volume.policy().is_copied) {
-            volume
-                .home
-                .into_iter()
-                .for_each(|home| volumes.copied.entry(home).or_default().push(volume.name.clone()));
+        volumes.replicated.clear();
+        for volume in view.volumes().filter(|volume| volume.policy().is_replicated) {
+            volume.primary.into_iter().for_each(|primary| {
+                volumes.replicated.entry(primary).or_default().push(volume.name.clone())
+            });
         }
-        let is_due = volumes.confirmed().is_none_or(|at| at.0 + LOOK_PERIOD.0 <= now.0);
-        if is_due && !volumes.copied.is_empty() && volumes.confirming.is_empty() {
+        let is_due = volumes.confirmed().is_none_or(|at| at.0 + POLL_PERIOD.0 <= now.0);
+        if is_due && !volumes.replicated.is_empty() && volumes.confirming.is_empty() {
             let store = self.store.clone();
             // The confirmation counts from when the read began, because leadership may have been
             // lost by the time it returns.

@@ -7,7 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use base::IdSource;
+use base::IdGenerator;
 
 use super::{Disk, DiskFile};
 
@@ -77,17 +77,17 @@ impl FaultyDisk {
         self.0.lock().unwrap().used()
     }
 
-    pub(crate) fn holds(&self, needle: &[u8]) -> bool {
+    pub(crate) fn contains(&self, needle: &[u8]) -> bool {
         let inner = self.0.lock().unwrap();
         let contains = |bytes: &Vec<u8>| bytes.windows(needle.len()).any(|part| part == needle);
         inner.contents.values().any(|content| contains(&content.volatile))
     }
 
     /// Returns a new disk with the content that is found after a loss of power.
-    pub(crate) fn crash(&self, random: &mut IdSource) -> Self {
+    pub(crate) fn crash(&self, random: &mut IdGenerator) -> Self {
         let inner = self.0.lock().unwrap();
         let mut names = inner.durable_names.clone();
-        let kept = random.below(inner.name_changes.len() as u64 + 1) as usize;
+        let kept = random.random_below(inner.name_changes.len() as u64 + 1) as usize;
         inner.name_changes[..kept].iter().for_each(|change| change.apply(&mut names));
         let mut contents = BTreeMap::new();
         for id in names.values() {
@@ -145,19 +145,19 @@ impl NameChange {
 }
 
 impl FileContent {
-    fn survivor(&self, random: &mut IdSource) -> Vec<u8> {
+    fn survivor(&self, random: &mut IdGenerator) -> Vec<u8> {
         let mut bytes = self.durable.clone();
         for change in &self.pending {
             match change {
                 Change::Len(len) => {
-                    if random.below(2) == 0 {
+                    if random.random_below(2) == 0 {
                         bytes.resize(*len as usize, 0);
                     }
                 }
                 Change::Write(offset, data) => {
-                    let fate = random.below(3);
+                    let fate = random.random_below(3);
                     for (sector, part) in data.chunks(SECTOR).enumerate() {
-                        if fate == 0 || fate == 1 && random.below(2) == 0 {
+                        if fate == 0 || fate == 1 && random.random_below(2) == 0 {
                             put(&mut bytes, *offset as usize + sector * SECTOR, part);
                         }
                     }

@@ -7,14 +7,14 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use pki::DataKey;
 
+use crate::applied_index::AppliedIndex;
 use crate::apply::Applier;
 use crate::disk::faulty::FaultyDisk;
 use crate::halt::Halt;
 use crate::log_store::LogStore;
 use crate::machine::{ApplyHalt, Machine};
-use crate::progress::Progress;
 use crate::raft_types::Types;
-use crate::snapshot::Snapshots;
+use crate::snapshot::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::wal::{Wal, WalOptions};
 
@@ -67,9 +67,9 @@ impl StoreBuilder<Types, LogStore, StateMachine<Nothing>, Arc<FaultyDisk>> for B
             WalOptions { segment_bytes: 64 * 1024, reserve_bytes: 1_024, cache_bytes_max: 64 };
         let disk = Arc::new(FaultyDisk::new());
         let wal = Wal::open(disk.clone(), key.clone(), options, Box::new(|_| {})).unwrap();
-        let (progress, _) = Progress::open(&*disk, 0);
+        let (progress, _) = AppliedIndex::open(&*disk, 0);
         let applier = Applier::start(Nothing, Box::new(|_| {}), progress).unwrap();
-        let snapshots = Snapshots::new(Arc::new((*shared).clone()), key);
+        let snapshots = SnapshotStore::new(Arc::new((*shared).clone()), key);
         let machine = StateMachine::open(applier, snapshots, Halt::new()).await.unwrap();
         Ok((shared, LogStore::new(wal, None), machine))
     }

@@ -6,24 +6,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{IdSource, Millis};
+use base::{IdGenerator, Millis};
 
 use super::recorded::{Lengths, SMALL, options};
 use crate::disk::faulty::FaultyDisk;
-use crate::{OpenError, Options, ProposeError, RaftStore, Timing, Tuning};
+use crate::{OpenError, ProposeError, RaftStore, RaftTiming, StoreOptions, StoreTuning};
 
-fn quick() -> Options<Lengths> {
+fn quick() -> StoreOptions<Lengths> {
     let timing =
-        Timing { heartbeat: Millis(10), election_min: Millis(30), election_max: Millis(60) };
-    let tuning = Tuning {
+        RaftTiming { heartbeat: Millis(10), election_min: Millis(30), election_max: Millis(60) };
+    let tuning = StoreTuning {
         timing,
         snapshot_entries: 15,
         keep_entries: 3,
         free_bytes_floor: 1,
         proposal_timeout: Millis::from_secs(10),
-        ..Tuning::default()
+        ..StoreTuning::default()
     };
-    Options { tuning, ..options(Path::new("unused")) }
+    StoreOptions { tuning, ..options(Path::new("unused")) }
 }
 
 async fn open(disk: &FaultyDisk) -> Result<RaftStore<Lengths>, OpenError> {
@@ -33,8 +33,8 @@ async fn open(disk: &FaultyDisk) -> Result<RaftStore<Lengths>, OpenError> {
 /// Proposes until the disk fails, and adds the acknowledged entries to `answered`.
 async fn work(
     store: &RaftStore<Lengths>,
-    random: &mut IdSource,
-    answered: &mut BTreeMap<u64, u64>,
+    random: &mut IdGenerator,
+    responded: &mut BTreeMap<u64, u64>,
 ) {
     if !store.is_initialized() && store.bootstrap().await.is_err() {
         return;
@@ -45,11 +45,12 @@ async fn work(
         return;
     }
     for _ in 0..60 {
-        let lens: Vec<u64> = (0..1 + random.below(6)).map(|_| random.below(1_500)).collect();
+        let lens: Vec<u64> =
+            (0..1 + random.random_below(6)).map(|_| random.random_below(1_500)).collect();
         let proposals = lens.iter().map(|len| store.propose(vec![b'c'; *len as usize]));
         for (len, outcome) in lens.iter().zip(futures::future::join_all(proposals).await) {
             match outcome {
-                Ok(index) => drop(answered.insert(index, *len)),
+                Ok(index) => drop(responded.insert(index, *len)),
                 Err(ProposeError::Halted(_) | ProposeError::Unknown) => return,
                 Err(error) => panic!("{error}"),
             }
@@ -58,12 +59,12 @@ async fn work(
 }
 
 async fn run(seed: u64) {
-    let mut random = IdSource::new(u128::from(seed) << 64 | 0xC4A5);
-    let (mut disk, mut answered) = (FaultyDisk::new(), BTreeMap::new());
+    let mut random = IdGenerator::new(u128::from(seed) << 64 | 0xC4A5);
+    let (mut disk, mut responded) = (FaultyDisk::new(), BTreeMap::new());
     for life in 0..3 {
-        disk.kill_after(60 + random.below(900));
+        disk.kill_after(60 + random.random_below(900));
         if let Ok(store) = open(&disk).await {
-            work(&store, &mut random, &mut answered).await;
+            work(&store, &mut random, &mut responded).await;
             store.shutdown().await;
         }
         disk = disk.crash(&mut random);
@@ -77,7 +78,7 @@ async fn run(seed: u64) {
             assert!(matches!(ready, Ok(Ok(_))), "seed {seed} life {life}: nobody leads");
         }
         let found = store.view().0;
-        for (index, len) in &answered {
+        for (index, len) in &responded {
             assert_eq!(found.get(index), Some(len), "seed {seed} life {life}: entry {index}");
         }
         store.shutdown().await;
@@ -85,7 +86,7 @@ async fn run(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_whose_power_fails_at_any_moment_keeps_what_it_answered() {
+async fn acknowledged_entries_survive_power_loss_at_any_moment() {
     for first in (0..30).step_by(6) {
         let runs = (first..first + 6).map(|seed| tokio::spawn(run(seed)));
         for outcome in futures::future::join_all(runs).await {
@@ -101,8 +102,8 @@ async fn a_failed_sync_stops_the_manager_with_the_reason() {
     store.bootstrap().await.unwrap();
     let index = store.propose(vec![1; 7]).await.unwrap();
     disk.fail_syncs();
-    let refused = store.propose(vec![1; 8]).await;
-    assert!(matches!(refused, Err(ProposeError::Halted(_))), "{refused:?}");
+    let rejected = store.propose(vec![1; 8]).await;
+    assert!(matches!(rejected, Err(ProposeError::Halted(_))), "{rejected:?}");
     let reason = store.halted().borrow().clone().unwrap();
     assert!(reason.contains("sync failed"), "{reason}");
     assert_eq!(store.view().0.get(&index), Some(&7));

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::{Id, Millis};
-use pki::{DataKey, NodeKey, NodeTls, Role, RootCa, Subject, wall_now};
+use pki::{CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa, wall_now};
 
 use crate::disk::RealDisk;
 use crate::wal::WalOptions;
-use crate::{ApplyHalt, Machine, Options, RaftStore, Tuning, identity};
+use crate::{ApplyHalt, Machine, RaftStore, StoreOptions, StoreTuning, identity};
 
 /// Length of each entry's payload, by index.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -55,15 +55,15 @@ pub(super) const SMALL: WalOptions =
     WalOptions { segment_bytes: 16 * 1024, reserve_bytes: 1_024, cache_bytes_max: 4_096 };
 const RAFT_ID: u64 = 0x5A5A;
 
-pub(super) fn options(dir: &Path) -> Options<Lengths> {
+pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
     let (node, cluster) = (Id::from_u128(11).unwrap(), Id::from_u128(22).unwrap());
     let root = RootCa::generate(wall_now()).unwrap();
     let key = NodeKey::generate().unwrap();
-    let subject = Subject { node, role: Role::Manager, cluster };
+    let subject = CertificateSubject { node, role: CertificateRole::Manager, cluster };
     let expiry = Millis::from_secs(7_200);
-    let issued = root.issue(&key.request().unwrap(), &subject, expiry, wall_now()).unwrap();
+    let issued = root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now()).unwrap();
     let tls = NodeTls::new(&key, &issued.chain_pem, &root.certificate_pem()).unwrap();
-    Options {
+    StoreOptions {
         dir: dir.to_owned(),
         key: DataKey::from_bytes([0x11; 32]),
         raft_id: RAFT_ID,
@@ -72,11 +72,11 @@ pub(super) fn options(dir: &Path) -> Options<Lengths> {
         tls,
         machine: Lengths::default(),
         on_apply: Box::new(|_| {}),
-        tuning: Tuning {
+        tuning: StoreTuning {
             snapshot_entries: 20,
             keep_entries: 5,
             free_bytes_floor: 1,
-            ..Tuning::default()
+            ..StoreTuning::default()
         },
     }
 }
@@ -108,7 +108,7 @@ fn copy() -> (tempfile::TempDir, Vec<String>) {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_was_deleted_by_hand_is_missed() {
+async fn a_deleted_snapshot_is_detected() {
     let (dir, names) = copy();
     let name = names.iter().find(|name| name.ends_with(".snap")).unwrap();
     std::fs::remove_file(dir.path().join(name)).unwrap();

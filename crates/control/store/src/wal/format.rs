@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use pki::DataKey;
 
+use crate::encryption::{FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 use crate::limits::FRAME_BYTES_MAX;
-use crate::seal::{FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 
 /// Newest format that this version writes, and the only one it reads.
 pub(crate) const FORMAT: u16 = 1;
@@ -98,7 +98,7 @@ pub(crate) struct Cipher {
 
 /// Header of a frame, before its sealed record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FrameHead {
+pub(crate) struct FrameHeader {
     /// Bytes of the sealed record.
     pub(crate) sealed: usize,
     /// Number of the commit this frame belongs to, counted from 1 in each segment.
@@ -148,7 +148,7 @@ impl Cipher {
     }
 
     /// Verifies the frame at the start of `bytes`, which is at `offset`, without decrypting it.
-    pub(crate) fn check_frame(&self, bytes: &[u8], offset: u64) -> Option<FrameHead> {
+    pub(crate) fn check_frame(&self, bytes: &[u8], offset: u64) -> Option<FrameHeader> {
         let head = bytes.get(..FRAME_HEAD_BYTES)?;
         let (sealed, flags) = (read_u32(head, 0) as usize, read_u32(head, 4));
         if !(TAG_BYTES + 1..=FRAME_BYTES_MAX).contains(&sealed) {
@@ -160,7 +160,7 @@ impl Cipher {
             return None;
         }
         let (batch, last) = (flags & !LAST_OF_BATCH, flags & LAST_OF_BATCH != 0);
-        Some(FrameHead { sealed, batch, last })
+        Some(FrameHeader { sealed, batch, last })
     }
 
     /// Verifies and decrypts the frame at the start of `bytes`. Returns the record and the frame
@@ -169,7 +169,7 @@ impl Cipher {
         &self,
         bytes: &[u8],
         offset: u64,
-    ) -> Result<(Vec<u8>, FrameHead), FrameError> {
+    ) -> Result<(Vec<u8>, FrameHeader), FrameError> {
         let head = self.check_frame(bytes, offset).ok_or(FrameError::Invalid)?;
         let mut body = bytes[FRAME_HEAD_BYTES..FRAME_HEAD_BYTES + head.sealed].to_vec();
         let opened = self.key.open(offset, &bytes[..8], &mut body).ok_or(FrameError::Key)?;
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_from_their_frames() {
+    fn records_round_trip_through_frames() {
         for record in records() {
             let mut frame = Vec::new();
             cipher(1).put_frame(&mut frame, 512, 4, true, &record);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_come_back_and_newer_formats_are_named() {
+    fn headers_round_trip_and_newer_formats_are_reported() {
         for previous in [Previous::None, Previous::ValidTo(4_096)] {
             let header = Header { sequence: 9, previous, salt: [5; SALT_BYTES] };
             let bytes = header.encode();

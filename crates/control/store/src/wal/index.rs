@@ -32,7 +32,7 @@ pub(crate) struct Segment {
 #[derive(Debug)]
 struct Slot {
     bytes: Option<Bytes>,
-    place: Option<FramePosition>,
+    position: Option<FramePosition>,
     len: usize,
     ticket: u64,
 }
@@ -82,7 +82,7 @@ impl Index {
         &mut self,
         index: u64,
         bytes: Bytes,
-        place: Option<FramePosition>,
+        position: Option<FramePosition>,
     ) -> Result<u64, WalError> {
         if self.slots.is_empty() {
             self.first = index;
@@ -94,24 +94,24 @@ impl Index {
         self.cached_bytes += bytes.len();
         self.live_bytes += bytes.len();
         let len = bytes.len();
-        self.slots.push_back(Slot { bytes: Some(bytes), place, len, ticket: self.tickets });
+        self.slots.push_back(Slot { bytes: Some(bytes), position, len, ticket: self.tickets });
         self.evict();
         Ok(self.tickets)
     }
 
     /// Records where an entry was written, unless it has been truncated or purged since.
-    pub(crate) fn settle(&mut self, index: u64, ticket: u64, place: FramePosition) {
+    pub(crate) fn set_position(&mut self, index: u64, ticket: u64, place: FramePosition) {
         if let Some(slot) = self.slot(index)
             && slot.ticket == ticket
         {
-            slot.place = Some(place);
+            slot.position = Some(place);
         }
     }
 
     /// Records where an entry was rewritten.
-    pub(crate) fn replace_place(&mut self, index: u64, place: FramePosition) {
+    pub(crate) fn replace_position(&mut self, index: u64, place: FramePosition) {
         if let Some(slot) = self.slot(index) {
-            slot.place = Some(place);
+            slot.position = Some(place);
         }
     }
 
@@ -120,7 +120,7 @@ impl Index {
         while self.cached_bytes > self.cache_bytes_max {
             let index = self.cached_from;
             let Some(slot) = self.slot(index) else { return };
-            if slot.place.is_none() {
+            if slot.position.is_none() {
                 return;
             }
             let freed = slot.bytes.take().map_or(0, |bytes| bytes.len());
@@ -159,9 +159,9 @@ impl Index {
     pub(crate) fn read(&self, index: u64) -> Result<Option<Bytes>, WalError> {
         let Some(offset) = index.checked_sub(self.first) else { return Ok(None) };
         let Some(slot) = self.slots.get(offset as usize) else { return Ok(None) };
-        match (&slot.bytes, slot.place) {
+        match (&slot.bytes, slot.position) {
             (Some(bytes), _) => Ok(Some(bytes.clone())),
-            (None, Some(place)) => self.read_place(index, place).map(Some),
+            (None, Some(place)) => self.read_at(index, place).map(Some),
             (None, None) => unreachable!("an entry without a place is in memory"),
         }
     }
@@ -171,7 +171,7 @@ impl Index {
         Some(self.slots.get(index.checked_sub(self.first)? as usize)?.len)
     }
 
-    fn read_place(&self, index: u64, place: FramePosition) -> Result<Bytes, WalError> {
+    fn read_at(&self, index: u64, place: FramePosition) -> Result<Bytes, WalError> {
         let segment = self.segments.get(&place.segment).ok_or(WalError::Gone(index))?;
         let mut frame = vec![0; FRAME_HEAD_BYTES + place.sealed];
         segment.file.read_exact_at(&mut frame, place.offset).map_err(|source| WalError::Io {

@@ -27,7 +27,7 @@ use crate::limits::{CACHE_BYTES_MAX, SEGMENT_BYTES, SEGMENT_RESERVE_BYTES, WRITE
 use format::{Previous, Record};
 use index::Index;
 use replay::ReplayedLog;
-use writer::{Item, Start, Writer};
+use writer::{Start, WriteRequest, Writer};
 
 pub(crate) use writer::Completion;
 
@@ -111,7 +111,7 @@ pub(crate) struct Shared {
     pub(crate) commits: AtomicU64,
     pub(crate) latencies: Arc<Latencies>,
     /// Bytes that entries may still take without a further segment.
-    pub(crate) room: AtomicU64,
+    pub(crate) free_bytes: AtomicU64,
 }
 
 impl Shared {
@@ -134,7 +134,7 @@ impl Shared {
 /// The log; clones share it. What was queued is on disk when the last of them is dropped.
 #[derive(Clone)]
 pub(crate) struct Wal {
-    queue: SyncSender<Item>,
+    queue: SyncSender<WriteRequest>,
     shared: Arc<Shared>,
     _thread: Arc<ThreadGuard>,
 }
@@ -175,7 +175,7 @@ impl Wal {
             spare_missing: AtomicBool::new(false),
             commits: AtomicU64::new(0),
             latencies: Arc::default(),
-            room: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(0),
         });
         let (queue, items) = sync_channel(WRITER_QUEUE_MAX);
         let writer = Writer::open(disk, key, options, Arc::clone(&shared), start)?;
@@ -198,7 +198,7 @@ impl Wal {
             for (number, bytes) in entries {
                 let ticket = index.push(number, bytes.clone(), None)?;
                 let record = Record::Entry { index: number, bytes };
-                items.push(Item { record, ticket, done: None });
+                items.push(WriteRequest { record, ticket, done: None });
             }
         }
         match items.last_mut() {
@@ -213,7 +213,7 @@ impl Wal {
 
     /// Replaces the vote; durable on return.
     pub(crate) async fn save_vote(&self, vote: Bytes) -> Result<(), WalError> {
-        self.durable(Record::Vote(vote.clone())).await?;
+        self.write_durably(Record::Vote(vote.clone())).await?;
         self.shared.index().vote = Some(vote);
         Ok(())
     }
@@ -221,13 +221,13 @@ impl Wal {
     /// Drops the entries from `from` on; durable on return.
     pub(crate) async fn truncate(&self, from: u64) -> Result<(), WalError> {
         self.shared.index().truncate(from);
-        self.durable(Record::Truncate { from }).await
+        self.write_durably(Record::Truncate { from }).await
     }
 
     /// Drops the entries up to `to`, which a durable snapshot covers.
     pub(crate) async fn purge(&self, to: u64, id: Bytes) -> Result<(), WalError> {
         self.shared.index().purge(to, id.clone());
-        self.send(Item { record: Record::Purge { to, id }, ticket: 0, done: None }).await
+        self.send(WriteRequest { record: Record::Purge { to, id }, ticket: 0, done: None }).await
     }
 
     /// The vote, when there is one.
@@ -260,8 +260,8 @@ impl Wal {
     }
 
     /// The bytes left in existing segments, which can be used even if the disk is full.
-    pub(crate) fn room(&self) -> u64 {
-        self.shared.room.load(Ordering::Relaxed)
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.shared.free_bytes.load(Ordering::Relaxed)
     }
 
     /// `true` if no segment is ready for the next roll.
@@ -291,17 +291,17 @@ impl Wal {
         Ok(found)
     }
 
-    async fn durable(&self, record: Record) -> Result<(), WalError> {
+    async fn write_durably(&self, record: Record) -> Result<(), WalError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let done: Completion = Box::new(move |result| drop(sender.send(result)));
-        self.send(Item { record, ticket: 0, done: Some(done) }).await?;
+        self.send(WriteRequest { record, ticket: 0, done: Some(done) }).await?;
         match receiver.await {
             Ok(result) => result.map_err(WalError::Poisoned),
             Err(_) => Err(self.stopped()),
         }
     }
 
-    async fn send(&self, item: Item) -> Result<(), WalError> {
+    async fn send(&self, item: WriteRequest) -> Result<(), WalError> {
         let mut item = item;
         loop {
             match self.queue.try_send(item) {

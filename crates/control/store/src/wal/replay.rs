@@ -43,7 +43,7 @@ pub(crate) fn replay(
             headers.insert(sequence, read_header(disk, &name, sequence)?);
         }
     }
-    let first = first_that_counts(&headers);
+    let first = first_live_segment(&headers);
     leftovers.extend(headers.range(..first).map(|(sequence, _)| segment_name(*sequence)));
     let mut state = ReplayedLog {
         index: Index::new(cache_bytes_max),
@@ -54,8 +54,8 @@ pub(crate) fn replay(
     let counted: Vec<_> = headers.split_off(&first).into_iter().collect();
     for (position, (sequence, header)) in counted.iter().enumerate() {
         let bound = match counted.get(position + 1).map(|(_, next)| next.previous) {
-            None => Bound::Torn,
-            Some(Previous::ValidTo(offset)) => Bound::Exactly(offset),
+            None => SegmentEnd::Torn,
+            Some(Previous::ValidTo(offset)) => SegmentEnd::Exactly(offset),
             Some(Previous::None) => unreachable!("segments before such a one do not count"),
         };
         state.segment(disk, key, *sequence, header, bound)?;
@@ -66,7 +66,7 @@ pub(crate) fn replay(
 
 /// Where the frames of a segment must end.
 #[derive(Clone, Copy)]
-enum Bound {
+enum SegmentEnd {
     Exactly(u64),
     /// The newest segment, whose end may be torn.
     Torn,
@@ -79,7 +79,7 @@ impl ReplayedLog {
         key: &DataKey,
         sequence: u64,
         header: &Header,
-        bound: Bound,
+        bound: SegmentEnd,
     ) -> Result<(), WalError> {
         let name = segment_name(sequence);
         let io = |action| {
@@ -93,10 +93,11 @@ impl ReplayedLog {
             Segment { name: name.clone(), file: Arc::clone(&file), cipher: Arc::clone(&cipher) };
         self.index.segments.insert(sequence, segment);
         self.segments.push((sequence, None));
-        let mut walk = Walk { cipher: &cipher, bytes: &bytes, offset: DATA_OFFSET, batch: 1 };
+        let mut walk =
+            FrameReader { cipher: &cipher, bytes: &bytes, offset: DATA_OFFSET, batch: 1 };
         loop {
             let at = walk.offset;
-            if matches!(bound, Bound::Exactly(end) if at >= end) {
+            if matches!(bound, SegmentEnd::Exactly(end) if at >= end) {
                 break;
             }
             match walk.next() {
@@ -111,8 +112,8 @@ impl ReplayedLog {
                 Err(FrameError::Invalid) => match bound {
                     // A segment's first commit is synced before the file gets its name, so it can't
                     // be torn.
-                    Bound::Torn if at > DATA_OFFSET && !walk.commit_behind() => break,
-                    Bound::Torn | Bound::Exactly(_) => {
+                    SegmentEnd::Torn if at > DATA_OFFSET && !walk.has_later_commit() => break,
+                    SegmentEnd::Torn | SegmentEnd::Exactly(_) => {
                         return Err(WalError::corrupt(
                             disk.path(&name),
                             at,
@@ -123,7 +124,7 @@ impl ReplayedLog {
             }
         }
         self.valid_to = walk.offset;
-        if matches!(bound, Bound::Torn) {
+        if matches!(bound, SegmentEnd::Torn) {
             // It may be in the page cache only, of a process that was killed before its sync.
             file.sync().map_err(io("sync"))?;
         }
@@ -162,7 +163,7 @@ impl ReplayedLog {
     }
 }
 
-struct Walk<'a> {
+struct FrameReader<'a> {
     cipher: &'a Cipher,
     bytes: &'a [u8],
     offset: u64,
@@ -170,7 +171,7 @@ struct Walk<'a> {
     batch: u32,
 }
 
-impl Walk<'_> {
+impl FrameReader<'_> {
     #[allow(clippy::type_complexity)]
     fn next(&mut self) -> Result<(Result<Record, super::format::RecordError>, usize), FrameError> {
         let rest = self.bytes.get(self.offset as usize..).ok_or(FrameError::Invalid)?;
@@ -182,7 +183,7 @@ impl Walk<'_> {
 
     /// `true` if a later commit follows the broken frame. Each commit is synced before the next is
     /// written, so the broken one must have been acknowledged.
-    fn commit_behind(&self) -> bool {
+    fn has_later_commit(&self) -> bool {
         let mut offset = self.offset as usize;
         while let Some(rest) = self.bytes.get(offset..) {
             if rest.len() < FRAME_HEAD_BYTES {
@@ -199,7 +200,7 @@ impl Walk<'_> {
 }
 
 /// Finds a self-contained segment, or else the oldest from which the sequence has no gap.
-fn first_that_counts(headers: &BTreeMap<u64, Header>) -> u64 {
+fn first_live_segment(headers: &BTreeMap<u64, Header>) -> u64 {
     let mut first = None;
     for (sequence, header) in headers.iter().rev() {
         if first.is_some_and(|later| later != sequence + 1) {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use base::IdSource;
+use base::IdGenerator;
 use bytes::Bytes;
 use pki::DataKey;
 
@@ -65,7 +65,7 @@ async fn fill(wal: &Wal, from: u64, to: u64, len: usize) {
 }
 
 #[tokio::test]
-async fn everything_comes_back_across_segments_and_restarts() {
+async fn everything_survives_segment_rolls_and_restarts() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 60, 700).await;
@@ -106,17 +106,17 @@ async fn nothing_readable_is_on_the_disk() {
     let wal = open(&disk).unwrap();
     append(&wal, vec![(0, Bytes::from_static(b"hunter2-hunter2-hunter2"))]).await.unwrap();
     drop(wal);
-    assert!(!disk.holds(b"hunter2"));
+    assert!(!disk.contains(b"hunter2"));
     let other = DataKey::from_bytes([8; 32]);
-    let refused = Wal::open(Arc::new(disk), other, SMALL, Box::new(|_| {}));
-    assert!(matches!(refused.err(), Some(WalError::Key(_))));
+    let rejected = Wal::open(Arc::new(disk), other, SMALL, Box::new(|_| {}));
+    assert!(matches!(rejected.err(), Some(WalError::Key(_))));
 }
 
 #[tokio::test]
 async fn a_failed_sync_stops_the_log_and_is_never_tried_again() {
     let disk = FaultyDisk::new();
-    let told = Arc::new(Mutex::new(None));
-    let hook = Arc::clone(&told);
+    let reported = Arc::new(Mutex::new(None));
+    let hook = Arc::clone(&reported);
     let on_poison = Box::new(move |reason| *hook.lock().unwrap() = Some(reason));
     let wal = Wal::open(Arc::new(disk.clone()), key(), SMALL, on_poison).unwrap();
     fill(&wal, 0, 3, 10).await;
@@ -128,11 +128,11 @@ async fn a_failed_sync_stops_the_log_and_is_never_tried_again() {
     assert_eq!(first, second);
     assert!(matches!(wal.save_vote(Bytes::new()).await, Err(WalError::Poisoned(_))));
     assert_eq!(wal.commits(), commits);
-    assert_eq!(told.lock().unwrap().as_deref(), Some(&*first));
+    assert_eq!(reported.lock().unwrap().as_deref(), Some(&*first));
 }
 
 #[tokio::test]
-async fn damage_before_the_last_commit_is_reported_with_its_place() {
+async fn damage_before_the_last_commit_is_reported_with_its_offset() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 8, 300).await;
@@ -150,7 +150,7 @@ async fn damage_before_the_last_commit_is_reported_with_its_place() {
 }
 
 #[tokio::test]
-async fn a_segment_that_was_deleted_by_hand_is_missed() {
+async fn a_deleted_segment_is_detected() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 10, 1_000).await;
@@ -165,7 +165,7 @@ async fn a_segment_that_was_deleted_by_hand_is_missed() {
 }
 
 #[tokio::test]
-async fn a_full_disk_delays_entries_but_not_votes_and_goes_on_by_itself() {
+async fn a_full_disk_delays_entries_but_not_votes_and_recovers() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 2, 100).await;
@@ -209,11 +209,11 @@ async fn a_crash_at_any_moment_loses_nothing_acknowledged() {
 }
 
 async fn crash_run(seed: u64) {
-    let mut random = IdSource::new(u128::from(seed) << 64 | 0x5EED);
+    let mut random = IdGenerator::new(u128::from(seed) << 64 | 0x5EED);
     let mut disk = FaultyDisk::new();
     let mut history = vec![State::default()];
     for life in 0..3 {
-        disk.kill_after(40 + random.below(400));
+        disk.kill_after(40 + random.random_below(400));
         let mut acknowledged = 0;
         if let Ok(wal) = open(&disk)
             && let Ok(begin) = try_state(&wal)
@@ -234,14 +234,14 @@ async fn crash_run(seed: u64) {
 }
 
 /// Returns the position in `history` of the last state that was acknowledged.
-async fn operate(wal: &Wal, random: &mut IdSource, history: &mut Vec<State>) -> usize {
+async fn operate(wal: &Wal, random: &mut IdGenerator, history: &mut Vec<State>) -> usize {
     let mut acknowledged = 0;
     let deadline = Instant::now() + Duration::from_secs(20);
     for step in 0..120u64 {
         assert!(Instant::now() < deadline);
         let mut now = history.last().unwrap().clone();
         let end = now.entries.last().map_or(now.purged.map_or(0, |to| to + 1), |(i, _)| i + 1);
-        let done = match random.below(10) {
+        let done = match random.random_below(10) {
             0 => {
                 let vote = Bytes::from(step.to_le_bytes().to_vec());
                 now.vote = Some(vote.clone());
@@ -249,13 +249,13 @@ async fn operate(wal: &Wal, random: &mut IdSource, history: &mut Vec<State>) -> 
                 wal.save_vote(vote).await.is_ok()
             }
             1 if now.entries.len() > 3 => {
-                let from = end - random.below(3);
+                let from = end - random.random_below(3);
                 now.entries.retain(|(index, _)| *index < from);
                 history.push(now);
                 wal.truncate(from).await.is_ok()
             }
             2 if now.entries.len() > 10 => {
-                let to = now.entries[random.below(8) as usize].0;
+                let to = now.entries[random.random_below(8) as usize].0;
                 now.entries.retain(|(index, _)| *index > to);
                 now.purged = Some(to);
                 history.push(now);
@@ -264,8 +264,8 @@ async fn operate(wal: &Wal, random: &mut IdSource, history: &mut Vec<State>) -> 
             }
             _ => {
                 let mut added = Vec::new();
-                for offset in 0..1 + random.below(4) {
-                    added.push(entry(end + offset, random.below(1_500) as usize));
+                for offset in 0..1 + random.random_below(4) {
+                    added.push(entry(end + offset, random.random_below(1_500) as usize));
                     now.entries.push(added[offset as usize].clone());
                     history.push(now.clone());
                 }

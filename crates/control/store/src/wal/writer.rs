@@ -17,8 +17,8 @@ use bytes::Bytes;
 use pki::DataKey;
 
 use crate::disk::{Disk, DiskFile, is_full};
+use crate::encryption;
 use crate::limits::{COMMIT_BYTES_MAX, SLOW_COMMIT, SPACE_RETRY};
-use crate::seal;
 
 use super::format::{Cipher, DATA_OFFSET, FRAME_HEAD_BYTES, Header, Previous, Record};
 use super::index::{FramePosition, Segment};
@@ -28,7 +28,7 @@ use super::{SPARE, SPARE_TMP, Shared, WalError, WalOptions, segment_name};
 pub(crate) type Completion = Box<dyn FnOnce(Result<(), Arc<str>>) + Send>;
 
 /// One thing to write.
-pub(crate) struct Item {
+pub(crate) struct WriteRequest {
     pub(crate) record: Record,
     /// For an entry, its ticket from the index.
     pub(crate) ticket: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Item {
 }
 
 /// The segment that is written to.
-pub(crate) struct Current {
+pub(crate) struct ActiveSegment {
     sequence: u64,
     file: Arc<dyn DiskFile>,
     cipher: Arc<Cipher>,
@@ -51,7 +51,7 @@ pub(crate) struct Writer {
     key: DataKey,
     options: WalOptions,
     shared: Arc<Shared>,
-    current: Current,
+    current: ActiveSegment,
     /// Older segments with the highest entry in each, oldest first.
     older: VecDeque<(u64, Option<u64>)>,
     vote: Option<Bytes>,
@@ -61,7 +61,7 @@ pub(crate) struct Writer {
     /// When to try to prepare a spare again after a failure.
     retry_at: Instant,
     /// Records that wait for disk space, in order.
-    stalled: VecDeque<Item>,
+    stalled: VecDeque<WriteRequest>,
 }
 
 /// The state of the log that [`Writer::open`] continues from.
@@ -108,7 +108,7 @@ impl Writer {
             let mut index = shared.index.lock().unwrap_or_else(PoisonError::into_inner);
             index.segments.insert(sequence, current.as_segment());
             for ((entry, _), place) in start.entries.iter().zip(places.into_iter().skip(1)) {
-                index.replace_place(*entry, place);
+                index.replace_position(*entry, place);
             }
         }
         let mut writer = Self {
@@ -128,20 +128,20 @@ impl Writer {
         if start.previous == Previous::None {
             writer.drop_older(u64::MAX);
         }
-        writer.want_spare();
-        writer.tell_room();
+        writer.request_spare();
+        writer.publish_free_bytes();
         Ok(writer)
     }
 
-    fn tell_room(&self) {
+    fn publish_free_bytes(&self) {
         let entries_end = self.options.segment_bytes - self.options.reserve_bytes;
         let spare = if self.spare.is_some() { entries_end.saturating_sub(DATA_OFFSET) } else { 0 };
         let room = entries_end.saturating_sub(self.current.offset) + spare;
-        self.shared.room.store(room, Ordering::Relaxed);
+        self.shared.free_bytes.store(room, Ordering::Relaxed);
     }
 
     /// Writes until the other end of `queue` is dropped and everything is on disk.
-    pub(crate) fn run(mut self, queue: &Receiver<Item>) {
+    pub(crate) fn run(mut self, queue: &Receiver<WriteRequest>) {
         loop {
             // While disk space is short, wake up periodically to retry even if nothing is queued.
             let waiting = !self.stalled.is_empty() || self.lacks_spare();
@@ -149,7 +149,7 @@ impl Writer {
                 false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 true => queue.recv_timeout(SPACE_RETRY),
             };
-            let mut items: VecDeque<Item> = std::mem::take(&mut self.stalled);
+            let mut items: VecDeque<WriteRequest> = std::mem::take(&mut self.stalled);
             let had_stalled = !items.is_empty();
             match first {
                 Ok(item) => items.push_back(item),
@@ -167,9 +167,9 @@ impl Writer {
                     Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
                 }
             }
-            self.settle_spare(had_stalled);
+            self.collect_spare(had_stalled);
             self.write(items);
-            self.tell_room();
+            self.publish_free_bytes();
         }
         self.finish();
     }
@@ -180,16 +180,16 @@ impl Writer {
         }
         let reason: Arc<str> = "the log is closed".into();
         for item in self.stalled.drain(..) {
-            answer(item.done, Err(Arc::clone(&reason)));
+            complete(item.done, Err(Arc::clone(&reason)));
         }
     }
 
-    fn write(&mut self, items: VecDeque<Item>) {
+    fn write(&mut self, items: VecDeque<WriteRequest>) {
         let mut commit = Vec::new();
         let mut bytes: u64 = 0;
         for item in items {
             if let Some(reason) = self.shared.poisoned() {
-                answer(item.done, Err(reason));
+                complete(item.done, Err(reason));
                 continue;
             }
             if !self.may_overtake(&item.record) {
@@ -242,12 +242,12 @@ impl Writer {
     }
 
     /// Writes and syncs one commit, then acknowledges it.
-    fn commit(&mut self, items: Vec<Item>) {
+    fn commit(&mut self, items: Vec<WriteRequest>) {
         if items.is_empty() {
             return;
         }
         if let Some(reason) = self.shared.poisoned() {
-            items.into_iter().for_each(|item| answer(item.done, Err(Arc::clone(&reason))));
+            items.into_iter().for_each(|item| complete(item.done, Err(Arc::clone(&reason))));
             return;
         }
         let (current, mut buffer, mut places) = (&mut self.current, Vec::new(), Vec::new());
@@ -260,9 +260,9 @@ impl Writer {
             let sealed = sealed_bytes(&buffer[before..]);
             places.push(FramePosition { segment: current.sequence, offset, sealed });
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let written = current.file.write_all_at(&buffer, start).and_then(|()| current.file.sync());
-        let took = begun.elapsed();
+        let took = started.elapsed();
         self.shared.latencies.log_sync.record(took);
         if took > SLOW_COMMIT {
             let millis = took.as_millis() as u64;
@@ -274,23 +274,23 @@ impl Writer {
             let path = self.disk.path(&segment_name(current.sequence));
             let reason =
                 self.shared.poison(format!("{} could not be written: {error}", path.display()));
-            items.into_iter().for_each(|item| answer(item.done, Err(Arc::clone(&reason))));
+            items.into_iter().for_each(|item| complete(item.done, Err(Arc::clone(&reason))));
             return;
         }
         current.offset += buffer.len() as u64;
         current.batch = batch;
-        self.settle(items, &places);
+        self.finish_commit(items, &places);
     }
 
     /// Completes a commit: notes the places of its entries, updates the writer's own copies of the
     /// state, answers the callers, and reclaims older segments.
-    fn settle(&mut self, items: Vec<Item>, places: &[FramePosition]) {
+    fn finish_commit(&mut self, items: Vec<WriteRequest>, places: &[FramePosition]) {
         let mut purge = None;
         let mut index = self.shared.index.lock().unwrap_or_else(PoisonError::into_inner);
         for (item, place) in items.iter().zip(places) {
             match &item.record {
                 Record::Entry { index: number, .. } => {
-                    index.settle(*number, item.ticket, *place);
+                    index.set_position(*number, item.ticket, *place);
                     self.current.highest = self.current.highest.max(Some(*number));
                 }
                 Record::Vote(vote) => self.vote = Some(vote.clone()),
@@ -304,7 +304,7 @@ impl Writer {
         index.evict();
         drop(index);
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
-        items.into_iter().for_each(|item| answer(item.done, Ok(())));
+        items.into_iter().for_each(|item| complete(item.done, Ok(())));
         if let Some(to) = purge {
             self.drop_older(to);
         }
@@ -316,14 +316,14 @@ impl Writer {
         if self.shared.poisoned().is_some() {
             return true;
         }
-        self.settle_spare(true);
+        self.collect_spare(true);
         let Some(file) = self.spare.take() else { return self.shared.poisoned().is_some() };
         let sequence = self.current.sequence + 1;
         let state = Record::State { vote: self.vote.clone(), purged: self.purged.clone() };
         // Recording where the old segment ends lets replay tell damage there from a torn write.
         let previous = Previous::ValidTo(self.current.offset);
-        let begun = begin_segment(&*self.disk, &self.key, file, sequence, previous, &[state]);
-        match begun {
+        let started = begin_segment(&*self.disk, &self.key, file, sequence, previous, &[state]);
+        match started {
             Ok((current, _)) => {
                 let before = std::mem::replace(&mut self.current, current);
                 self.older.push_back((before.sequence, before.highest));
@@ -334,7 +334,7 @@ impl Writer {
                 self.shared.poison(base::chain(&error).to_string());
             }
         }
-        self.want_spare();
+        self.request_spare();
         true
     }
 
@@ -387,9 +387,9 @@ impl Writer {
     }
 
     /// Takes the spare that was prepared, waiting for it when `needed`; asks for one otherwise.
-    fn settle_spare(&mut self, needed: bool) {
+    fn collect_spare(&mut self, needed: bool) {
         if self.spare.is_none() && self.preparing.is_none() {
-            self.want_spare();
+            self.request_spare();
         }
         let finished = self.preparing.as_ref().is_some_and(|handle| needed || handle.is_finished());
         let Some(handle) = self.preparing.take_if(|_| finished) else { return };
@@ -409,7 +409,7 @@ impl Writer {
         self.shared.spare_missing.store(self.spare.is_none(), Ordering::Relaxed);
     }
 
-    fn want_spare(&mut self) {
+    fn request_spare(&mut self) {
         if self.spare.is_some() || self.preparing.is_some() || Instant::now() < self.retry_at {
             return;
         }
@@ -422,7 +422,7 @@ impl Writer {
     }
 }
 
-impl Current {
+impl ActiveSegment {
     fn as_segment(&self) -> Segment {
         Segment {
             name: segment_name(self.sequence),
@@ -440,8 +440,8 @@ fn begin_segment(
     sequence: u64,
     previous: Previous,
     records: &[Record],
-) -> Result<(Current, Vec<FramePosition>), WalError> {
-    let salt = seal::salt().ok_or(WalError::Entropy)?;
+) -> Result<(ActiveSegment, Vec<FramePosition>), WalError> {
+    let salt = encryption::salt().ok_or(WalError::Entropy)?;
     let cipher = Arc::new(Cipher::new(key, &salt));
     let header = Header { sequence, previous, salt };
     let mut buffer = vec![0; DATA_OFFSET as usize];
@@ -461,7 +461,7 @@ fn begin_segment(
         .and_then(|()| disk.sync_dir())
         .map_err(|source| WalError::io("begin", disk.path(&name), source))?;
     let offset = buffer.len() as u64;
-    Ok((Current { sequence, file, cipher, offset, batch: 1, highest: None }, places))
+    Ok((ActiveSegment { sequence, file, cipher, offset, batch: 1, highest: None }, places))
 }
 
 /// The spare left by an earlier run, when it has the right size.
@@ -493,7 +493,7 @@ fn prepare_spare(disk: &dyn Disk, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
     filled
 }
 
-fn answer(done: Option<Completion>, result: Result<(), Arc<str>>) {
+fn complete(done: Option<Completion>, result: Result<(), Arc<str>>) {
     if let Some(done) = done {
         done(result);
     }

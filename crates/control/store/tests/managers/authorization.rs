@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream;
-use pki::{Connector, ExpectedPeer, NodeTls, Role, connector_for};
+use pki::{CertificateRole, ExpectedPeer, NodeTls, TlsDialer, connector_for};
 use tonic::{Code, Status};
 use wire::raft_v1::{self as pb, raft_client::RaftClient};
 
@@ -12,11 +12,11 @@ use crate::support::{Cluster, Node, leader, propose, small_floor};
 const PROTOCOL: &[u8] = b"shoal-raft";
 const CALLS: [&str; 5] = ["append", "heartbeat", "vote", "snapshot", "transfer"];
 
-fn connect(connector: Connector, node: &Node) -> RaftClient<tonic::transport::Channel> {
+fn connect(connector: TlsDialer, node: &Node) -> RaftClient<tonic::transport::Channel> {
     RaftClient::new(pki::channel(&node.addr.to_string(), connector).unwrap())
 }
 
-fn connector(tls: &Arc<NodeTls>) -> Connector {
+fn connector(tls: &Arc<NodeTls>) -> TlsDialer {
     connector_for(tls, ExpectedPeer::default(), PROTOCOL).unwrap()
 }
 
@@ -51,16 +51,16 @@ async fn call(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_right_manager_is_listened_to() {
+async fn only_the_expected_manager_is_accepted() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(2).await;
     let term = nodes[0].store().leadership().borrow().term;
     let target = leader(&nodes).await;
     let (own, other) = (nodes[target].number, nodes[1 - target].number);
     let route = |from, to| Some(pb::Route { from, to });
-    let worker = cluster.tls(other, Role::Worker);
-    let stranger = cluster.tls(77, Role::Manager);
-    let manager = cluster.tls(other, Role::Manager);
+    let worker = cluster.tls(other, CertificateRole::Worker);
+    let stranger = cluster.tls(77, CertificateRole::Manager);
+    let manager = cluster.tls(other, CertificateRole::Manager);
     for (who, connector, route, code) in [
         ("worker", connector(&worker), route(other, own), Code::PermissionDenied),
         ("node of another number", connector(&stranger), route(other, own), Code::PermissionDenied),
@@ -86,7 +86,7 @@ async fn only_the_right_manager_is_listened_to() {
 async fn without_certificate_or_with_one_of_another_cluster_nothing_is_answered() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(1).await;
-    let foreign = Cluster::new(small_floor()).tls(1, Role::Manager);
+    let foreign = Cluster::new(small_floor()).tls(1, CertificateRole::Manager);
     let pinned = pki::PinnedConnector::new(cluster.root.digest()).unwrap();
     for name in CALLS {
         let route = Some(pb::Route { from: 2, to: 1 });
@@ -108,7 +108,7 @@ async fn damaged_messages_are_refused_and_change_nothing() {
     let target = leader(&nodes).await;
     let (own, other) = (nodes[target].number, nodes[1 - target].number);
     let route = Some(pb::Route { from: other, to: own });
-    let manager = cluster.tls(other, Role::Manager);
+    let manager = cluster.tls(other, CertificateRole::Manager);
     let mut client = connect(connector(&manager), &nodes[target]);
     let entries = vec![vec![9u8; 40].into()];
     let append = pb::AppendRequest { route, ballot: ballot(), entries, ..Default::default() };

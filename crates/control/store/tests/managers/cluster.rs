@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use pki::Role;
-use store::{Applied, MembershipError, OpenError, ProposeError, RaftStore, Tuning};
+use pki::CertificateRole;
+use store::{ApplyEvent, MembershipError, OpenError, ProposeError, RaftStore, StoreTuning};
 
 use crate::support::{Cluster, id, join, leader, propose, remove, small_floor, value, wait};
 
@@ -40,7 +40,7 @@ async fn one_manager_keeps_its_state_over_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_have_what_the_leader_answered_and_name_the_leader() {
+async fn followers_replicate_and_name_the_leader() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(3).await;
     let index = propose(&nodes, "a=1").await;
@@ -77,9 +77,9 @@ async fn a_lost_leader_is_replaced_and_catches_up_when_it_comes_back() {
         propose(&nodes, &format!("before{round}=x")).await;
         let lost = leader(&nodes).await;
         nodes[lost].kill().await;
-        let begun = Instant::now();
+        let started = Instant::now();
         propose(&nodes, &format!("after{round}=x")).await;
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
         nodes[lost].start(&cluster).await;
         let key = format!("after{round}");
         wait("caught up", || value(&nodes[lost], &key).is_some()).await;
@@ -90,7 +90,7 @@ async fn a_lost_leader_is_replaced_and_catches_up_when_it_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_that_is_away_is_dialled_a_few_times_a_second() {
+async fn a_down_manager_is_dialled_a_few_times_a_second() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(3).await;
     let lost = (leader(&nodes).await + 1) % nodes.len();
@@ -102,8 +102,8 @@ async fn a_manager_that_is_away_is_dialled_a_few_times_a_second() {
     let listener = bound.into_inner().unwrap();
     listener.set_nonblocking(true).unwrap();
     propose(&nodes, "a=1").await;
-    let (begun, mut dialled) = (Instant::now(), 0);
-    while begun.elapsed() < Duration::from_secs(2) {
+    let (started, mut dialled) = (Instant::now(), 0);
+    while started.elapsed() < Duration::from_secs(2) {
         // Each caller is hung up on.
         dialled += std::iter::from_fn(|| listener.accept().ok()).count();
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -153,10 +153,10 @@ async fn without_a_majority_nothing_is_stored_and_nobody_claims_to_lead() {
     let limit = Duration::from_secs(10);
     let lost = leadership.wait_for(|now| !now.is_me && now.leader.is_none());
     tokio::time::timeout(limit, lost).await.unwrap().unwrap();
-    let refused = store.propose(b"b=1".to_vec()).await;
+    let rejected = store.propose(b"b=1".to_vec()).await;
     assert!(
-        matches!(refused, Err(ProposeError::NoQuorum | ProposeError::NotLeader { leader: None })),
-        "{refused:?}"
+        matches!(rejected, Err(ProposeError::NoQuorum | ProposeError::NotLeader { leader: None })),
+        "{rejected:?}"
     );
     assert!(store.read_barrier().await.is_err());
     assert_eq!(value(&nodes[left], "a").as_deref(), Some("1"));
@@ -168,7 +168,7 @@ async fn without_a_majority_nothing_is_stored_and_nobody_claims_to_lead() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_manager_catches_up_by_snapshot() {
-    let tuning = Tuning { snapshot_entries: 50, keep_entries: 5, ..small_floor() };
+    let tuning = StoreTuning { snapshot_entries: 50, keep_entries: 5, ..small_floor() };
     let cluster = Cluster::new(tuning);
     let mut nodes = cluster.managers(1).await;
     let long = "v".repeat(20_000);
@@ -198,7 +198,7 @@ async fn a_new_manager_catches_up_by_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_few_large_entries_are_compacted_too() {
-    let tuning = Tuning { snapshot_bytes: 2 * 1024 * 1024, ..small_floor() };
+    let tuning = StoreTuning { snapshot_bytes: 2 * 1024 * 1024, ..small_floor() };
     let cluster = Cluster::new(tuning);
     let mut nodes = cluster.managers(1).await;
     let long = "v".repeat(500_000);
@@ -227,8 +227,8 @@ async fn members_are_removed_while_a_majority_of_the_rest_is_reachable() {
         members.iter().any(|member| member.reachable == Some(false))
     })
     .await;
-    let refused = remove(&nodes, number).await;
-    assert!(matches!(refused, Err(MembershipError::LossOfQuorum { .. })), "{refused:?}");
+    let rejected = remove(&nodes, number).await;
+    assert!(matches!(rejected, Err(MembershipError::LossOfQuorum { .. })), "{rejected:?}");
     remove(&nodes, nodes[lost].number).await.unwrap();
     assert_eq!(nodes[leader(&nodes).await].store().members().len(), 2);
     // The leader hands over before it is removed.
@@ -236,8 +236,8 @@ async fn members_are_removed_while_a_majority_of_the_rest_is_reachable() {
     remove(&nodes, nodes[first].number).await.unwrap();
     nodes[first].kill().await;
     let last = leader(&nodes).await;
-    let refused = remove(&nodes, nodes[last].number).await;
-    assert!(matches!(refused, Err(MembershipError::LastManager)), "{refused:?}");
+    let rejected = remove(&nodes, nodes[last].number).await;
+    assert!(matches!(rejected, Err(MembershipError::LastManager)), "{rejected:?}");
     propose(&nodes, "alone=x").await;
     for node in &mut nodes {
         node.kill().await;
@@ -277,10 +277,10 @@ async fn an_entry_that_is_not_known_stops_the_manager_with_the_reason() {
     let store = nodes[0].store().clone();
     let mut halted = store.halted();
     assert!(store.propose(b"halt".to_vec()).await.is_err());
-    let told = halted.wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    assert!(told.contains("change \"halt\" is not known"), "{told}");
+    let reported = halted.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    assert!(reported.contains("change \"halt\" is not known"), "{reported}");
     match store.propose(b"a=1".to_vec()).await {
-        Err(ProposeError::Halted(reason)) => assert_eq!(reason, told),
+        Err(ProposeError::Halted(reason)) => assert_eq!(reason, reported),
         other => panic!("{other:?}"),
     }
     let mut leadership = store.leadership();
@@ -289,16 +289,16 @@ async fn an_entry_that_is_not_known_stops_the_manager_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_are_told_in_order_and_found_in_the_view() {
+async fn changes_are_reported_in_order_and_visible_in_the_view() {
     let cluster = Cluster::new(small_floor());
     let node = cluster.node(1).await;
     let dir = tempfile::tempdir().unwrap();
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let hook = Arc::clone(&told);
-    let tls = cluster.tls(2, Role::Manager);
+    let reported = Arc::new(Mutex::new(Vec::new()));
+    let hook = Arc::clone(&reported);
+    let tls = cluster.tls(2, CertificateRole::Manager);
     let mut options = cluster.options(2, "127.0.0.1:1".parse().unwrap(), dir.path(), tls);
     options.on_apply = Box::new(move |applied| {
-        if let Applied::Entry { index, reply } = applied {
+        if let ApplyEvent::Entry { index, reply } = applied {
             assert_eq!(index, *reply);
             hook.lock().unwrap().push(index);
         }
@@ -308,7 +308,7 @@ async fn changes_are_told_in_order_and_found_in_the_view() {
     let proposals = (0..200).map(|number| store.propose(format!("{number}=x").into_bytes()));
     let replies = futures::future::try_join_all(proposals).await.unwrap();
     assert!(replies.windows(2).all(|pair| pair[0] < pair[1]), "order of first poll");
-    assert_eq!(*told.lock().unwrap(), replies);
+    assert_eq!(*reported.lock().unwrap(), replies);
     store.shutdown().await;
     drop(node);
 }
@@ -320,7 +320,7 @@ async fn a_directory_of_another_manager_or_key_is_refused() {
     node.store().bootstrap().await.unwrap();
     node.kill().await;
     let open = |number: u64, key: u8| {
-        let tls = cluster.tls(number, Role::Manager);
+        let tls = cluster.tls(number, CertificateRole::Manager);
         let mut options = cluster.options(number, node.addr, node.dir.path(), tls);
         options.key = pki::DataKey::from_bytes([key; 32]);
         RaftStore::open(options)
@@ -331,7 +331,7 @@ async fn a_directory_of_another_manager_or_key_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_joins_while_many_write() {
-    let tuning = Tuning { snapshot_entries: 300, keep_entries: 50, ..small_floor() };
+    let tuning = StoreTuning { snapshot_entries: 300, keep_entries: 50, ..small_floor() };
     let cluster = Cluster::new(tuning);
     let mut nodes = cluster.managers(1).await;
     let store = nodes[0].store().clone();

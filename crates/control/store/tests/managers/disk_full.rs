@@ -5,15 +5,15 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use store::{ProposeError, Room, Space, Tuning};
+use store::{DiskSpace, ProposeError, SpaceNeeded, StoreTuning};
 use tempfile::TempDir;
 
 use crate::support::{Cluster, Node, leader, propose, small_floor, value, wait};
 
 /// A small file system over a directory, unmounted when dropped.
-struct Small(std::path::PathBuf);
+struct SmallFs(std::path::PathBuf);
 
-impl Small {
+impl SmallFs {
     fn over(dir: &Path, mebibytes: u64) -> Self {
         run("mount", &["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "none", text(dir)]);
         Self(dir.to_owned())
@@ -40,7 +40,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallFs {
     fn drop(&mut self) {
         drop(Command::new("umount").args(["-l", text(&self.0)]).status());
     }
@@ -54,13 +54,13 @@ fn run(program: &str, arguments: &[&str]) {
     assert!(Command::new(program).args(arguments).status().unwrap().success(), "{program}");
 }
 
-fn tuning() -> Tuning {
-    Tuning { free_bytes_floor: 20 << 20, ..small_floor() }
+fn tuning() -> StoreTuning {
+    StoreTuning { free_bytes_floor: 20 << 20, ..small_floor() }
 }
 
-async fn manager(cluster: &Cluster, number: u64) -> (Small, Node) {
+async fn manager(cluster: &Cluster, number: u64) -> (SmallFs, Node) {
     let dir: TempDir = tempfile::tempdir().unwrap();
-    let small = Small::over(dir.path(), 120);
+    let small = SmallFs::over(dir.path(), 120);
     (small, cluster.node_in(number, dir).await)
 }
 
@@ -73,7 +73,7 @@ async fn a_single_manager_refuses_writes_reads_on_and_recovers_by_itself() {
     propose(nodes, "before=x").await;
     small.fill(10);
     let mut space = node.store().space();
-    space.wait_for(|space| *space != Space::Enough).await.unwrap();
+    space.wait_for(|space| *space != DiskSpace::Enough).await.unwrap();
     match node.store().propose(b"full=x".to_vec()).await {
         Err(ProposeError::NoSpace { path, missing_bytes }) => {
             assert!(path.starts_with(node.dir.path()), "{}", path.display());
@@ -86,17 +86,17 @@ async fn a_single_manager_refuses_writes_reads_on_and_recovers_by_itself() {
     node.store().read_barrier().await.unwrap();
     assert!(node.store().halted().borrow().is_none());
     // Entries that free space are stored, even by a manager that started on a full disk.
-    node.store().propose_with(b"removed=x".to_vec(), Room::Little, None).await.unwrap();
+    node.store().propose_with(b"removed=x".to_vec(), SpaceNeeded::Little, None).await.unwrap();
     node.kill().await;
     node.start(&cluster).await;
     let mut space = node.store().space();
-    space.wait_for(|space| *space != Space::Enough).await.unwrap();
+    space.wait_for(|space| *space != DiskSpace::Enough).await.unwrap();
     assert_eq!(leader(std::slice::from_ref(&node)).await, 0);
-    node.store().propose_with(b"again=x".to_vec(), Room::Little, None).await.unwrap();
+    node.store().propose_with(b"again=x".to_vec(), SpaceNeeded::Little, None).await.unwrap();
     assert!(node.store().propose(b"full=x".to_vec()).await.is_err());
     assert_eq!(value(&node, "removed").as_deref(), Some("x"));
     small.empty();
-    space.wait_for(|space| *space == Space::Enough).await.unwrap();
+    space.wait_for(|space| *space == DiskSpace::Enough).await.unwrap();
     propose(std::slice::from_ref(&node), "after=x").await;
     node.kill().await;
     node.start(&cluster).await;
@@ -120,11 +120,11 @@ async fn a_leader_gives_up_before_space_ends_and_catches_up_with_room_again() {
     small.fill(1);
     let mut leadership = nodes[0].store().leadership();
     let gone = leadership.wait_for(|now| !now.is_me && now.leader.is_some());
-    tokio::time::timeout(crate::support::PATIENCE, gone).await.unwrap().unwrap();
+    tokio::time::timeout(crate::support::TIMEOUT, gone).await.unwrap().unwrap();
     // More than the full disk has room for: the follower falls behind, and is not lost.
     let long = "v".repeat(1 << 20);
     for number in 0..48 {
-        let deadline = std::time::Instant::now() + crate::support::PATIENCE;
+        let deadline = std::time::Instant::now() + crate::support::TIMEOUT;
         loop {
             let text = format!("{number}={long}").into_bytes();
             match nodes[leader(&nodes[1..]).await + 1].store().propose(text).await {

@@ -4,10 +4,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod authorization;
 mod cluster;
 mod disk_full;
+mod may_lead;
 mod processes;
 mod restart;
-mod standing;
-mod strangers;
 mod support;

@@ -10,12 +10,15 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use pki::files::StoredIdentity;
-use pki::{IdentityFiles, NodeKey, NodeTls, Role, RootCa, Subject, accept_stream, wall_now};
+use pki::{
+    CertificateRole, CertificateSubject, IdentityFiles, NodeKey, NodeTls, RootCa, accept_stream,
+    wall_now,
+};
 use store::RaftStore;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::support::{Cluster, PATIENCE, id, small_floor};
+use crate::support::{Cluster, TIMEOUT, id, small_floor};
 
 const CHILD: &str = "SHOAL_STORE_CHILD";
 
@@ -47,7 +50,7 @@ async fn child() {
         }
     });
     while let Some(order) = orders.recv().await {
-        tokio::spawn(obey(store.clone(), order));
+        tokio::spawn(run_command(store.clone(), order));
     }
 }
 
@@ -56,9 +59,9 @@ fn say(text: &str) {
     std::io::stdout().lock().write_all(format!("answer {text}\n").as_bytes()).unwrap();
 }
 
-async fn obey(store: RaftStore<crate::support::Map>, order: String) {
+async fn run_command(store: RaftStore<crate::support::Map>, order: String) {
     let (verb, rest) = order.split_once(' ').unwrap_or((&order, ""));
-    let answer = match verb {
+    let response = match verb {
         "boot" => store.bootstrap().await.map(|()| 0).map_err(|error| error.to_string()),
         "add" => {
             let (number, addr) = rest.split_once(' ').unwrap();
@@ -78,7 +81,7 @@ async fn obey(store: RaftStore<crate::support::Map>, order: String) {
         "count" => Ok(store.view().values.len() as u64),
         other => Err(format!("unknown order {other}")),
     };
-    match answer {
+    match response {
         Ok(number) => say(&format!("{order} = {number}")),
         Err(error) => say(&format!("{order} ! {error}")),
     }
@@ -96,9 +99,14 @@ impl Manager {
     fn new(root: &RootCa, number: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let key = NodeKey::generate().unwrap();
-        let subject = Subject { node: id(number), role: Role::Manager, cluster: id(999) };
+        let subject = CertificateSubject {
+            node: id(number),
+            role: CertificateRole::Manager,
+            cluster: id(999),
+        };
         let expiry = base::Millis::from_secs(7_200);
-        let issued = root.issue(&key.request().unwrap(), &subject, expiry, wall_now()).unwrap();
+        let issued =
+            root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now()).unwrap();
         let (chain_pem, roots_pem) = (issued.chain_pem, root.certificate_pem());
         let files = IdentityFiles::new(dir.path().join("id"));
         files.save(&StoredIdentity { key, chain_pem, roots_pem }).unwrap();
@@ -126,15 +134,15 @@ impl Manager {
             for line in output.lines() {
                 let Ok(line) = line else { return };
                 // The first response follows the test harness's own output.
-                if let Some((_, answer)) = line.split_once("answer ")
-                    && lines.send(answer.to_owned()).is_err()
+                if let Some((_, response)) = line.split_once("answer ")
+                    && lines.send(response.to_owned()).is_err()
                 {
                     return;
                 }
             }
         });
         self.running = Some((child, input, answers));
-        assert_eq!(self.next(PATIENCE).as_deref(), Some("opened"));
+        assert_eq!(self.next(TIMEOUT).as_deref(), Some("opened"));
     }
 
     fn order(&mut self, order: &str) {
@@ -149,11 +157,11 @@ impl Manager {
     /// The answer to one order; answers to earlier ones are passed over.
     fn ask(&mut self, order: &str) -> Option<Result<u64, String>> {
         self.order(order);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let answer = self.next(left)?;
-            if let Some(rest) = answer.strip_prefix(order) {
+            let response = self.next(left)?;
+            if let Some(rest) = response.strip_prefix(order) {
                 return Some(match rest.split_once(" = ") {
                     Some((_, number)) => Ok(number.parse().unwrap()),
                     None => Err(rest.to_owned()),
@@ -195,7 +203,7 @@ fn cluster(count: u64) -> Vec<Manager> {
 
 /// Proposes to each in turn until one stores it; who did.
 fn propose(managers: &mut [Manager], text: &str, but: Option<usize>) -> usize {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         for (position, manager) in managers.iter_mut().enumerate() {
             if Some(position) != but
@@ -212,35 +220,35 @@ fn propose(managers: &mut [Manager], text: &str, but: Option<usize>) -> usize {
 }
 
 #[test]
-fn what_a_killed_manager_answered_is_there_when_it_comes_back() {
+fn acknowledged_entries_survive_a_kill() {
     let mut managers = cluster(1);
     let manager = &mut managers[0];
-    let mut answered = Vec::new();
+    let mut responded = Vec::new();
     for life in 0..5 {
         for number in 0..2_000 {
             manager.order(&format!("propose {life}.{number}=x"));
         }
         // Killed in the middle of it.
         let many = 50 + life * 180;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut count = 0;
         while count < many {
             assert!(Instant::now() < deadline);
-            let answer = manager.next(PATIENCE).unwrap();
-            if let Some(done) = answer.strip_prefix("propose ")
+            let response = manager.next(TIMEOUT).unwrap();
+            if let Some(done) = response.strip_prefix("propose ")
                 && let Some((pair, _)) = done.split_once(" = ")
             {
-                answered.push(pair.trim_end_matches("=x").to_owned());
+                responded.push(pair.trim_end_matches("=x").to_owned());
                 count += 1;
             }
         }
         manager.kill();
         manager.start();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while manager.ask("leads") != Some(Ok(1)) {
             assert!(Instant::now() < deadline);
         }
-        for key in &answered {
+        for key in &responded {
             assert_eq!(manager.ask(&format!("has {key}")), Some(Ok(1)), "life {life}: {key}");
         }
     }
@@ -253,12 +261,12 @@ fn a_killed_leader_is_replaced_within_a_second() {
     for trial in 0..5 {
         let leader = propose(&mut managers, &format!("before{trial}=x"), None);
         managers[leader].kill();
-        let begun = Instant::now();
+        let started = Instant::now();
         propose(&mut managers, &format!("after{trial}=x"), None);
-        waits.push(begun.elapsed());
+        waits.push(started.elapsed());
         managers[leader].start();
         let key = format!("has after{trial}");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while managers[leader].ask(&key) != Some(Ok(1)) {
             assert!(Instant::now() < deadline, "not caught up");
         }
@@ -270,7 +278,7 @@ fn a_killed_leader_is_replaced_within_a_second() {
 }
 
 #[test]
-fn a_stopped_leader_goes_on_as_a_follower_and_nothing_is_lost() {
+fn a_paused_leader_resumes_as_a_follower_and_loses_nothing() {
     let mut managers = cluster(3);
     let leader = propose(&mut managers, "before=x", None);
     managers[leader].signal(rustix::process::Signal::STOP);
@@ -280,7 +288,7 @@ fn a_stopped_leader_goes_on_as_a_follower_and_nothing_is_lost() {
     assert_ne!(next, leader);
     std::thread::sleep(Duration::from_millis(1_500));
     managers[leader].signal(rustix::process::Signal::CONT);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while managers[leader].ask("has meanwhile") != Some(Ok(1)) {
         assert!(Instant::now() < deadline, "not caught up");
     }
@@ -288,10 +296,10 @@ fn a_stopped_leader_goes_on_as_a_follower_and_nothing_is_lost() {
     let last = propose(&mut managers, "after=x", None);
     assert_ne!(managers[leader].ask("leads"), Some(Ok(u64::from(last != leader))));
     // StoredIdentity nowhere, or everywhere: whatever became of it, all agree.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let found: Vec<_> = managers.iter_mut().map(|manager| manager.ask("has stale")).collect();
-        if found.iter().all(|answer| *answer == found[0]) {
+        if found.iter().all(|response| *response == found[0]) {
             break;
         }
         assert!(Instant::now() < deadline, "{found:?}");

@@ -2,12 +2,12 @@
 
 use std::io::{self, Read};
 
-use store::{ApplyHalt, Machine, Options, ProposeError, RaftStore, Room};
+use store::{ApplyHalt, Machine, ProposeError, RaftStore, SpaceNeeded, StoreOptions};
 
 use crate::support::{Cluster, Map, leader, propose, small_floor, value, wait};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_left_alone_shows_all_that_it_had_shown() {
+async fn a_lone_manager_serves_everything_it_served_before() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(3).await;
     for number in 0..100 {
@@ -18,16 +18,16 @@ async fn a_manager_left_alone_shows_all_that_it_had_shown() {
         node.kill().await;
     }
     nodes[2].start(&cluster).await;
-    assert!(nodes[2].store().is_whole());
+    assert!(nodes[2].store().is_caught_up());
     assert_eq!(nodes[2].store().view().values.len(), 100);
 
     // Without the record, as in older versions, only a leader can say what is committed.
     nodes[2].kill().await;
     std::fs::remove_file(nodes[2].dir.path().join("applied")).unwrap();
     nodes[2].start(&cluster).await;
-    assert!(!nodes[2].store().is_whole());
+    assert!(!nodes[2].store().is_caught_up());
     nodes[1].start(&cluster).await;
-    wait("the copy is whole", || nodes[2].store().is_whole()).await;
+    wait("the copy is whole", || nodes[2].store().is_caught_up()).await;
     assert_eq!(value(&nodes[2], "99").as_deref(), Some("x"));
     for node in &mut nodes {
         node.kill().await;
@@ -60,9 +60,10 @@ async fn a_proposal_of_an_earlier_term_is_refused_by_the_same_leader() {
     let term = store.leadership().borrow().term;
     assert!(term > earlier);
 
-    let refused = store.propose_with(b"earlier=x".to_vec(), Room::Plenty, Some(earlier)).await;
-    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
-    store.propose_with(b"now=x".to_vec(), Room::Plenty, Some(term)).await.unwrap();
+    let rejected =
+        store.propose_with(b"earlier=x".to_vec(), SpaceNeeded::Plenty, Some(earlier)).await;
+    assert!(matches!(rejected, Err(ProposeError::NotLeader { .. })), "{rejected:?}");
+    store.propose_with(b"now=x".to_vec(), SpaceNeeded::Plenty, Some(term)).await.unwrap();
     assert_eq!(store.view().values.keys().collect::<Vec<_>>(), ["first", "now"]);
     nodes[0].kill().await;
 }
@@ -96,20 +97,29 @@ async fn an_older_version_opens_a_newer_log_and_says_why_it_has_stopped() {
     propose(&nodes, "a=1").await;
     nodes[0].kill().await;
     let node = &nodes[0];
-    let Options { dir, key, raft_id, node: id, address, tls, tuning, .. }: Options<Map> =
+    let StoreOptions { dir, key, raft_id, node: id, address, tls, tuning, .. }: StoreOptions<Map> =
         cluster.options(node.number, node.addr, node.dir.path(), node.tls.clone());
-    let on_apply = Box::new(|_: store::Applied<'_, ()>| {});
-    let older =
-        Options { dir, key, raft_id, node: id, address, tls, machine: Older, on_apply, tuning };
+    let on_apply = Box::new(|_: store::ApplyEvent<'_, ()>| {});
+    let older = StoreOptions {
+        dir,
+        key,
+        raft_id,
+        node: id,
+        address,
+        tls,
+        machine: Older,
+        on_apply,
+        tuning,
+    };
     let store = RaftStore::open(older).await.unwrap();
     let reason = store.halted().borrow().clone().unwrap();
     assert!(reason.contains("this change is newer"), "{reason}");
-    assert!(!store.is_whole());
+    assert!(!store.is_caught_up());
     store.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_three_goes_on_alone_with_all_that_it_has() {
+async fn force_new_cluster_keeps_every_entry() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(3).await;
     for number in 0..50 {
@@ -127,7 +137,7 @@ async fn one_of_three_goes_on_alone_with_all_that_it_has() {
         std::sync::Arc::make_mut(&mut view.values).insert("begun".into(), "anew".into());
         view
     };
-    store::reform(options, begin).await.unwrap();
+    store::force_new_cluster(options, begin).await.unwrap();
     let mut options = cluster.options(2, left.addr, left.dir.path(), left.tls.clone());
     options.raft_id = 12;
     let alone = RaftStore::open(options).await.unwrap();

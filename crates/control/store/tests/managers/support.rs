@@ -10,14 +10,18 @@ use std::time::{Duration, Instant};
 
 use base::{Id, Millis};
 use futures::StreamExt;
-use pki::{DataKey, NodeKey, NodeTls, Role, RootCa, Subject, accept_stream, wall_now};
-use store::{ApplyHalt, Machine, MembershipError, Options, ProposeError, RaftStore, Tuning};
+use pki::{
+    CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa, accept_stream, wall_now,
+};
+use store::{
+    ApplyHalt, Machine, MembershipError, ProposeError, RaftStore, StoreOptions, StoreTuning,
+};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// For waits that are not being measured, since other tests may keep the CPU and disk busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A map of texts: `key=value` sets, `halt` is not known.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
@@ -67,7 +71,7 @@ impl Machine for Map {
 
 pub struct Cluster {
     pub root: RootCa,
-    pub tuning: Tuning,
+    pub tuning: StoreTuning,
 }
 
 pub struct Node {
@@ -87,20 +91,24 @@ pub fn id(number: u64) -> Id {
     Id::from_u128(u128::from(number)).unwrap()
 }
 
-pub fn small_floor() -> Tuning {
-    Tuning { proposal_timeout: Millis::from_secs(10), free_bytes_floor: 1, ..Tuning::default() }
+pub fn small_floor() -> StoreTuning {
+    StoreTuning {
+        proposal_timeout: Millis::from_secs(10),
+        free_bytes_floor: 1,
+        ..StoreTuning::default()
+    }
 }
 
 impl Cluster {
-    pub fn new(tuning: Tuning) -> Self {
+    pub fn new(tuning: StoreTuning) -> Self {
         Self { root: RootCa::generate(wall_now()).unwrap(), tuning }
     }
 
-    pub fn tls(&self, number: u64, role: Role) -> Arc<NodeTls> {
+    pub fn tls(&self, number: u64, role: CertificateRole) -> Arc<NodeTls> {
         let key = NodeKey::generate().unwrap();
-        let subject = Subject { node: id(number), role, cluster: id(999) };
+        let subject = CertificateSubject { node: id(number), role, cluster: id(999) };
         let expiry = Millis::from_secs(7_200);
-        let issued = self.root.issue(&key.request().unwrap(), &subject, expiry, wall_now());
+        let issued = self.root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now());
         NodeTls::new(&key, &issued.unwrap().chain_pem, &self.root.certificate_pem()).unwrap()
     }
 
@@ -114,7 +122,7 @@ impl Cluster {
         let probe = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = probe.local_addr().unwrap();
         drop(probe);
-        let tls = self.tls(number, Role::Manager);
+        let tls = self.tls(number, CertificateRole::Manager);
         let mut node = Node { number, addr, dir, tls, running: None };
         node.start(self).await;
         node
@@ -139,8 +147,8 @@ impl Cluster {
         addr: SocketAddr,
         dir: &Path,
         tls: Arc<NodeTls>,
-    ) -> Options<Map> {
-        Options {
+    ) -> StoreOptions<Map> {
+        StoreOptions {
             dir: dir.to_owned(),
             key: DataKey::from_bytes([number as u8; 32]),
             raft_id: number,
@@ -184,7 +192,7 @@ impl Node {
 
 /// The node that leads with a majority behind it.
 pub async fn leader(nodes: &[Node]) -> usize {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         for (position, node) in nodes.iter().enumerate() {
             let leads = |running: &Running| running.store.leadership().borrow().ready;
@@ -199,7 +207,7 @@ pub async fn leader(nodes: &[Node]) -> usize {
 
 /// Proposes to whoever leads until it is stored.
 pub async fn propose(nodes: &[Node], text: &str) -> u64 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let position = leader(nodes).await;
         match nodes[position].store().propose(text.as_bytes().to_vec()).await {
@@ -219,7 +227,7 @@ pub async fn join(nodes: &[Node], node: &Node) {
 }
 
 pub async fn remove(nodes: &[Node], number: u64) -> Result<(), MembershipError> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let position = leader(nodes).await;
         match nodes[position].store().remove(number).await {
@@ -231,7 +239,7 @@ pub async fn remove(nodes: &[Node], number: u64) -> Result<(), MembershipError> 
 }
 
 pub async fn wait(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "{what}: not in time");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -6,18 +6,18 @@
 //!
 //! The rows must stay in the order of Compose's JSON, because its hashes depend on it.
 
-use super::Effect::{self, Copied, Refused, Translated, Unused};
-use super::Form::{
+use super::FieldEffect::{self, Copied, Translated, Unsupported, Unused};
+use super::FieldForm::{
     self, Bytes, Context, Duration, Flag, Float, Int, IntOr, List, Main, Map, Mode, Object, Path,
     Short, Target, Text, Word,
 };
-use super::Merge::{IfSame, Join, Replace, Unique};
-use super::Output::{Always, As, IfFalse, IfGiven, Never, Sorted};
+use super::MergeRule::{IfSame, Join, Replace, Unique};
+use super::OutputRule::{Always, As, IfFalse, IfGiven, Never, Sorted};
 use super::row;
 use crate::merge::{by_name, by_port, by_target, by_text};
-use crate::short;
+use crate::short_syntax;
 
-pub const PROJECT: Form = Object(&[
+pub const PROJECT: FieldForm = Object(&[
     row("configs", Map(&CONFIG)),
     row("include", List(&Main("path", &INCLUDE))).output(Never),
     row("models", Map(&MODEL)).output(Never),
@@ -29,10 +29,10 @@ pub const PROJECT: Form = Object(&[
     row("volumes", Map(&VOLUME)),
 ]);
 
-pub const SERVICE: Form = Object(&[
+pub const SERVICE: FieldForm = Object(&[
     row("profiles", TEXTS).merge(Unique(by_text)),
     row("annotations", LABELS)
-        .to(Copied("HostConfig.Annotations"), Refused("services have none: write `labels`")),
+        .to(Copied("HostConfig.Annotations"), Unsupported("services have none: write `labels`")),
     row("attach", Flag).output(IfGiven).to(Translated, Unused),
     row("build", Main("context", &BUILD)).to(Translated, Unused),
     row("develop", Object(&[row("watch", List(&WATCH))])).to(Translated, Unused),
@@ -45,7 +45,7 @@ pub const SERVICE: Form = Object(&[
         .to(Copied("HostConfig.CapDrop"), Copied("CapabilityDrop")),
     row("cgroup_parent", Text).to(
         Copied("HostConfig.CgroupParent"),
-        Refused("set cgroup_parent in the configuration of the nodes"),
+        Unsupported("set cgroup_parent in the configuration of the nodes"),
     ),
     row("cgroup", Word(&["host", "private"])).to(Copied("HostConfig.CgroupnsMode"), ONE_HOST),
     row("cpu_count", Int).both(WINDOWS),
@@ -60,14 +60,15 @@ pub const SERVICE: Form = Object(&[
     row("command", COMMAND).merge(Replace).output(Always).to(Copied("Cmd"), Copied("Args")),
     row("configs", FILES).merge(Unique(|one| by_target(one, ""))),
     row("container_name", Text)
-        .to(Translated, Refused("tasks get their own names: write `aliases` under `networks`")),
+        .to(Translated, Unsupported("tasks get their own names: write `aliases` under `networks`")),
     row("credential_spec", CREDENTIALS).both(WINDOWS),
-    row("depends_on", Short(short::depends_on, &Map(&DEPENDENCY))),
+    row("depends_on", Short(short_syntax::depends_on, &Map(&DEPENDENCY))),
     row("deploy", DEPLOY),
     row("device_cgroup_rules", TEXTS)
         .merge(Unique(by_text))
         .both(Copied("HostConfig.DeviceCgroupRules")),
-    row("devices", List(&Short(short::device, &DEVICE))).merge(Unique(|one| by_target(one, ""))),
+    row("devices", List(&Short(short_syntax::device, &DEVICE)))
+        .merge(Unique(|one| by_target(one, ""))),
     row("dns", ONE_OR_MORE)
         .merge(Unique(by_text))
         .to(Copied("HostConfig.Dns"), Copied("DNSConfig.Nameservers")),
@@ -77,14 +78,15 @@ pub const SERVICE: Form = Object(&[
     row("dns_search", ONE_OR_MORE)
         .merge(Unique(by_text))
         .to(Copied("HostConfig.DnsSearch"), Copied("DNSConfig.Search")),
-    row("domainname", Text).to(Copied("Domainname"), Refused("write the whole name in `hostname`")),
+    row("domainname", Text)
+        .to(Copied("Domainname"), Unsupported("write the whole name in `hostname`")),
     row("entrypoint", COMMAND)
         .merge(Replace)
         .output(Always)
         .to(Copied("Entrypoint"), Copied("Command")),
     row("provider", PROVIDER).both(PLUGIN),
     row("environment", VARIABLES),
-    row("env_file", Short(short::one_or_more, &List(&Main("path", &ENV_FILE))))
+    row("env_file", Short(short_syntax::one_or_more, &List(&Main("path", &ENV_FILE))))
         .merge(Unique(|one| by_text(&one["path"])))
         .output(Never),
     row("expose", TEXTS).merge(Unique(by_text)).to(Translated, Unused),
@@ -95,7 +97,7 @@ pub const SERVICE: Form = Object(&[
     row("group_add", TEXTS)
         .merge(Unique(by_text))
         .to(Copied("HostConfig.GroupAdd"), Copied("Groups")),
-    row("gpus", Short(short::gpus, &DEVICE_REQUESTS)),
+    row("gpus", Short(short_syntax::gpus, &DEVICE_REQUESTS)),
     row("hostname", Text).both(Copied("Hostname")),
     row("healthcheck", HEALTHCHECK),
     row("image", Text).both(Copied("Image")),
@@ -111,16 +113,16 @@ pub const SERVICE: Form = Object(&[
     row("memswap_limit", Bytes).to(Copied("HostConfig.MemorySwap"), Translated),
     row("mem_swappiness", Bytes).to(Copied("HostConfig.MemorySwappiness"), Translated),
     row("mac_address", Text).to(Translated, ADDRESS),
-    row("models", Short(short::pairs, &Map(&MODEL_USE))).both(PLUGIN),
+    row("models", Short(short_syntax::pairs, &Map(&MODEL_USE))).both(PLUGIN),
     row("network_mode", Text),
-    row("networks", Short(short::pairs, &Map(&ENDPOINT))),
+    row("networks", Short(short_syntax::pairs, &Map(&ENDPOINT))),
     row("oom_kill_disable", Flag)
-        .to(Copied("HostConfig.OomKillDisable"), Refused("write `oom_score_adj`")),
+        .to(Copied("HostConfig.OomKillDisable"), Unsupported("write `oom_score_adj`")),
     row("oom_score_adj", Int).to(Copied("HostConfig.OomScoreAdj"), Copied("OomScoreAdj")),
     row("pid", Text).both(Copied("HostConfig.PidMode")),
     row("pids_limit", Int).to(Copied("HostConfig.PidsLimit"), Translated),
     row("platform", Text),
-    row("ports", Form::Many(short::ports, &List(&PORT))).merge(Unique(by_port)),
+    row("ports", FieldForm::Many(short_syntax::ports, &List(&PORT))).merge(Unique(by_port)),
     row("privileged", Flag).both(Copied("HostConfig.Privileged")),
     row("pull_policy", Text).to(Translated, Unused),
     row("pull_refresh_after", Text).output(Never).both(REFRESH),
@@ -128,7 +130,7 @@ pub const SERVICE: Form = Object(&[
     row("restart", Text),
     row("runtime", Text).to(
         Copied("HostConfig.Runtime"),
-        Refused("nodes have one runtime: for graphics cards write `gpus`"),
+        Unsupported("nodes have one runtime: for graphics cards write `gpus`"),
     ),
     row("scale", Int).output(IfGiven),
     row("secrets", FILES).merge(Unique(|one| by_target(one, "/run/secrets"))),
@@ -145,20 +147,21 @@ pub const SERVICE: Form = Object(&[
     row("use_api_socket", Flag).both(SOCKET),
     row("user", Text).both(Copied("User")),
     row("userns_mode", Text)
-        .to(Copied("HostConfig.UsernsMode"), Refused("nodes remap no users: leave it out")),
+        .to(Copied("HostConfig.UsernsMode"), Unsupported("nodes remap no users: leave it out")),
     row("uts", Text).both(Copied("HostConfig.UTSMode")),
-    row("volumes", List(&Short(short::volume, &MOUNT))).merge(Unique(|one| by_target(one, ""))),
+    row("volumes", List(&Short(short_syntax::volume, &MOUNT)))
+        .merge(Unique(|one| by_target(one, ""))),
     row("volumes_from", TEXTS)
         .merge(Unique(by_text))
-        .to(Translated, Refused("tasks may run on different nodes: name the `volumes`")),
+        .to(Translated, Unsupported("tasks may run on different nodes: name the `volumes`")),
     row("working_dir", Text).to(Copied("WorkingDir"), Copied("Dir")),
     row("pre_start", List(&HOOK))
-        .to(Translated, Refused("write a service that this one `depends_on` to complete")),
+        .to(Translated, Unsupported("write a service that this one `depends_on` to complete")),
     row("post_start", List(&HOOK)).to(Translated, HOOKS),
     row("pre_stop", List(&HOOK)).to(Translated, HOOKS),
 ]);
 
-const BUILD: Form = Object(&[
+const BUILD: FieldForm = Object(&[
     row("context", Context),
     row("dockerfile", Text),
     row("dockerfile_inline", Text),
@@ -166,13 +169,13 @@ const BUILD: Form = Object(&[
     row("args", VARIABLES),
     row("provenance", Text),
     row("sbom", Text),
-    row("ssh", Form::Many(short::assignments, &TEXTS)).merge(Unique(by_name)),
+    row("ssh", FieldForm::Many(short_syntax::assignments, &TEXTS)).merge(Unique(by_name)),
     row("labels", LABELS),
     row("cache_from", TEXTS),
     row("cache_to", TEXTS),
     row("no_cache", Flag),
     row("no_cache_filter", ONE_OR_MORE),
-    row("additional_contexts", Short(short::pairs, &Map(&Context))),
+    row("additional_contexts", Short(short_syntax::pairs, &Map(&Context))),
     row("pull", Flag),
     row("extra_hosts", HOSTS).merge(Unique(by_text)).output(Sorted),
     row("isolation", Text),
@@ -186,7 +189,7 @@ const BUILD: Form = Object(&[
     row("privileged", Flag),
 ]);
 
-const WATCH: Form = Object(&[
+const WATCH: FieldForm = Object(&[
     row("path", Path).required(),
     row("action", Word(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"])).required(),
     row("target", Text),
@@ -196,7 +199,7 @@ const WATCH: Form = Object(&[
     row("initial_sync", Flag),
 ]);
 
-const HOOK: Form = Object(&[
+const HOOK: FieldForm = Object(&[
     row("command", COMMAND).output(Always),
     row("image", Text),
     row("user", Text),
@@ -206,7 +209,7 @@ const HOOK: Form = Object(&[
     row("per_replica", Flag),
 ]);
 
-const BLKIO: Form = Object(&[
+const BLKIO: FieldForm = Object(&[
     row("weight", Int).to(Copied("HostConfig.BlkioWeight"), Translated),
     row("weight_device", List(&DEVICE_WEIGHT)),
     row("device_read_bps", List(&DEVICE_RATE)),
@@ -215,17 +218,17 @@ const BLKIO: Form = Object(&[
     row("device_write_iops", List(&DEVICE_RATE)),
 ]);
 
-const DEVICE_WEIGHT: Form = Object(&[
+const DEVICE_WEIGHT: FieldForm = Object(&[
     row("path", Text).output(As("Path")).to(Copied("Path"), Translated),
     row("weight", Int).output(As("Weight")).to(Copied("Weight"), Translated),
 ]);
 
-const DEVICE_RATE: Form = Object(&[
+const DEVICE_RATE: FieldForm = Object(&[
     row("path", Text).output(As("Path")).to(Copied("Path"), Translated),
     row("rate", Bytes).output(As("Rate")).to(Copied("Rate"), Translated),
 ]);
 
-const FILE: Form = Object(&[
+const FILE: FieldForm = Object(&[
     row("source", Text).required(),
     row("target", Text),
     row("uid", Text),
@@ -233,9 +236,10 @@ const FILE: Form = Object(&[
     row("mode", Mode).output(IfGiven),
 ]);
 
-const CREDENTIALS: Form = Object(&[row("config", Text), row("file", Text), row("registry", Text)]);
+const CREDENTIALS: FieldForm =
+    Object(&[row("config", Text), row("file", Text), row("registry", Text)]);
 
-const DEPENDENCY: Form = Object(&[
+const DEPENDENCY: FieldForm = Object(&[
     row(
         "condition",
         Word(&["service_started", "service_healthy", "service_completed_successfully"]),
@@ -245,7 +249,7 @@ const DEPENDENCY: Form = Object(&[
     row("required", Flag).output(Always),
 ]);
 
-const DEPLOY: Form = Object(&[
+const DEPLOY: FieldForm = Object(&[
     row("mode", Text).to(Unused, Translated),
     row("replicas", Int).output(IfGiven),
     row("labels", LABELS).to(Unused, Translated),
@@ -258,7 +262,7 @@ const DEPLOY: Form = Object(&[
     row("endpoint_mode", Text).to(Unused, Translated),
 ]);
 
-const ROLLOUT: Form = Object(&[
+const ROLLOUT: FieldForm = Object(&[
     row("parallelism", Int).output(IfGiven),
     row("delay", Duration),
     row("failure_action", Text),
@@ -267,13 +271,13 @@ const ROLLOUT: Form = Object(&[
     row("order", Word(&["start-first", "stop-first"])),
 ]);
 
-const RESOURCE_LIMITS: Form = Object(&[
+const RESOURCE_LIMITS: FieldForm = Object(&[
     row("cpus", Float),
     row("memory", Bytes).to(Copied("HostConfig.Memory"), Translated),
     row("pids", Int).to(Copied("HostConfig.PidsLimit"), Translated),
 ]);
 
-const RESERVATIONS: Form = Object(&[
+const RESERVATIONS: FieldForm = Object(&[
     row("cpus", Float).to(Unused, Translated),
     row("memory", Bytes).to(Copied("HostConfig.MemoryReservation"), Translated),
     row("devices", DEVICE_REQUESTS),
@@ -281,29 +285,29 @@ const RESERVATIONS: Form = Object(&[
         .to(Unused, Translated),
 ]);
 
-const GENERIC_RESOURCE: Form =
+const GENERIC_RESOURCE: FieldForm =
     Object(&[row("kind", Text).output(Always), row("value", Int).output(Always)]);
 
-const RESTART_POLICY: Form = Object(&[
+const RESTART_POLICY: FieldForm = Object(&[
     row("condition", Text),
     row("delay", Duration).output(IfGiven).to(Unused, Translated),
     row("max_attempts", Int).output(IfGiven),
     row("window", Duration).output(IfGiven).to(Unused, Translated),
 ]);
 
-const PLACEMENT: Form = Object(&[
+const PLACEMENT: FieldForm = Object(&[
     row("constraints", TEXTS),
     row("preferences", List(&Object(&[row("spread", Text)]))),
     row("max_replicas_per_node", Int),
 ]);
 
-const DEVICE: Form = Object(&[
+const DEVICE: FieldForm = Object(&[
     row("source", Text).required().both(Copied("PathOnHost")),
     row("target", Text).both(Copied("PathInContainer")),
     row("permissions", Text).both(Copied("CgroupPermissions")),
 ]);
 
-const DEVICE_REQUEST: Form = Object(&[
+const DEVICE_REQUEST: FieldForm = Object(&[
     row("capabilities", TEXTS),
     row("driver", Text).both(Copied("Driver")),
     row("count", Int).both(Copied("Count")),
@@ -311,13 +315,16 @@ const DEVICE_REQUEST: Form = Object(&[
     row("options", LABELS).both(DRIVER_OPTIONS),
 ]);
 
-const PROVIDER: Form = Object(&[row("type", Text).required(), row("options", Map(&ONE_OR_MORE))]);
+const PROVIDER: FieldForm =
+    Object(&[row("type", Text).required(), row("options", Map(&ONE_OR_MORE))]);
 
-const ENV_FILE: Form =
+const ENV_FILE: FieldForm =
     Object(&[row("path", Path).required(), row("format", Word(&["raw"])), row("required", Flag)]);
 
-const HEALTHCHECK: Form = Object(&[
-    row("test", Short(short::health_test, &TEXTS)).merge(Replace).both(Copied("Healthcheck.Test")),
+const HEALTHCHECK: FieldForm = Object(&[
+    row("test", Short(short_syntax::health_test, &TEXTS))
+        .merge(Replace)
+        .both(Copied("Healthcheck.Test")),
     row("timeout", Duration).output(IfGiven).both(Copied("Healthcheck.Timeout")),
     row("interval", Duration).output(IfGiven).both(Copied("Healthcheck.Interval")),
     row("retries", Int).output(IfGiven).both(Copied("Healthcheck.Retries")),
@@ -326,14 +333,14 @@ const HEALTHCHECK: Form = Object(&[
     row("disable", Flag),
 ]);
 
-const LOGGING: Form = Object(&[
+const LOGGING: FieldForm = Object(&[
     row("driver", Text).to(Copied("HostConfig.LogConfig.Type"), Translated),
     row("options", LABELS).to(Copied("HostConfig.LogConfig.Config"), Translated),
 ]);
 
-const MODEL_USE: Form = Object(&[row("endpoint_var", Text), row("model_var", Text)]);
+const MODEL_USE: FieldForm = Object(&[row("endpoint_var", Text), row("model_var", Text)]);
 
-const ENDPOINT: Form = Object(&[
+const ENDPOINT: FieldForm = Object(&[
     row("aliases", TEXTS).merge(Unique(by_text)),
     row("driver_opts", LABELS).both(Copied("DriverOpts")),
     row("gw_priority", Int).to(Copied("GwPriority"), ONE_HOST),
@@ -347,7 +354,7 @@ const ENDPOINT: Form = Object(&[
     row("priority", Int),
 ]);
 
-const PORT: Form = Object(&[
+const PORT: FieldForm = Object(&[
     row("name", Text).to(Unused, Copied("Name")),
     row("mode", Text).to(Unused, Copied("PublishMode")),
     row("host_ip", Text),
@@ -357,7 +364,7 @@ const PORT: Form = Object(&[
     row("app_protocol", Text).both(Unused),
 ]);
 
-const MOUNT: Form = Object(&[
+const MOUNT: FieldForm = Object(&[
     row("type", Word(&["bind", "volume", "tmpfs", "cluster", "npipe", "image"]))
         .required()
         .both(Copied("Type")),
@@ -371,36 +378,36 @@ const MOUNT: Form = Object(&[
     row("image", Object(&[row("subpath", Text).both(Copied("ImageOptions.Subpath"))])),
 ]);
 
-const BIND_OPTIONS: Form = Object(&[
+const BIND_OPTIONS: FieldForm = Object(&[
     row("selinux", Word(&["z", "Z"])).both(Unused),
     row("propagation", Text).both(Copied("BindOptions.Propagation")),
     row("create_host_path", Flag).output(IfFalse),
     row("recursive", Word(&["enabled", "disabled", "writable", "readonly"])),
 ]);
 
-const VOLUME_OPTIONS: Form = Object(&[
+const VOLUME_OPTIONS: FieldForm = Object(&[
     row("labels", LABELS).both(Copied("VolumeOptions.Labels")),
     row("nocopy", Flag).both(Copied("VolumeOptions.NoCopy")),
     row("subpath", Text).both(Copied("VolumeOptions.Subpath")),
 ]);
 
-const TMPFS_OPTIONS: Form = Object(&[
+const TMPFS_OPTIONS: FieldForm = Object(&[
     row("size", Bytes).both(Copied("TmpfsOptions.SizeBytes")),
     row("mode", Int).both(Copied("TmpfsOptions.Mode")),
 ]);
 
-const INCLUDE: Form =
+const INCLUDE: FieldForm =
     Object(&[row("path", PATHS), row("env_file", PATHS), row("project_directory", Path)]);
 
-const MODEL: Form = Object(&[
+const MODEL: FieldForm = Object(&[
     row("name", Text),
     row("model", Text).required(),
     row("context_size", Int),
     row("runtime_flags", TEXTS),
 ]);
 
-const NETWORK: Form = Short(
-    short::resource,
+const NETWORK: FieldForm = Short(
+    short_syntax::resource,
     &Object(&[
         row("name", Text).both(Copied("Name")),
         row("driver", Text).both(Copied("Driver")),
@@ -415,21 +422,21 @@ const NETWORK: Form = Short(
     ]),
 );
 
-const IPAM: Form = Object(&[
+const IPAM: FieldForm = Object(&[
     row("driver", Text).both(Copied("IPAM.Driver")),
     row("config", List(&POOL)).merge(Join(|one| by_text(&one["subnet"]))),
     row("options", LABELS).both(DRIVER_OPTIONS),
 ]);
 
-const POOL: Form = Object(&[
+const POOL: FieldForm = Object(&[
     row("subnet", Text).both(Copied("Subnet")),
     row("gateway", Text).both(Copied("Gateway")),
     row("ip_range", Text).both(Copied("IPRange")),
     row("aux_addresses", LABELS).both(Copied("AuxiliaryAddresses")),
 ]);
 
-const VOLUME: Form = Short(
-    short::resource,
+const VOLUME: FieldForm = Short(
+    short_syntax::resource,
     &Object(&[
         row("name", Text).to(Copied("Name"), Translated),
         row("driver", Text).to(Copied("Driver"), Copied("DriverConfig.Name")),
@@ -439,8 +446,8 @@ const VOLUME: Form = Short(
     ]),
 );
 
-const SECRET: Form = Short(
-    short::resource,
+const SECRET: FieldForm = Short(
+    short_syntax::resource,
     &Object(&[
         row("name", Text),
         row("file", Path),
@@ -453,8 +460,8 @@ const SECRET: Form = Short(
     ]),
 );
 
-const CONFIG: Form = Short(
-    short::resource,
+const CONFIG: FieldForm = Short(
+    short_syntax::resource,
     &Object(&[
         row("name", Text),
         row("file", Path),
@@ -466,30 +473,37 @@ const CONFIG: Form = Short(
     ]),
 );
 
-const TEXTS: Form = List(&Text);
-const ONE_OR_MORE: Form = Short(short::one_or_more, &TEXTS);
-const PATHS: Form = Short(short::one_or_more, &List(&Path));
-const COMMAND: Form = Short(short::command, &TEXTS);
-const LABELS: Form = Short(short::labels, &Map(&Text));
-const VARIABLES: Form = Short(short::pairs, &Map(&Text));
-const HOSTS: Form = Form::Many(short::assignments, &List(&Short(short::host, &Text)));
-const FILES: Form = List(&Main("source", &FILE));
-const DEVICE_REQUESTS: Form = List(&Short(short::device_request, &DEVICE_REQUEST));
-const ULIMITS: Form =
+const TEXTS: FieldForm = List(&Text);
+const ONE_OR_MORE: FieldForm = Short(short_syntax::one_or_more, &TEXTS);
+const PATHS: FieldForm = Short(short_syntax::one_or_more, &List(&Path));
+const COMMAND: FieldForm = Short(short_syntax::command, &TEXTS);
+const LABELS: FieldForm = Short(short_syntax::labels, &Map(&Text));
+const VARIABLES: FieldForm = Short(short_syntax::pairs, &Map(&Text));
+const HOSTS: FieldForm =
+    FieldForm::Many(short_syntax::assignments, &List(&Short(short_syntax::host, &Text)));
+const FILES: FieldForm = List(&Main("source", &FILE));
+const DEVICE_REQUESTS: FieldForm = List(&Short(short_syntax::device_request, &DEVICE_REQUEST));
+const ULIMITS: FieldForm =
     Map(&IntOr(&Object(&[row("soft", Int).required(), row("hard", Int).required()])));
 
-const ADDRESS: Effect = Refused("tasks get their addresses anew: use the name of the service");
-const CLUSTER: Effect = Refused("only a cluster has this: write `file`, or deploy a stack");
-const DRIVER_OPTIONS: Effect = Refused("no driver here takes options: leave them out");
-const HOOKS: Effect = Refused("tasks have no hooks: put the command into the `entrypoint`");
-const LIMITS: Effect = Refused("services have other limits: write `deploy.resources.limits`");
-const LINKS: Effect = Refused("services find each other by name: write `networks` and `aliases`");
-const ONE_HOST: Effect =
-    Refused("services do not have it: leave it out, or use `shoal compose up`");
-const PLUGIN: Effect =
-    Refused("providers and models are not supported: run a service with an `image`");
-const REAL_TIME: Effect = Refused("real-time scheduling is not supported: write `cpus`");
-const REFRESH: Effect = Refused("write `pull_policy: always`");
-const SECRET_DRIVER: Effect = Refused("plugins are not supported: write `file` or `environment`");
-const SOCKET: Effect = Refused("mount /var/run/docker.sock under `volumes`");
-const WINDOWS: Effect = Refused("it is for Windows: leave it out");
+const ADDRESS: FieldEffect =
+    Unsupported("tasks get their addresses anew: use the name of the service");
+const CLUSTER: FieldEffect =
+    Unsupported("only a cluster has this: write `file`, or deploy a stack");
+const DRIVER_OPTIONS: FieldEffect = Unsupported("no driver here takes options: leave them out");
+const HOOKS: FieldEffect =
+    Unsupported("tasks have no hooks: put the command into the `entrypoint`");
+const LIMITS: FieldEffect =
+    Unsupported("services have other limits: write `deploy.resources.limits`");
+const LINKS: FieldEffect =
+    Unsupported("services find each other by name: write `networks` and `aliases`");
+const ONE_HOST: FieldEffect =
+    Unsupported("services do not have it: leave it out, or use `shoal compose up`");
+const PLUGIN: FieldEffect =
+    Unsupported("providers and models are not supported: run a service with an `image`");
+const REAL_TIME: FieldEffect = Unsupported("real-time scheduling is not supported: write `cpus`");
+const REFRESH: FieldEffect = Unsupported("write `pull_policy: always`");
+const SECRET_DRIVER: FieldEffect =
+    Unsupported("plugins are not supported: write `file` or `environment`");
+const SOCKET: FieldEffect = Unsupported("mount /var/run/docker.sock under `volumes`");
+const WINDOWS: FieldEffect = Unsupported("it is for Windows: leave it out");

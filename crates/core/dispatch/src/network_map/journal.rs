@@ -16,7 +16,7 @@ const REMOVALS_MAX: usize = 50_000;
 
 /// Identifies the part that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Key {
+pub(crate) enum PartKey {
     Network,
     Peer(NodeId),
     Service(ServiceId),
@@ -33,7 +33,7 @@ struct Versioned<T> {
 /// The state of a task that decides whether it gets new connections. Its addresses and names are
 /// read when it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct EndpointEntry {
     pub(crate) node: NodeId,
     /// The node's number. Zero if it has none or is gone, so that nothing routes there.
     pub(crate) number: u32,
@@ -48,12 +48,12 @@ pub(crate) struct Entry {
 
 /// How many of a service's tasks could serve, and how many of those are on suspected nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
+struct ServingCounts {
     running: u32,
     suspected: u32,
 }
 
-impl Counts {
+impl ServingCounts {
     /// If every candidate is on a suspected node, suspicion is ignored so that the service keeps
     /// some endpoints.
     fn all_suspected(self) -> bool {
@@ -67,11 +67,11 @@ pub(crate) struct Journal {
     network: Option<Versioned<NetworkPart>>,
     peers: BTreeMap<NodeId, Versioned<Option<PeerPart>>>,
     services: BTreeMap<ServiceId, Versioned<ServicePart>>,
-    endpoints: BTreeMap<TaskId, Versioned<Entry>>,
-    counts: BTreeMap<Option<ServiceId>, Counts>,
+    endpoints: BTreeMap<TaskId, Versioned<EndpointEntry>>,
+    counts: BTreeMap<Option<ServiceId>, ServingCounts>,
     tasks_on: BTreeMap<NodeId, u32>,
-    gone: BTreeMap<Key, u64>,
-    log: BTreeMap<u64, Key>,
+    removed: BTreeMap<PartKey, u64>,
+    log: BTreeMap<u64, PartKey>,
     floor: u64,
     last: u64,
 }
@@ -103,7 +103,7 @@ impl Journal {
         if old.is_some_and(|kept| kept.part == part) {
             return false;
         }
-        self.log(Key::Network, old.map(|kept| kept.at), at);
+        self.log(PartKey::Network, old.map(|kept| kept.at), at);
         self.network = Some(Versioned { at, part });
         true
     }
@@ -114,14 +114,14 @@ impl Journal {
         if old.is_some_and(|kept| kept.part == part) {
             return false;
         }
-        self.log(Key::Peer(node), old.map(|kept| kept.at), at);
+        self.log(PartKey::Peer(node), old.map(|kept| kept.at), at);
         self.peers.insert(node, Versioned { at, part });
         true
     }
 
     pub(crate) fn remove_peer(&mut self, node: NodeId, at: u64) -> bool {
         let Some(old) = self.peers.remove(&node) else { return false };
-        self.log_gone(Key::Peer(node), old.at, at);
+        self.log_removal(PartKey::Peer(node), old.at, at);
         true
     }
 
@@ -138,24 +138,24 @@ impl Journal {
         let before = old.map(|kept| kept.at);
         match (part, before) {
             (Some(part), _) => {
-                self.log(Key::Service(id), before, at);
+                self.log(PartKey::Service(id), before, at);
                 self.services.insert(id, Versioned { at, part });
             }
             (None, Some(before)) => {
                 self.services.remove(&id);
-                self.log_gone(Key::Service(id), before, at);
+                self.log_removal(PartKey::Service(id), before, at);
             }
             (None, None) => {}
         }
         true
     }
 
-    pub(crate) fn set_endpoint(&mut self, id: TaskId, entry: Entry, at: u64) -> bool {
+    pub(crate) fn set_endpoint(&mut self, id: TaskId, entry: EndpointEntry, at: u64) -> bool {
         let old = self.endpoints.get(&id).map(|kept| (kept.at, kept.part));
         if old.is_some_and(|(_, part)| part == entry) {
             return false;
         }
-        self.log(Key::Endpoint(id), old.map(|(at, _)| at), at);
+        self.log(PartKey::Endpoint(id), old.map(|(at, _)| at), at);
         self.endpoints.insert(id, Versioned { at, part: entry });
         let old = old.map(|(_, part)| part);
         if old.map(|part| part.node) != Some(entry.node) {
@@ -169,7 +169,7 @@ impl Journal {
     /// The node that it was on, when it was there.
     pub(crate) fn remove_endpoint(&mut self, id: TaskId, at: u64) -> Option<NodeId> {
         let old = self.endpoints.remove(&id)?;
-        self.log_gone(Key::Endpoint(id), old.at, at);
+        self.log_removal(PartKey::Endpoint(id), old.at, at);
         self.count_task(old.part.node, -1);
         self.recount(Some(old.part), None);
         Some(old.part.node)
@@ -185,7 +185,7 @@ impl Journal {
 
     /// Updates the counts for one task. If that changes whether suspicion applies, all of the
     /// service's tasks on suspected nodes are logged as changed.
-    fn recount(&mut self, old: Option<Entry>, new: Option<Entry>) {
+    fn recount(&mut self, old: Option<EndpointEntry>, new: Option<EndpointEntry>) {
         let Some(service) = old.or(new).map(|entry| entry.service) else { return };
         let counts = self.counts.entry(service).or_default();
         let before = *counts;
@@ -198,7 +198,7 @@ impl Journal {
             counts.suspected += u32::from(entry.suspected);
         }
         let now = *counts;
-        if now == Counts::default() {
+        if now == ServingCounts::default() {
             self.counts.remove(&service);
         }
         let concerned = before.suspected.max(now.suspected) > 0;
@@ -208,7 +208,7 @@ impl Journal {
     }
 
     fn log_suspected(&mut self, service: Option<ServiceId>) {
-        let concerned = |entry: &Entry| entry.service == service && entry.suspected;
+        let concerned = |entry: &EndpointEntry| entry.service == service && entry.suspected;
         let tasks: Vec<(TaskId, u64)> = self
             .endpoints
             .iter()
@@ -217,7 +217,7 @@ impl Journal {
             .collect();
         for (id, before) in tasks {
             let at = self.last + 1;
-            self.log(Key::Endpoint(id), Some(before), at);
+            self.log(PartKey::Endpoint(id), Some(before), at);
             if let Some(kept) = self.endpoints.get_mut(&id) {
                 kept.at = at;
             }
@@ -226,83 +226,84 @@ impl Journal {
 
     /// `true` if `node` may open connections to a task. It always may to its own tasks: if it is
     /// suspected, the problem lies between it and this manager.
-    fn serves(&self, entry: &Entry, node: NodeId) -> bool {
+    fn serves(&self, entry: &EndpointEntry, node: NodeId) -> bool {
         let counts = self.counts.get(&entry.service).copied().unwrap_or_default();
         entry.running && (!entry.suspected || entry.node == node || counts.all_suspected())
     }
 
-    fn log(&mut self, key: Key, before: Option<u64>, at: u64) {
-        if let Some(before) = before.or_else(|| self.gone.remove(&key)) {
+    fn log(&mut self, key: PartKey, before: Option<u64>, at: u64) {
+        if let Some(before) = before.or_else(|| self.removed.remove(&key)) {
             self.log.remove(&before);
         }
         self.log.insert(at, key);
         self.last = self.last.max(at);
     }
 
-    fn log_gone(&mut self, key: Key, before: u64, at: u64) {
+    fn log_removal(&mut self, key: PartKey, before: u64, at: u64) {
         self.log(key, Some(before), at);
-        self.gone.insert(key, at);
-        if self.gone.len() > REMOVALS_MAX {
+        self.removed.insert(key, at);
+        if self.removed.len() > REMOVALS_MAX {
             self.forget_oldest();
         }
     }
 
     /// Drops the older half of the removals, so that this doesn't run again at once.
     fn forget_oldest(&mut self) {
-        let mut ages: Vec<(u64, Key)> = self.gone.iter().map(|(key, at)| (*at, *key)).collect();
+        let mut ages: Vec<(u64, PartKey)> =
+            self.removed.iter().map(|(key, at)| (*at, *key)).collect();
         ages.sort_unstable();
         for (at, key) in ages.into_iter().take(REMOVALS_MAX / 2) {
-            self.gone.remove(&key);
+            self.removed.remove(&key);
             self.log.remove(&at);
             self.floor = at;
         }
     }
 
     /// Appends the changes after `told` to the update, or everything if `told` is `None`.
-    pub(crate) fn tell(
+    pub(crate) fn append_changes(
         &self,
         view: &Snapshot,
         node: NodeId,
-        told: Option<u64>,
+        reported: Option<u64>,
         update: &mut NetworkMapUpdate,
     ) {
         let Some(network) = &self.network else { return };
-        let (id, from) = (network.part.id, told.map_or(0, |told| told + 1));
+        let (id, from) = (network.part.id, reported.map_or(0, |reported| reported + 1));
         // For a per-node network, a node only needs its own external endpoints.
-        let concerns = |key: &Key| match key {
-            _ if !network.part.driver.is_of_nodes() => true,
-            Key::Network => true,
-            Key::Peer(_) | Key::Service(_) => false,
-            Key::Endpoint(task) => match self.endpoints.get(task) {
+        let concerns = |key: &PartKey| match key {
+            _ if !network.part.driver.is_per_node() => true,
+            PartKey::Network => true,
+            PartKey::Peer(_) | PartKey::Service(_) => false,
+            PartKey::Endpoint(task) => match self.endpoints.get(task) {
                 Some(kept) => kept.part.service.is_none() && kept.part.node == node,
                 None => view.network(id).is_some_and(|network| network.spec.attachable),
             },
         };
         for key in self.log.range(from..).map(|(_, key)| *key).filter(concerns) {
             match key {
-                Key::Network => {
+                PartKey::Network => {
                     update.networks.extend(self.network.as_ref().map(|kept| kept.part.clone()));
                 }
-                Key::Peer(peer) if peer == node => {}
-                Key::Peer(peer) => match self.peers.get(&peer).map(|kept| &kept.part) {
+                PartKey::Peer(peer) if peer == node => {}
+                PartKey::Peer(peer) => match self.peers.get(&peer).map(|kept| &kept.part) {
                     Some(Some(part)) => update.peers.push(part.clone()),
                     // Its address is not known, or it is gone.
-                    _ if told.is_some() => update.removed_peers.push((id, peer)),
+                    _ if reported.is_some() => update.removed_peers.push((id, peer)),
                     _ => {}
                 },
-                Key::Service(service) => match self.services.get(&service) {
+                PartKey::Service(service) => match self.services.get(&service) {
                     Some(kept) => update.services.push(kept.part.clone()),
-                    None if told.is_some() => update.removed_services.push((id, service)),
+                    None if reported.is_some() => update.removed_services.push((id, service)),
                     None => {}
                 },
-                Key::Endpoint(task) => {
+                PartKey::Endpoint(task) => {
                     let entry = self.endpoints.get(&task).map(|kept| kept.part);
                     let part = entry.and_then(|entry| {
                         parts::endpoint(view, id, task, self.serves(&entry, node))
                     });
                     match part {
                         Some(part) => update.endpoints.push(part),
-                        None if told.is_some() => update.removed_endpoints.push((id, task)),
+                        None if reported.is_some() => update.removed_endpoints.push((id, task)),
                         None => {}
                     }
                 }

@@ -4,41 +4,41 @@ use std::net::IpAddr;
 
 use state::Snapshot;
 use types::{
-    EndpointPart, Family, Network, NetworkId, NetworkPart, Node, NodeId, OwnEncryption, OwnPart,
-    PeerEncryption, PeerPart, PortPart, PublishMode, Service, ServiceId, ServicePart, Slot, Task,
-    TaskId, TaskState, limits,
+    EndpointPart, IpFamily, LocalEncryption, LocalNodePart, Network, NetworkId, NetworkPart, Node,
+    NodeId, PeerEncryption, PeerPart, PortPart, PublishMode, Service, ServiceId, ServicePart, Slot,
+    Task, TaskId, TaskState, limits,
 };
 
-use super::journal::Entry;
+use super::journal::EndpointEntry;
 
 /// Characters of a task's id by which it is known, as Docker's short ids.
 const SHORT_ID_CHARS: usize = 12;
 
 /// `None` until it has a number.
-pub(super) fn own(view: &Snapshot, node: NodeId) -> Option<OwnPart> {
+pub(super) fn local_node(view: &Snapshot, node: NodeId) -> Option<LocalNodePart> {
     let (cluster, found) = (view.cluster()?, view.node(node)?);
     let data_path_port = u16::try_from(cluster.data_path_port).ok().filter(|port| *port != 0);
     let data_path_port = data_path_port.unwrap_or(limits::DATA_PATH_PORT_DEFAULT);
-    let encryption = OwnEncryption {
+    let encryption = LocalEncryption {
         generation: cluster.network_key_generation,
         ports: cluster.encryption_ports,
-        keepalive: is_translated(found),
+        keepalive: is_behind_nat(found),
     };
     let number = found.number;
-    (number != 0).then_some(OwnPart { node, number, data_path_port, encryption })
+    (number != 0).then_some(LocalNodePart { node, number, data_path_port, encryption })
 }
 
 /// `true` if addresses are translated (NAT) between a node and the managers: they see another
 /// address than the node reports, and one outside the networks that the node itself is on. A node
 /// with a separate network for its data path has both addresses itself.
-fn is_translated(node: &Node) -> bool {
+fn is_behind_nat(node: &Node) -> bool {
     let path = &node.description.data_path;
-    let (Some(said), Ok(seen)) = (path.address, node.status.address.parse::<IpAddr>()) else {
+    let (Some(output), Ok(seen)) = (path.address, node.status.address.parse::<IpAddr>()) else {
         return false;
     };
     let seen = seen.to_canonical();
-    Family::of(seen) == Family::of(said)
-        && seen != said
+    IpFamily::of(seen) == IpFamily::of(output)
+        && seen != output
         && !seen.is_loopback()
         && !path.routes.iter().any(|net| net.contains(&seen))
 }
@@ -74,7 +74,7 @@ pub(super) fn peer(
         None => node.status.address.parse().ok()?,
     };
     let spec = &view.network(network)?.spec;
-    let inside = path.mtu.saturating_sub(spec.overhead(Family::of(address)));
+    let inside = path.mtu.saturating_sub(spec.overhead(IpFamily::of(address)));
     let mtu = if path.mtu != 0 && inside < network_mtu { inside } else { 0 };
     let name = node.hostname().to_owned();
     let encryption = path
@@ -120,7 +120,7 @@ pub(super) fn services(service: &Service, ingress: Option<NetworkId>) -> Vec<Ser
 }
 
 /// Where a task or external endpoint is, and whether it serves.
-pub(super) struct Seat {
+pub(super) struct EndpointLocation {
     pub(super) node: NodeId,
     number: u32,
     service: Option<ServiceId>,
@@ -129,21 +129,28 @@ pub(super) struct Seat {
     pub(super) networks: Vec<NetworkId>,
 }
 
-impl Seat {
-    pub(super) fn entry(&self, suspected: bool) -> Entry {
+impl EndpointLocation {
+    pub(super) fn entry(&self, suspected: bool) -> EndpointEntry {
         let Self { node, number, service, version, running, .. } = *self;
-        Entry { node, number, service, version, running, suspected }
+        EndpointEntry { node, number, service, version, running, suspected }
     }
 }
 
 /// Returns `None` for a task that can't receive traffic: it has no network or no node, or has
 /// exited.
-pub(super) fn seat(view: &Snapshot, id: TaskId) -> Option<Seat> {
-    if let Some(guest) = view.guest(id) {
+pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
+    if let Some(guest) = view.external_endpoint(id) {
         let (node, version) = (guest.node, guest.version);
         let number = view.node(node).map_or(0, |node| node.number);
-        let networks = guest.held().map(|one| one.network).collect();
-        return Some(Seat { node, number, service: None, version, running: number != 0, networks });
+        let networks = guest.attachments().map(|item| item.network).collect();
+        return Some(EndpointLocation {
+            node,
+            number,
+            service: None,
+            version,
+            running: number != 0,
+            networks,
+        });
     }
     let task = view.task(id)?;
     let state = task.status.state;
@@ -151,11 +158,11 @@ pub(super) fn seat(view: &Snapshot, id: TaskId) -> Option<Seat> {
     if state < TaskState::Assigned || state.is_terminal() {
         return None;
     }
-    let networks = given.all().map(|one| one.network).filter(|id| !id.is_predefined());
+    let networks = given.all().map(|item| item.network).filter(|id| !id.is_predefined());
     let node = task.node?;
     let number = view.node(node).map_or(0, |node| node.number);
     let runs = state == TaskState::Running && task.desired <= TaskState::Running;
-    Some(Seat {
+    Some(EndpointLocation {
         node,
         number,
         service: Some(task.service),
@@ -171,7 +178,7 @@ pub(super) fn endpoint(
     id: TaskId,
     serving: bool,
 ) -> Option<EndpointPart> {
-    if let Some(guest) = view.guest(id) {
+    if let Some(guest) = view.external_endpoint(id) {
         let connection = guest.connection(network)?;
         return Some(EndpointPart {
             network,
@@ -187,10 +194,10 @@ pub(super) fn endpoint(
     }
     let task = view.task(id)?;
     let given = task.network.as_deref()?;
-    let held = given.all().find(|one| one.network == network)?;
+    let held = given.all().find(|item| item.network == network)?;
     let node = task.node?;
     let connection = given.connection(network);
-    let mut names = names(view, task);
+    let mut names = dns_names(view, task);
     names.extend(connection.into_iter().flat_map(|connection| connection.aliases.clone()));
     Some(EndpointPart {
         network,
@@ -207,7 +214,7 @@ pub(super) fn endpoint(
 }
 
 /// The container's name comes first, because it answers reverse lookups.
-fn names(view: &Snapshot, task: &Task) -> Vec<String> {
+fn dns_names(view: &Snapshot, task: &Task) -> Vec<String> {
     let id = task.id.to_string();
     let short = id[..SHORT_ID_CHARS].to_owned();
     let Some(service) = view.service(task.service) else { return vec![short] };

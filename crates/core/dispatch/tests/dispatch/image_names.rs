@@ -1,9 +1,9 @@
 //! Who may give, change, withdraw and prune the name of an image.
 
 use dispatch::{decide_images, decide_name, decide_offer, decide_prune, decide_withdrawal};
-use state::{Author, Change, Restore, Snapshot};
+use state::{Change, ChangeAuthor, Snapshot, SnapshotBuilder};
 use testkit::{apply, fixture, node_id};
-use types::{Fault, ImageOrigin, Node, NodeRole, SharedImage, limits, wishes};
+use types::{Fault, ImageOrigin, Node, NodeRole, SharedImage, labels, limits};
 
 const APP: &str = "docker.io/my/app:1";
 const HOSTED: &str = "registry.example/my/app:1";
@@ -21,7 +21,7 @@ fn report(name: &str, digit: char) -> SharedImage {
         architecture: "amd64".into(),
         node: node_id("m"),
         is_current: true,
-        keepers: vec![node_id("m")],
+        replicas: vec![node_id("m")],
         named_by: Some(NodeRole::Manager),
         version: 0,
         pruned_by: Vec::new(),
@@ -32,7 +32,7 @@ fn report(name: &str, digit: char) -> SharedImage {
 fn cluster(lines: &str) -> Snapshot {
     let mut view = fixture(&format!("node m ready\nnode v ready\nnode w ready\n{lines}")).view;
     let promotion = Change::SetNodeRole { id: node_id("m"), role: NodeRole::Manager };
-    apply(&mut view, Author::Cluster, promotion);
+    apply(&mut view, ChangeAuthor::Cluster, promotion);
     view
 }
 
@@ -42,10 +42,10 @@ fn node(view: &Snapshot, name: &str) -> Node {
 
 fn store(view: &mut Snapshot, records: impl IntoIterator<Item = SharedImage>) {
     for record in records {
-        apply(view, Author::Api, Change::SetImage(Box::new(record)));
+        apply(view, ChangeAuthor::Api, Change::SetImage(Box::new(record)));
     }
     for change in decide_images(view) {
-        apply(view, Author::Dispatch, change);
+        apply(view, ChangeAuthor::Dispatch, change);
     }
 }
 
@@ -60,7 +60,7 @@ fn meaning(view: &Snapshot, name: &str) -> Option<(String, bool)> {
 }
 
 fn at_level_3(view: &Snapshot) -> Snapshot {
-    let mut restore = Restore::new(1, base::Timestamp(1));
+    let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
     restore.cluster(types::Cluster { format_level: 3, ..(**view.cluster().unwrap()).clone() });
     view.nodes().for_each(|node| restore.node((**node).clone()));
     restore.finish().unwrap()
@@ -98,7 +98,11 @@ fn a_worker_cannot_take_a_name_of_a_registry_or_disturb_a_pinned_image() {
     let mut description = node(&view, "m").description;
     description.images = vec![pulled.into(), format!("docker.io/library/nginx@{}", id('f'))];
     let description = Box::new(description);
-    apply(&mut view, Author::Dispatch, Change::DescribeNode { id: node_id("m"), description });
+    apply(
+        &mut view,
+        ChangeAuthor::Dispatch,
+        Change::DescribeNode { id: node_id("m"), description },
+    );
     let foreign = SharedImage { architecture: "s390x".into(), ..report("docker.io/my/app:0", 'a') };
     for (report, message) in [
         (report(HOSTED, 'b'), "registry host"),
@@ -121,7 +125,7 @@ fn one_worker_cannot_fill_the_table() {
             named_by: Some(NodeRole::Worker),
             ..report(&format!("docker.io/my/many:{tag}"), 'a')
         };
-        apply(&mut view, Author::Api, Change::SetImage(Box::new(own)));
+        apply(&mut view, ChangeAuthor::Api, Change::SetImage(Box::new(own)));
     }
     assert!(decide_name(&view, &node(&view, "w"), report(APP, 'b')).is_err());
     assert!(decide_name(&view, &node(&view, "v"), report(APP, 'b')).is_ok());
@@ -134,11 +138,11 @@ fn turning_worker_images_off_ends_their_names_and_takes_no_new_ones() {
     name(&mut view, "m", report(HOSTED, 'b')).unwrap();
     let cluster = (**view.cluster().unwrap()).clone();
     let mut spec = Box::new(cluster.spec);
-    spec.labels.insert(wishes::WORKER_IMAGES.into(), "off".into());
-    assert!(types::check_cluster_spec(&spec, 3).is_err(), "an older manager would ignore it");
+    spec.labels.insert(labels::WORKER_IMAGES.into(), "off".into());
+    assert!(types::validate_cluster_spec(&spec, 3).is_err(), "an older manager would ignore it");
     apply(
         &mut view,
-        Author::Api,
+        ChangeAuthor::Api,
         Change::UpdateCluster { expect: cluster.meta.spec_version, spec },
     );
     assert_eq!((meaning(&view, APP), meaning(&view, HOSTED)), (None, Some((id('b'), false))));
@@ -155,7 +159,7 @@ fn records_of_format_3_get_their_rank_when_the_level_rises() {
         SharedImage { node: node_id("w"), named_by: None, ..report(hijacked, 'c') };
     store(&mut view, [accepted_by_format_3]);
     assert!(view.images().all(|image| image.named_by.is_none() && image.version == 0));
-    apply(&mut view, Author::Cluster, Change::RaiseFormatLevel(4));
+    apply(&mut view, ChangeAuthor::Cluster, Change::RaiseFormatLevel(4));
     assert_eq!(meaning(&view, HOSTED), Some((id('a'), false)));
     assert_eq!(meaning(&view, APP), Some((id('b'), true)));
     assert_eq!(meaning(&view, hijacked), None);
@@ -169,7 +173,7 @@ fn after_a_restore_the_newest_build_wins_if_its_node_may_name_it() {
     let in_file = file.image_named(APP).unwrap().version;
     let mut view = file.restored(9, file.time());
     let promotion = Change::SetNodeRole { id: node_id("v"), role: NodeRole::Manager };
-    apply(&mut view, Author::Cluster, promotion);
+    apply(&mut view, ChangeAuthor::Cluster, promotion);
     let offer = |view: &mut Snapshot, by, digit, version| {
         let offered = SharedImage { version, ..report(APP, digit) };
         let record = decide_offer(view, &node(view, by), offered).unwrap_or_default();
@@ -185,24 +189,24 @@ fn after_a_restore_the_newest_build_wins_if_its_node_may_name_it() {
 }
 
 #[test]
-fn a_prune_frees_a_node_only_when_another_keeper_has_the_image() {
+fn a_prune_frees_a_node_only_when_another_replica_has_the_image() {
     let mut view = cluster("");
     name(&mut view, "m", report(APP, 'a')).unwrap();
     let manager = node(&view, "m");
     assert!(decide_prune(&view, &manager, &id('a'), |node| node.id == manager.id).is_err());
     let records = decide_prune(&view, &manager, &id('a'), |_| true).unwrap();
     store(&mut view, records);
-    let mut keepers = view.image_named(APP).unwrap().keepers.clone();
-    keepers.sort();
+    let mut replicas = view.image_named(APP).unwrap().replicas.clone();
+    replicas.sort();
     let mut workers = [node_id("v"), node_id("w")];
     workers.sort();
-    assert_eq!(keepers, workers);
+    assert_eq!(replicas, workers);
 }
 
 #[test]
 fn an_image_of_a_service_keeps_two_copies() {
     let mut view = cluster("service web replicas=0 image=my/app:1");
-    apply(&mut view, Author::Api, Change::RemoveNode(node_id("v")));
+    apply(&mut view, ChangeAuthor::Api, Change::RemoveNode(node_id("v")));
     name(&mut view, "m", report(APP, 'a')).unwrap();
     assert!(decide_prune(&view, &node(&view, "m"), &id('a'), |_| true).is_err());
 }
@@ -216,7 +220,7 @@ fn an_image_that_loses_its_name_in_the_upgrade_stays_while_it_may_be_needed() {
             &mut view,
             [SharedImage { node: node_id(origin), named_by: None, ..report(HOSTED, 'a') }],
         );
-        apply(&mut view, Author::Cluster, Change::RaiseFormatLevel(4));
+        apply(&mut view, ChangeAuthor::Cluster, Change::RaiseFormatLevel(4));
         store(&mut view, []);
         assert_eq!((meaning(&view, HOSTED), view.images().count()), (None, usize::from(stays)));
         name(&mut view, "m", report(HOSTED, 'b')).unwrap();

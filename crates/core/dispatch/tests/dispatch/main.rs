@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // test helpers unwrap outside of test functions
 
-mod hindrances;
 mod image_names;
+mod network_check;
 mod network_map;
-mod paths;
+mod reachability;

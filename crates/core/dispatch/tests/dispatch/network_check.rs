@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::{Id, Millis};
-use dispatch::{Answer, judge_paths, path_condition, paths_on};
-use state::{Author, Change, Snapshot};
+use dispatch::{NodeCheckResult, diagnose_paths, path_condition, paths_on};
+use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id};
 use types::limits::ENCRYPTION_PORTS_DEFAULT;
 use types::{
     BadPath, ConditionCode, NetworkCheck, NetworkId, NetworkKey, NetworkSpec, NodeEncryption,
-    NodeId, PathCheck, PathTrouble, Subnet, TunnelCheck, encryption_port,
+    NodeId, PathCheck, PathProblem, Subnet, TunnelCheck, encryption_port,
 };
 
 const NETWORK: NetworkId = NetworkId(Id::from_u128(77).unwrap());
@@ -29,15 +29,15 @@ fn view() -> Snapshot {
         let node = view.node(node_id(name)).unwrap();
         let (id, mut status) = (node.id, node.status.clone());
         status.address = format!("192.0.2.{number}");
-        apply(&mut view, Author::Dispatch, Change::SetNodeStatus { id, status });
+        apply(&mut view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
     }
     let spec =
         NetworkSpec { name: "ingress".into(), ingress: true, ipv4: true, ..NetworkSpec::default() };
     let change = Change::CreateNetwork { id: NETWORK, spec: Arc::new(spec) };
-    apply(&mut view, Author::Api, change);
+    apply(&mut view, ChangeAuthor::Api, change);
     let subnets = vec![Subnet::new("10.0.0.0/16".parse().unwrap(), None, None)];
     let change = Change::AllocateNetwork { id: NETWORK, vni: 4_096, mtu: 1_450, subnets };
-    apply(&mut view, Author::Allocator, change);
+    apply(&mut view, ChangeAuthor::Allocator, change);
     view
 }
 
@@ -47,24 +47,24 @@ fn good(peer: &str) -> PathCheck {
         sent: 50,
         answered: 50,
         round_trip_us: 90,
-        wanted: 1_450,
-        passes: 1_450,
+        wanted_mtu: 1_450,
+        measured_mtu: 1_450,
         tunnel: None,
     }
 }
 
 fn check(paths: Vec<PathCheck>) -> NetworkCheck {
-    NetworkCheck { network: NETWORK, problems: Vec::new(), paths, strangers: Vec::new() }
+    NetworkCheck { network: NETWORK, problems: Vec::new(), paths, unknown_senders: Vec::new() }
 }
 
 /// Reports in which every node reaches every other.
-fn answers() -> BTreeMap<NodeId, Answer> {
+fn answers() -> BTreeMap<NodeId, NodeCheckResult> {
     let of = |own: &str, peers: [&str; 2]| (node_id(own), Ok(check(peers.map(good).to_vec())));
     [of("a", ["b", "c"]), of("b", ["a", "c"]), of("c", ["a", "b"])].into()
 }
 
 fn path_to<'a>(
-    answers: &'a mut BTreeMap<NodeId, Answer>,
+    answers: &'a mut BTreeMap<NodeId, NodeCheckResult>,
     node: &str,
     peer: &str,
 ) -> &'a mut PathCheck {
@@ -73,10 +73,10 @@ fn path_to<'a>(
 }
 
 /// Lists the problems as `node[>peer]: message`.
-fn wrong(view: &Snapshot, answers: &BTreeMap<NodeId, Answer>) -> Vec<String> {
+fn list_problems(view: &Snapshot, answers: &BTreeMap<NodeId, NodeCheckResult>) -> Vec<String> {
     let name = |id: NodeId| view.node(id).unwrap().hostname().to_owned();
     let network = view.network(NETWORK).unwrap();
-    let all = judge_paths(view, network, answers);
+    let all = diagnose_paths(view, network, answers);
     assert_eq!(all.iter().filter(|verdict| verdict.peer.is_some()).count() % 2, 0);
     all.into_iter()
         .filter(|verdict| !verdict.problem.is_empty())
@@ -88,27 +88,27 @@ fn wrong(view: &Snapshot, answers: &BTreeMap<NodeId, Answer>) -> Vec<String> {
 }
 
 #[test]
-fn nothing_is_said_where_nothing_is_wrong() {
+fn healthy_paths_have_no_problems() {
     let view = view();
-    assert!(wrong(&view, &answers()).is_empty());
+    assert!(list_problems(&view, &answers()).is_empty());
     let mut few = answers();
     path_to(&mut few, "a", "b").answered = 49;
-    assert!(wrong(&view, &few).is_empty(), "one lost of fifty is chance");
+    assert!(list_problems(&view, &few).is_empty(), "one lost of fifty is chance");
 }
 
 #[test]
-fn each_kind_of_trouble_has_its_words() {
+fn each_problem_has_its_message() {
     let view = view();
     let mut all = answers();
     path_to(&mut all, "a", "b").answered = 40;
-    path_to(&mut all, "a", "c").passes = 1_400;
+    path_to(&mut all, "a", "c").measured_mtu = 1_400;
     for (node, peer) in [("b", "c"), ("c", "b")] {
-        *path_to(&mut all, node, peer) = PathCheck { answered: 0, passes: 0, ..good(peer) };
+        *path_to(&mut all, node, peer) = PathCheck { answered: 0, measured_mtu: 0, ..good(peer) };
     }
     let check = all.get_mut(&node_id("b")).unwrap().as_mut().unwrap();
     check.problems.push("3 routes are missing".into());
     assert_eq!(
-        wrong(&view, &all),
+        list_problems(&view, &all),
         [
             "a>b: 20 % of packets are lost",
             "a>c: wrong MTU: packets over 1400 bytes do not pass, containers send up to 1450; \
@@ -124,14 +124,14 @@ fn each_kind_of_trouble_has_its_words() {
 }
 
 #[test]
-fn a_tunnel_without_answers_is_named_with_what_is_known_of_it() {
+fn an_unresponsive_tunnel_is_reported_with_its_state() {
     let mut view = view();
     for name in ["a", "b"] {
-        say_keys(&mut view, name);
+        report_keys(&mut view, name);
     }
     let silent = |peer: &str, tunnel: TunnelCheck| PathCheck {
         answered: 0,
-        passes: 0,
+        measured_mtu: 0,
         tunnel: Some(tunnel),
         ..good(peer)
     };
@@ -142,7 +142,7 @@ fn a_tunnel_without_answers_is_named_with_what_is_known_of_it() {
     *path_to(&mut all, "a", "c") = silent("c", none.clone());
     let port = encryption_port(ENCRYPTION_PORTS_DEFAULT, 1);
     assert_eq!(
-        wrong(&view, &all),
+        list_problems(&view, &all),
         [
             format!(
                 "a>b: no handshake: UDP port {port} is blocked between 192.0.2.1 and 192.0.2.2, \
@@ -158,55 +158,58 @@ fn a_tunnel_without_answers_is_named_with_what_is_known_of_it() {
     // The other side reports what happened to the packets.
     let drops = BTreeMap::from([("wrong-key".to_owned(), 3)]);
     *path_to(&mut all, "b", "a") = silent("a", TunnelCheck { drops, ..none.clone() });
-    let told = wrong(&view, &all);
-    assert!(told[0].starts_with("a>b: wrong key: b drops what a sends"), "{told:?}");
-    assert!(told[2].starts_with("b>a: wrong key: b drops what a sends"), "{told:?}");
+    let reported = list_problems(&view, &all);
+    assert!(reported[0].starts_with("a>b: wrong key: b drops what a sends"), "{reported:?}");
+    assert!(reported[2].starts_with("b>a: wrong key: b drops what a sends"), "{reported:?}");
     let old = TunnelCheck { handshake_age: Some(Millis(61_500)), ..none.clone() };
     *path_to(&mut all, "a", "b") = silent("b", old);
-    let told = wrong(&view, &all);
-    assert!(told[0].contains("though its last handshake is 61 s old"), "{told:?}");
+    let reported = list_problems(&view, &all);
+    assert!(reported[0].contains("though its last handshake is 61 s old"), "{reported:?}");
     // The node's own diagnosis comes first, even if packets get through.
-    let trouble = TunnelCheck { trouble: "the device is down".into(), ..none };
-    *path_to(&mut all, "a", "b") = PathCheck { tunnel: Some(trouble), ..good("b") };
-    assert_eq!(wrong(&view, &all)[0], "a>b: the device is down");
-    path_to(&mut all, "a", "b").passes = 1_300;
-    assert!(wrong(&view, &all)[0].starts_with("a>b: wrong MTU: packets over 1300 bytes"));
+    let problem = TunnelCheck { problem: "the device is down".into(), ..none };
+    *path_to(&mut all, "a", "b") = PathCheck { tunnel: Some(problem), ..good("b") };
+    assert_eq!(list_problems(&view, &all)[0], "a>b: the device is down");
+    path_to(&mut all, "a", "b").measured_mtu = 1_300;
+    assert!(list_problems(&view, &all)[0].starts_with("a>b: wrong MTU: packets over 1300 bytes"));
 }
 
-fn say_keys(view: &mut Snapshot, name: &str) {
+fn report_keys(view: &mut Snapshot, name: &str) {
     let node = view.node(node_id(name)).unwrap();
     let (id, mut description) = (node.id, node.description.clone());
     let keys = [(1, NetworkKey([name.as_bytes()[0]; 32]))].into();
     description.data_path.encryption = Some(NodeEncryption { keys, ..NodeEncryption::default() });
     let description = Box::new(description);
-    apply(view, Author::Dispatch, Change::DescribeNode { id, description });
+    apply(view, ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
 }
 
 #[test]
-fn a_translated_address_is_named_on_both_sides() {
+fn nat_is_reported_on_both_sides() {
     let view = view();
     let mut all = answers();
     for (node, peer) in [("a", "b"), ("b", "a")] {
-        *path_to(&mut all, node, peer) = PathCheck { answered: 0, passes: 0, ..good(peer) };
+        *path_to(&mut all, node, peer) = PathCheck { answered: 0, measured_mtu: 0, ..good(peer) };
     }
     let elsewhere: IpAddr = [198, 51, 100, 7].into();
-    all.get_mut(&node_id("b")).unwrap().as_mut().unwrap().strangers = vec![elsewhere];
-    let told = wrong(&view, &all);
-    assert_eq!(told.len(), 2, "{told:?}");
-    for text in told {
+    all.get_mut(&node_id("b")).unwrap().as_mut().unwrap().unknown_senders = vec![elsewhere];
+    let reported = list_problems(&view, &all);
+    assert_eq!(reported.len(), 2, "{reported:?}");
+    for text in reported {
         assert!(text.contains("NAT between the nodes: b sees packets from 198.51.100.7"), "{text}");
         assert!(text.contains("none from 192.0.2.1 of a"), "{text}");
     }
     // If every peer responds, the sender must be another host.
     let mut all = answers();
-    all.get_mut(&node_id("b")).unwrap().as_mut().unwrap().strangers = vec![elsewhere];
-    let told = wrong(&view, &all);
-    assert_eq!(told.len(), 1);
-    assert!(told[0].starts_with("b: packets of this network come from 198.51.100.7"), "{told:?}");
+    all.get_mut(&node_id("b")).unwrap().as_mut().unwrap().unknown_senders = vec![elsewhere];
+    let reported = list_problems(&view, &all);
+    assert_eq!(reported.len(), 1);
+    assert!(
+        reported[0].starts_with("b: packets of this network come from 198.51.100.7"),
+        "{reported:?}"
+    );
 }
 
 #[test]
-fn nodes_that_said_nothing_and_peers_that_are_missing_are_named() {
+fn unresponsive_nodes_and_missing_peers_are_reported() {
     let view = view();
     let mut all = answers();
     all.remove(&node_id("c"));
@@ -214,7 +217,7 @@ fn nodes_that_said_nothing_and_peers_that_are_missing_are_named() {
     let check = all.get_mut(&node_id("a")).unwrap().as_mut().unwrap();
     check.paths.retain(|path| path.node != node_id("b"));
     assert_eq!(
-        wrong(&view, &all),
+        list_problems(&view, &all),
         [
             "a>b: it is missing among the peers; it is told within seconds",
             "a>c: node c is down",
@@ -225,10 +228,10 @@ fn nodes_that_said_nothing_and_peers_that_are_missing_are_named() {
 }
 
 #[test]
-fn a_condition_names_the_peer_and_nothing_that_changes() {
+fn a_condition_names_the_peer_and_is_stable() {
     let view = view();
-    let bad = |name: &str, trouble| BadPath { network: NETWORK, node: node_id(name), trouble };
-    let all = [bad("b", PathTrouble::Silent), bad("c", PathTrouble::TooLarge(1_450))];
+    let bad = |name: &str, problem| BadPath { network: NETWORK, node: node_id(name), problem };
+    let all = [bad("b", PathProblem::Silent), bad("c", PathProblem::TooLarge(1_450))];
     let network = view.network(NETWORK).unwrap();
     let condition = path_condition(&view, &all).unwrap();
     assert_eq!(condition.code, ConditionCode::PeerPath);

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use base::{Id, IdSource};
+use base::{Id, IdGenerator};
 use dispatch::{NetworkMap, SentNetworkMap};
-use state::{Author, Change, ChangeSet, Event, Snapshot, Stamp};
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
 use testkit::{fixture, node_id, service_id};
 use types::{
-    Attachment, Connection, DataPath, Endpoint, EndpointPart, NetworkAttachment, NetworkId,
-    NetworkKey, NetworkMapUpdate, NetworkPart, NetworkSpec, NodeEncryption, NodeId, OwnPart,
-    PeerEncryption, PeerPart, ServiceId, ServicePart, Subnet, TaskId, TaskNetwork, TaskState,
-    TaskStatus, VirtualAddress,
+    Attachment, DataPath, EndpointPart, LocalNodePart, NetworkAttachment, NetworkConnection,
+    NetworkId, NetworkKey, NetworkMapUpdate, NetworkPart, NetworkSpec, NodeEncryption, NodeId,
+    PeerEncryption, PeerPart, ServiceEndpoint, ServiceId, ServicePart, Subnet, TaskId, TaskNetwork,
+    TaskState, TaskStatus, VirtualAddress,
 };
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
@@ -29,7 +29,7 @@ struct World {
 /// One node's copy of the network map.
 #[derive(Debug, Default, PartialEq)]
 struct NodeCopy {
-    own: Option<OwnPart>,
+    own: Option<LocalNodePart>,
     networks: BTreeMap<NetworkId, NetworkPart>,
     peers: BTreeMap<(NetworkId, NodeId), PeerPart>,
     services: BTreeMap<(NetworkId, ServiceId), ServicePart>,
@@ -37,7 +37,7 @@ struct NodeCopy {
 }
 
 impl NodeCopy {
-    fn take(&mut self, update: NetworkMapUpdate) {
+    fn apply(&mut self, update: NetworkMapUpdate) {
         if update.full {
             *self = Self::default();
         }
@@ -88,18 +88,18 @@ impl World {
             let mut node = (**world.view.node(node_id(name)).unwrap()).clone();
             node.status.address = format!("192.0.2.{number}");
             let (id, status) = (node.id, node.status);
-            world.apply(Author::Dispatch, Change::SetNodeStatus { id, status });
+            world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
             world.sessions.insert(node_id(name), Default::default());
         }
         world
     }
 
-    fn apply(&mut self, author: Author, change: Change) {
-        let stamp = Stamp { index: self.view.index() + 1, time: self.view.time() };
-        let mut events: Vec<Event> = Vec::new();
+    fn apply(&mut self, author: ChangeAuthor, change: Change) {
+        let stamp = EntryStamp { index: self.view.index() + 1, time: self.view.time() };
+        let mut events: Vec<StateEvent> = Vec::new();
         let atom = ChangeSet { author, changes: vec![change] };
         self.view.apply(stamp, &atom, &mut events).unwrap();
-        events.iter().for_each(|event| self.network_map.mark(&self.view, event));
+        events.iter().for_each(|event| self.network_map.apply_event(&self.view, event));
     }
 
     fn make_network(&mut self, number: u8, ingress: bool) -> NetworkId {
@@ -120,13 +120,13 @@ impl World {
             ..NetworkSpec::default()
         };
         let spec = Arc::new(spec);
-        self.apply(Author::Api, Change::CreateNetwork { id: network, spec });
+        self.apply(ChangeAuthor::Api, Change::CreateNetwork { id: network, spec });
         let net = format!("10.{number}.0.0/16").parse().unwrap();
         let gateway = format!("10.{number}.0.1").parse().unwrap();
         let subnets = vec![Subnet { net, range: None, gateway, cursor: 0 }];
         let vni = 4_096 + u32::from(number);
         let change = Change::AllocateNetwork { id: network, vni, mtu: 1_450, subnets };
-        self.apply(Author::Allocator, change);
+        self.apply(ChangeAuthor::Allocator, change);
         network
     }
 
@@ -137,13 +137,13 @@ impl World {
         let target = network.to_string();
         spec.task.networks.push(NetworkAttachment { target, ..NetworkAttachment::default() });
         let (id, expect) = (old.id, old.meta.spec_version);
-        self.apply(Author::Api, Change::UpdateService { id, expect, spec: Arc::new(spec) });
+        self.apply(ChangeAuthor::Api, Change::UpdateService { id, expect, spec: Arc::new(spec) });
         let mut endpoint = self.view.service(id).unwrap().endpoint.as_deref().cloned();
         let v4 = Some(self.address(network));
         let vip = VirtualAddress { network, v4, v6: None };
-        endpoint.get_or_insert_with(Endpoint::default).vips.push(vip);
+        endpoint.get_or_insert_with(ServiceEndpoint::default).vips.push(vip);
         let endpoint = endpoint.map(Arc::new);
-        self.apply(Author::Allocator, Change::SetEndpoint { service: id, endpoint });
+        self.apply(ChangeAuthor::Allocator, Change::SetEndpoint { service: id, endpoint });
     }
 
     fn address(&mut self, network: NetworkId) -> Ipv4Addr {
@@ -161,7 +161,7 @@ impl World {
         let before: Vec<TaskId> = self.view.tasks().map(|task| task.id).collect();
         let slot = u32::try_from(before.len()).unwrap() + 1;
         self.apply(
-            Author::Orchestrator,
+            ChangeAuthor::Orchestrator,
             Change::CreateTasks {
                 service: service.id,
                 revision: service.revision,
@@ -173,15 +173,15 @@ impl World {
         );
         let task = self.view.tasks().find(|task| !before.contains(&task.id)).unwrap().id;
         let networks: Vec<NetworkId> =
-            service.spec.task.networks.iter().map(|one| one.target.parse().unwrap()).collect();
+            service.spec.task.networks.iter().map(|item| item.target.parse().unwrap()).collect();
         let attachments = networks
             .into_iter()
             .map(|network| Attachment { network, v4: Some(self.address(network)), v6: None })
             .collect();
         let network = TaskNetwork { attachments, ..TaskNetwork::default() };
-        self.apply(Author::Allocator, Change::AttachTasks(vec![(task, network)]));
+        self.apply(ChangeAuthor::Allocator, Change::AttachTasks(vec![(task, network)]));
         let pair = vec![(task, node_id(node))];
-        self.apply(Author::Scheduler, Change::AssignTasks(pair));
+        self.apply(ChangeAuthor::Scheduler, Change::AssignTasks(pair));
         task
     }
 
@@ -190,92 +190,92 @@ impl World {
         let mut description = self.view.node(id).unwrap().description.clone();
         change(&mut description.data_path);
         let description = Box::new(description);
-        self.apply(Author::Dispatch, Change::DescribeNode { id, description });
+        self.apply(ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
     }
 
-    fn say_keys(&mut self, name: &str, keys: &[(u32, u8)], sends_with: u32) {
+    fn report_keys(&mut self, name: &str, keys: &[(u32, u8)], sends_with: u32) {
         let keys = keys.iter().map(|(of, byte)| (*of, NetworkKey([*byte; 32]))).collect();
-        let said = NodeEncryption { keys, sends_with, ..NodeEncryption::default() };
-        self.describe(name, |path| path.encryption = Some(said));
+        let output = NodeEncryption { keys, sends_with, ..NodeEncryption::default() };
+        self.describe(name, |path| path.encryption = Some(output));
     }
 
     fn report(&mut self, task: TaskId, state: TaskState) {
         let status = TaskStatus { state, ..TaskStatus::default() };
-        self.apply(Author::Dispatch, Change::ReportTasks(vec![(task, status)]));
+        self.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
     }
 
     /// Updates every session, and compares its node's copy with a full update.
-    fn tell(&mut self) {
-        let touched = self.network_map.take_touched();
-        for (node, (heard, known)) in &mut self.sessions {
+    fn send_updates(&mut self) {
+        let touched = self.network_map.take_dirty();
+        for (node, (received, known)) in &mut self.sessions {
             if touched.contains(node) || known.own.is_none() {
-                let update = self.network_map.update(&self.view, *node, heard);
-                update.into_iter().for_each(|update| known.take(update));
+                let update = self.network_map.update(&self.view, *node, received);
+                update.into_iter().for_each(|update| known.apply(update));
             }
             let mut fresh = NodeCopy::default();
             let full =
                 self.network_map.update(&self.view, *node, &mut SentNetworkMap::default()).unwrap();
             assert!(full.full);
-            fresh.take(full);
+            fresh.apply(full);
             assert_eq!(*known, fresh, "node {node}");
         }
     }
 
     /// A removed node gets no more updates.
     fn remove_node(&mut self, name: &str) {
-        self.apply(Author::Api, Change::RemoveNode(node_id(name)));
+        self.apply(ChangeAuthor::Api, Change::RemoveNode(node_id(name)));
         self.sessions.remove(&node_id(name));
     }
 
-    fn knows(&self, node: &str) -> &NodeCopy {
+    fn map_of(&self, node: &str) -> &NodeCopy {
         &self.sessions[&node_id(node)].1
     }
 
     fn serving(&self, node: &str) -> usize {
-        self.knows(node).endpoints.values().filter(|endpoint| endpoint.serving).count()
+        self.map_of(node).endpoints.values().filter(|endpoint| endpoint.serving).count()
     }
 }
 
 #[test]
-fn a_node_is_told_of_the_networks_that_its_tasks_are_on_and_no_others() {
+fn a_node_receives_only_the_networks_of_its_tasks() {
     let mut world = World::new();
-    let (one, two) = (world.make_network(1, false), world.make_network(2, false));
-    world.attach("web", one);
+    let (item, two) = (world.make_network(1, false), world.make_network(2, false));
+    world.attach("web", item);
     world.attach("db", two);
     let first = world.start("web", "a", 1);
     world.start("web", "b", 2);
     world.start("db", "c", 3);
     world.report(first, TaskState::Running);
-    world.tell();
-    let networks = |node: &str| world.knows(node).networks.keys().copied().collect::<Vec<_>>();
-    assert_eq!((networks("a"), networks("c"), networks("d")), (vec![one], vec![two], vec![]));
-    let a = world.knows("a");
+    world.send_updates();
+    let networks = |node: &str| world.map_of(node).networks.keys().copied().collect::<Vec<_>>();
+    assert_eq!((networks("a"), networks("c"), networks("d")), (vec![item], vec![two], vec![]));
+    let a = world.map_of("a");
     assert_eq!(a.peers.keys().map(|(_, node)| *node).collect::<Vec<_>>(), [node_id("b")]);
     assert_eq!(a.endpoints.len(), 2, "its own and the other's");
     assert_eq!(world.serving("b"), 1, "only the one that runs");
-    let names = &a.endpoints[&(one, first)].names;
+    let names = &a.endpoints[&(item, first)].names;
     assert_eq!(names[0], format!("web.1.{first}"));
-    assert_eq!(a.services[&(one, service_id("web"))].name, "web");
+    assert_eq!(a.services[&(item, service_id("web"))].name, "web");
 
     world.report(first, TaskState::Failed);
-    world.tell();
-    assert!(world.knows("a").networks.is_empty(), "its last task there is over");
-    assert!(world.knows("b").peers.is_empty());
+    world.send_updates();
+    assert!(world.map_of("a").networks.is_empty(), "its last task there is over");
+    assert!(world.map_of("b").peers.is_empty());
 }
 
 #[test]
 fn every_node_takes_part_in_the_ingress_network() {
     let mut world = World::new();
     let ingress = world.make_network(1, true);
-    world.tell();
+    world.send_updates();
     for node in NODES {
-        assert_eq!(world.knows(node).peers.len(), NODES.len() - 1, "{node}");
-        assert!(world.knows(node).networks[&ingress].ingress);
+        assert_eq!(world.map_of(node).peers.len(), NODES.len() - 1, "{node}");
+        assert!(world.map_of(node).networks[&ingress].ingress);
     }
 }
 
 #[test]
-fn keys_are_told_on_encrypted_networks_only_and_go_with_their_node() {
+fn keys_are_sent_only_on_encrypted_networks() {
     let mut world = World::new();
     let plain = world.make_network(1, false);
     let secret = world.make_network_with(2, false, &["encrypted"]);
@@ -286,45 +286,45 @@ fn keys_are_told_on_encrypted_networks_only_and_go_with_their_node() {
     {
         world.start(service, node, seed as u128 + 1);
     }
-    world.tell();
-    assert!(world.knows("a").networks[&secret].encrypted);
-    assert!(!world.knows("a").networks[&plain].encrypted);
+    world.send_updates();
+    assert!(world.map_of("a").networks[&secret].encrypted);
+    assert!(!world.map_of("a").networks[&plain].encrypted);
     let key_of = |world: &World, node: &str, network, peer: &str| {
-        world.knows(node).peers.get(&(network, node_id(peer))).map(|part| part.encryption.clone())
+        world.map_of(node).peers.get(&(network, node_id(peer))).map(|part| part.encryption.clone())
     };
     assert_eq!(key_of(&world, "a", secret, "b"), Some(None), "not said yet");
-    world.say_keys("b", &[(1, 7)], 1);
-    world.say_keys("c", &[(1, 8)], 1);
-    world.tell();
-    let said = |keys: &[(u32, u8)], sends_with| PeerEncryption {
+    world.report_keys("b", &[(1, 7)], 1);
+    world.report_keys("c", &[(1, 8)], 1);
+    world.send_updates();
+    let output = |keys: &[(u32, u8)], sends_with| PeerEncryption {
         keys: keys.iter().map(|(of, byte)| (*of, NetworkKey([*byte; 32]))).collect(),
         sends_with,
     };
-    assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(said(&[(1, 7)], 1))));
+    assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(output(&[(1, 7)], 1))));
     assert_eq!(key_of(&world, "a", plain, "b"), Some(None), "of no use there");
     assert_eq!(key_of(&world, "a", plain, "c"), Some(None));
     assert_eq!(key_of(&world, "a", secret, "c"), None, "it is not on that network");
     assert_eq!(key_of(&world, "c", plain, "b"), Some(None));
 
     // Every node learns that new keys are wanted, and gets each key as soon as it is reported.
-    world.apply(Author::Api, Change::RotateNetworkKey { expect: 1 });
-    world.tell();
+    world.apply(ChangeAuthor::Api, Change::RotateNetworkKey { expect: 1 });
+    world.send_updates();
     for node in NODES {
-        assert_eq!(world.knows(node).own.as_ref().unwrap().encryption.generation, 2, "{node}");
+        assert_eq!(world.map_of(node).own.as_ref().unwrap().encryption.generation, 2, "{node}");
     }
-    world.say_keys("b", &[(1, 7), (2, 9)], 1);
-    world.tell();
-    assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(said(&[(1, 7), (2, 9)], 1))));
+    world.report_keys("b", &[(1, 7), (2, 9)], 1);
+    world.send_updates();
+    assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(output(&[(1, 7), (2, 9)], 1))));
 
     // The next update takes a removed node's keys away, though its task is still known.
-    world.apply(Author::Api, Change::RemoveNode(node_id("b")));
-    let (view, (heard, known)) = (&world.view, world.sessions.get_mut(&node_id("a")).unwrap());
-    known.take(world.network_map.update(view, node_id("a"), heard).unwrap());
+    world.apply(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
+    let (view, (received, known)) = (&world.view, world.sessions.get_mut(&node_id("a")).unwrap());
+    known.apply(world.network_map.update(view, node_id("a"), received).unwrap());
     assert_eq!(key_of(&world, "a", secret, "b"), None);
 }
 
 #[test]
-fn endpoints_of_a_removed_node_are_told_again_and_serve_nobody() {
+fn endpoints_of_a_removed_node_are_resent_as_not_serving() {
     for suspected in [false, true] {
         let mut world = World::new();
         let networks = [world.make_network(1, true), world.make_network(2, false)];
@@ -335,13 +335,13 @@ fn endpoints_of_a_removed_node_are_told_again_and_serve_nobody() {
             task
         });
         let view = world.view.clone();
-        world.network_map.suspect(&view, node_id("b"), suspected);
-        world.tell();
+        world.network_map.set_suspected(&view, node_id("b"), suspected);
+        world.send_updates();
         let number = view.node(node_id("b")).unwrap().number;
-        assert_eq!(world.knows("a").endpoints[&(networks[1], tasks[1])].number, number);
+        assert_eq!(world.map_of("a").endpoints[&(networks[1], tasks[1])].number, number);
         world.remove_node("b");
-        world.tell();
-        let known = world.knows("a");
+        world.send_updates();
+        let known = world.map_of("a");
         let part = &known.endpoints[&(networks[1], tasks[1])];
         assert_eq!((part.number, part.serving), (0, false), "suspected: {suspected}");
         assert!(known.endpoints[&(networks[1], tasks[0])].serving);
@@ -363,26 +363,26 @@ fn an_encrypted_network_leaves_room_for_the_tunnel_at_each_peer() {
             path.address = address.parse().ok();
             path.mtu = mtu;
         });
-        world.tell();
-        assert_eq!(world.knows("a").peers[&(secret, node_id("b"))].mtu, want, "{address} {mtu}");
+        world.send_updates();
+        assert_eq!(world.map_of("a").peers[&(secret, node_id("b"))].mtu, want, "{address} {mtu}");
     }
 }
 
 #[test]
-fn a_node_behind_a_translator_keeps_its_tunnels_open() {
+fn a_node_behind_nat_sends_keepalives() {
     let mut world = World::new();
     world.make_network(1, true);
-    let mut keepalive = |said: &str, seen: &str, routes: &[&str]| {
+    let mut keepalive = |output: &str, seen: &str, routes: &[&str]| {
         world.describe("a", |path| {
-            path.address = said.parse().ok();
+            path.address = output.parse().ok();
             path.routes = routes.iter().map(|net| net.parse().unwrap()).collect();
         });
         let id = node_id("a");
         let mut status = world.view.node(id).unwrap().status.clone();
         status.address = seen.to_owned();
-        world.apply(Author::Dispatch, Change::SetNodeStatus { id, status });
-        world.tell();
-        world.knows("a").own.as_ref().unwrap().encryption.keepalive
+        world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
+        world.send_updates();
+        world.map_of("a").own.as_ref().unwrap().encryption.keepalive
     };
     assert!(!keepalive("192.0.2.1", "192.0.2.1", &["192.0.2.0/24"]));
     assert!(!keepalive("192.0.2.1", "::ffff:192.0.2.1", &[]));
@@ -395,7 +395,7 @@ fn a_node_behind_a_translator_keeps_its_tunnels_open() {
 }
 
 #[test]
-fn silence_takes_a_node_out_of_service_unless_nobody_is_left() {
+fn a_suspected_node_stops_serving_unless_it_is_the_last() {
     let mut world = World::new();
     let network = world.make_network(1, false);
     world.attach("web", network);
@@ -403,53 +403,53 @@ fn silence_takes_a_node_out_of_service_unless_nobody_is_left() {
         let task = world.start("web", node, seed as u128 + 1);
         world.report(task, TaskState::Running);
     }
-    world.tell();
+    world.send_updates();
     assert_eq!(world.serving("a"), 2);
     let view = world.view.clone();
-    world.network_map.suspect(&view, node_id("b"), true);
-    world.tell();
+    world.network_map.set_suspected(&view, node_id("b"), true);
+    world.send_updates();
     assert_eq!(world.serving("a"), 1);
     assert_eq!(world.serving("b"), 2, "a silent node may still hear, and reaches its own task");
-    world.network_map.suspect(&view, node_id("a"), true);
-    world.tell();
+    world.network_map.set_suspected(&view, node_id("a"), true);
+    world.send_updates();
     assert_eq!(world.serving("a"), 2, "silence empties no service");
-    world.network_map.suspect(&view, node_id("a"), false);
-    world.tell();
+    world.network_map.set_suspected(&view, node_id("a"), false);
+    world.send_updates();
     assert_eq!(world.serving("a"), 1);
 }
 
 #[test]
-fn a_connected_task_is_known_by_its_names_and_no_services() {
+fn a_connected_task_has_its_own_names_but_no_service() {
     let mut world = World::new();
     let back = world.make_network(1, false);
     let front = world.make_network(2, false);
     world.attach("web", back);
     let task = world.start("web", "a", 1);
     world.report(task, TaskState::Running);
-    world.tell();
-    assert!(!world.knows("a").networks.contains_key(&front));
+    world.send_updates();
+    assert!(!world.map_of("a").networks.contains_key(&front));
     let v4 = Some(world.address(front));
     let attachment = Attachment { network: front, v4, v6: None };
-    let connection = Box::new(Connection { attachment, aliases: vec!["db".into()] });
-    world.apply(Author::Allocator, Change::ConnectTask { task, connection });
-    world.tell();
-    let known = world.knows("a");
+    let connection = Box::new(NetworkConnection { attachment, aliases: vec!["db".into()] });
+    world.apply(ChangeAuthor::Allocator, Change::ConnectTask { task, connection });
+    world.send_updates();
+    let known = world.map_of("a");
     let part = &known.endpoints[&(front, task)];
     assert_eq!((part.service, part.v4, part.serving), (None, v4, true));
     assert_eq!(part.names.last().unwrap(), "db");
     assert!(known.endpoints[&(back, task)].service.is_some());
-    assert!(!world.knows("b").networks.contains_key(&front));
-    world.apply(Author::Allocator, Change::DisconnectTask { task, network: front });
-    world.tell();
-    assert!(!world.knows("a").networks.contains_key(&front), "its node takes no part any more");
-    assert!(world.knows("a").endpoints.contains_key(&(back, task)));
+    assert!(!world.map_of("b").networks.contains_key(&front));
+    world.apply(ChangeAuthor::Allocator, Change::DisconnectTask { task, network: front });
+    world.send_updates();
+    assert!(!world.map_of("a").networks.contains_key(&front), "its node takes no part any more");
+    assert!(world.map_of("a").endpoints.contains_key(&(back, task)));
 }
 
-fn guest(number: u128, node: &str, name: &str, network: NetworkId, host: u8) -> Change {
+fn external_endpoint(number: u128, node: &str, name: &str, network: NetworkId, host: u8) -> Change {
     let attachment = Attachment { network, v4: Some([10, 1, 9, host].into()), v6: None };
-    let connections = vec![Connection { attachment, aliases: vec!["store".into()] }];
+    let connections = vec![NetworkConnection { attachment, aliases: vec!["store".into()] }];
     let (node, names) = (node_id(node), vec![name.into()]);
-    Change::SetGuest(Box::new(types::Guest {
+    Change::SetExternalEndpoint(Box::new(types::ExternalEndpoint {
         id: id(number),
         node,
         version: 0,
@@ -459,52 +459,60 @@ fn guest(number: u128, node: &str, name: &str, network: NetworkId, host: u8) -> 
 }
 
 #[test]
-fn a_guest_is_told_of_renamed_and_gone_with_its_node() {
+fn an_external_endpoint_is_sent_renamed_and_removed_with_its_node() {
     let mut world = World::new();
     let network = world.make_network(1, false);
-    world.apply(Author::Allocator, guest(1, "a", "app", network, 1));
+    world.apply(ChangeAuthor::Allocator, external_endpoint(1, "a", "app", network, 1));
     for name in ["db", "renamed"] {
-        world.apply(Author::Allocator, guest(2, "b", name, network, 2));
-        world.tell();
-        assert_eq!(world.knows("a").endpoints[&(network, id(2))].names, [name, "store"]);
+        world.apply(ChangeAuthor::Allocator, external_endpoint(2, "b", name, network, 2));
+        world.send_updates();
+        assert_eq!(world.map_of("a").endpoints[&(network, id(2))].names, [name, "store"]);
         state::verify(&world.view).unwrap();
     }
-    assert!(world.knows("c").networks.is_empty());
-    world.apply(Author::Api, Change::RemoveNode(node_id("b")));
+    assert!(world.map_of("c").networks.is_empty());
+    world.apply(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
     world.sessions.remove(&node_id("b"));
-    world.tell();
-    assert_eq!((world.knows("a").endpoints.len(), world.knows("a").peers.len()), (1, 0));
-    assert_eq!(world.view.holder(network, [10, 1, 9, 2].into()), None);
+    world.send_updates();
+    assert_eq!((world.map_of("a").endpoints.len(), world.map_of("a").peers.len()), (1, 0));
+    assert_eq!(world.view.address_owner(network, [10, 1, 9, 2].into()), None);
     state::verify(&world.view).unwrap();
 }
 
 #[test]
-fn a_guest_keeps_its_id_address_and_network_until_its_node_is_lost() {
+fn an_external_endpoint_keeps_its_resources_until_its_node_is_lost() {
     let mut world = World::new();
     let (network, ingress) = (world.make_network(1, false), world.make_network(2, true));
-    world.apply(Author::Allocator, guest(1, "a", "app", network, 1));
-    for (author, change, why) in [
-        (Author::Allocator, guest(1, "b", "app", network, 2), "no standalone container of node"),
-        (Author::Allocator, guest(2, "b", "db", network, 1), "address 10.1.9.1"),
-        (Author::Allocator, guest(2, "b", "db", ingress, 2), "not manually attachable"),
-        (Author::Api, Change::RemoveNetwork(network), "in use by container app on node a"),
+    world.apply(ChangeAuthor::Allocator, external_endpoint(1, "a", "app", network, 1));
+    for (author, change, reason) in [
+        (
+            ChangeAuthor::Allocator,
+            external_endpoint(1, "b", "app", network, 2),
+            "no standalone container of node",
+        ),
+        (ChangeAuthor::Allocator, external_endpoint(2, "b", "db", network, 1), "address 10.1.9.1"),
+        (
+            ChangeAuthor::Allocator,
+            external_endpoint(2, "b", "db", ingress, 2),
+            "not manually attachable",
+        ),
+        (ChangeAuthor::Api, Change::RemoveNetwork(network), "in use by container app on node a"),
     ] {
-        let stamp = Stamp { index: world.view.index() + 1, time: world.view.time() };
-        let refusal = world.view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new());
-        let fault = refusal.unwrap_err().to_fault();
-        assert!(fault.message.contains(why), "{fault}");
+        let stamp = EntryStamp { index: world.view.index() + 1, time: world.view.time() };
+        let rejection = world.view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new());
+        let fault = rejection.unwrap_err().to_fault();
+        assert!(fault.message.contains(reason), "{fault}");
     }
     let status = types::NodeStatus { state: types::NodeState::Down, ..Default::default() };
-    world.apply(Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
-    world.apply(Author::Api, Change::RemoveNetwork(network));
-    assert_eq!(world.view.guests().count(), 0);
+    world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+    world.apply(ChangeAuthor::Api, Change::RemoveNetwork(network));
+    assert_eq!(world.view.external_endpoints().count(), 0);
     state::verify(&world.view).unwrap();
 }
 
 #[test]
-fn increments_lead_to_what_a_full_update_says() {
+fn incremental_updates_equal_a_full_update() {
     for seed in 1..=40 {
-        let (mut world, mut random) = (World::new(), IdSource::new(seed));
+        let (mut world, mut random) = (World::new(), IdGenerator::new(seed));
         let of = |number: u8| if number == 3 { vec!["encrypted"] } else { Vec::new() };
         let networks: Vec<NetworkId> = (1..=3)
             .map(|number| world.make_network_with(number, number == 1, &of(number)))
@@ -516,24 +524,26 @@ fn increments_lead_to_what_a_full_update_says() {
                 .into_iter()
                 .filter(|name| world.sessions.contains_key(&node_id(name)))
                 .collect();
-            let pick = random.below(there.len() as u64);
+            let pick = random.random_below(there.len() as u64);
             let node = there[usize::try_from(pick).unwrap()];
             let task = (!tasks.is_empty())
-                .then(|| tasks[usize::try_from(random.below(tasks.len() as u64)).unwrap()]);
+                .then(|| tasks[usize::try_from(random.random_below(tasks.len() as u64)).unwrap()]);
             let generation = world.view.cluster().unwrap().network_key_generation;
-            match (random.below(11), task) {
-                (10, _) if there.len() > 2 && random.below(8) == 0 => world.remove_node(node),
+            match (random.random_below(11), task) {
+                (10, _) if there.len() > 2 && random.random_below(8) == 0 => {
+                    world.remove_node(node)
+                }
                 (8, _) => {
                     let byte =
                         1 + u8::try_from(pick).unwrap() + 8 * u8::try_from(step / 4).unwrap();
-                    world.say_keys(node, &[(generation, byte)], generation);
+                    world.report_keys(node, &[(generation, byte)], generation);
                 }
-                (9, _) if random.below(3) == 0 => {
-                    world.apply(Author::Api, Change::RotateNetworkKey { expect: generation });
+                (9, _) if random.random_below(3) == 0 => {
+                    world.apply(ChangeAuthor::Api, Change::RotateNetworkKey { expect: generation });
                 }
                 (0, _) if step == 20 => world.attach("db", networks[2]),
                 (0..=2, _) | (_, None) => {
-                    let service = if random.below(2) == 0 { "web" } else { "db" };
+                    let service = if random.random_below(2) == 0 { "web" } else { "db" };
                     if world.view.service(service_id(service)).unwrap().endpoint.is_some() {
                         tasks.push(world.start(service, node, step + 1));
                     }
@@ -541,29 +551,32 @@ fn increments_lead_to_what_a_full_update_says() {
                 (3 | 4, Some(task)) => world.report(task, TaskState::Running),
                 (5, Some(task)) => {
                     let (desired, tasks) = (TaskState::Shutdown, vec![task]);
-                    world.apply(Author::Orchestrator, Change::DesireTasks { desired, tasks });
+                    world.apply(
+                        ChangeAuthor::Orchestrator,
+                        Change::SetDesiredState { desired, tasks },
+                    );
                 }
                 (6, Some(task)) => world.report(task, TaskState::Shutdown),
                 (_, Some(_)) => {
-                    let (view, suspected) = (world.view.clone(), random.below(2) == 0);
-                    world.network_map.suspect(&view, node_id(node), suspected);
+                    let (view, suspected) = (world.view.clone(), random.random_below(2) == 0);
+                    world.network_map.set_suspected(&view, node_id(node), suspected);
                 }
             }
-            if random.below(3) == 0 {
-                world.tell();
+            if random.random_below(3) == 0 {
+                world.send_updates();
             }
         }
-        world.tell();
+        world.send_updates();
         let mut anew = NetworkMap::default();
         anew.rebuild(&world.view);
         let silent = world.network_map.suspected();
-        silent.iter().for_each(|node| anew.suspect(&world.view, *node, true));
+        silent.iter().for_each(|node| anew.set_suspected(&world.view, *node, true));
         world.network_map = anew;
-        world.sessions.values_mut().for_each(|(heard, _)| *heard = SentNetworkMap::default());
-        for (node, (heard, known)) in &mut world.sessions {
-            let full = world.network_map.update(&world.view, *node, heard).unwrap();
+        world.sessions.values_mut().for_each(|(received, _)| *received = SentNetworkMap::default());
+        for (node, (received, known)) in &mut world.sessions {
+            let full = world.network_map.update(&world.view, *node, received).unwrap();
             let mut fresh = NodeCopy::default();
-            fresh.take(full);
+            fresh.apply(full);
             assert_eq!(*known, fresh, "seed {seed}, node {node}: derived anew");
         }
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Id;
-use dispatch::Hindrances;
-use state::{Author, Change, Snapshot};
+use dispatch::ReachabilityProblems;
+use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id, service_id};
 use types::{
-    Attachment, BadPath, Condition, ConditionCode, EndpointSpec, NetworkAttachment, NetworkId,
-    NetworkSpec, NodeId, NodeState, PathTrouble, PortBinding, PortProtocol, PortSpec, PublishMode,
-    Subnet, TaskId, TaskNetwork,
+    Attachment, BadPath, ConditionCode, EndpointSpec, NetworkAttachment, NetworkId, NetworkSpec,
+    NodeCondition, NodeId, NodeState, PathProblem, PortBinding, PortProtocol, PortSpec,
+    PublishMode, Subnet, TaskId, TaskNetwork,
 };
 
 const BACK: NetworkId = NetworkId(Id::from_u128(77).unwrap());
@@ -30,23 +30,23 @@ fn view() -> Snapshot {
     )
     .view;
     let spec = NetworkSpec { name: "back".into(), ipv4: true, ..NetworkSpec::default() };
-    apply(&mut view, Author::Api, Change::CreateNetwork { id: BACK, spec: Arc::new(spec) });
+    apply(&mut view, ChangeAuthor::Api, Change::CreateNetwork { id: BACK, spec: Arc::new(spec) });
     let subnets = vec![Subnet::new("10.0.0.0/16".parse().unwrap(), None, None)];
     let change = Change::AllocateNetwork { id: BACK, vni: 4_096, mtu: 1_450, subnets };
-    apply(&mut view, Author::Allocator, change);
+    apply(&mut view, ChangeAuthor::Allocator, change);
     let old = Arc::clone(view.service(service_id("web")).unwrap());
     let mut spec = (*old.spec).clone();
     let target = BACK.to_string();
     spec.task.networks.push(NetworkAttachment { target, ..NetworkAttachment::default() });
     let change =
         Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec: Arc::new(spec) };
-    apply(&mut view, Author::Api, change);
+    apply(&mut view, ChangeAuthor::Api, change);
     let tasks: Vec<TaskId> = view.tasks_of_service(old.id).map(|task| task.id).collect();
     for (number, task) in (10..).zip(tasks) {
         let v4 = Some([10, 0, 0, number].into());
         let attachments = vec![Attachment { network: BACK, v4, v6: None }];
         let network = TaskNetwork { attachments, ..TaskNetwork::default() };
-        apply(&mut view, Author::Allocator, Change::AttachTasks(vec![(task, network)]));
+        apply(&mut view, ChangeAuthor::Allocator, Change::AttachTasks(vec![(task, network)]));
     }
     view
 }
@@ -55,9 +55,10 @@ fn hold(view: &mut Snapshot, node: &str, address: Option<&str>, state: NodeState
     let node = Arc::clone(view.node(node_id(node)).unwrap());
     let address = address.map(|address| address.parse().unwrap());
     let ports = vec![PortBinding { protocol: PortProtocol::Tcp, port: 8_080, address }];
-    let condition = Condition { ports, ..Condition::new(ConditionCode::PortTaken, "words") };
+    let condition =
+        NodeCondition { ports, ..NodeCondition::new(ConditionCode::PortTaken, "words") };
     let status = types::NodeStatus { state, conditions: vec![condition], ..node.status.clone() };
-    apply(view, Author::Dispatch, Change::SetNodeStatus { id: node.id, status });
+    apply(view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node.id, status });
 }
 
 fn port(mode: PublishMode, host: &str) -> PortSpec {
@@ -66,7 +67,7 @@ fn port(mode: PublishMode, host: &str) -> PortSpec {
 }
 
 /// The codes, counts and messages for a service that publishes these ports.
-fn said(
+fn reasons_for(
     view: &Snapshot,
     service: &str,
     ports: &[PortSpec],
@@ -77,29 +78,29 @@ fn said(
     Arc::make_mut(&mut service.spec).endpoint = Some(endpoint);
     let mut all: BTreeMap<NodeId, Vec<BadPath>> = BTreeMap::new();
     bad.iter().for_each(|(node, bad)| all.entry(node_id(node)).or_default().push(*bad));
-    let reasons = Hindrances::new(view, all).reasons(&service);
-    reasons.iter().map(|one| format!("{} {}: {}", one.code, one.count, one.message)).collect()
+    let reasons = ReachabilityProblems::new(view, all).reasons(&service);
+    reasons.iter().map(|item| format!("{} {}: {}", item.code, item.count, item.message)).collect()
 }
 
 const HELD: &str = "not published where a program of the host holds the port: 8080/tcp on";
 
 #[test]
-fn a_held_port_of_the_mesh_names_every_live_node_and_one_of_tasks_those_with_tasks() {
+fn port_conflicts_name_the_nodes_that_publish_the_port() {
     let mut view = self::view();
     let mesh = [port(PublishMode::Ingress, "")];
-    assert!(said(&view, "web", &mesh, &[]).is_empty());
+    assert!(reasons_for(&view, "web", &mesh, &[]).is_empty());
     for node in ["a", "c"] {
         hold(&mut view, node, None, NodeState::Ready);
     }
     hold(&mut view, "b", None, NodeState::Down);
-    assert_eq!(said(&view, "web", &mesh, &[]), [format!("port-taken 2: {HELD} a, c")]);
-    assert!(said(&view, "db", &[], &[]).is_empty(), "it publishes nothing");
+    assert_eq!(reasons_for(&view, "web", &mesh, &[]), [format!("port-taken 2: {HELD} a, c")]);
+    assert!(reasons_for(&view, "db", &[], &[]).is_empty(), "it publishes nothing");
     let host = [port(PublishMode::Host, "")];
-    assert_eq!(said(&view, "web", &host, &[]), [format!("port-taken 1: {HELD} a")]);
+    assert_eq!(reasons_for(&view, "web", &host, &[]), [format!("port-taken 1: {HELD} a")]);
 }
 
 #[test]
-fn a_port_of_one_address_is_another_than_that_of_all() {
+fn a_port_on_one_address_differs_from_the_wildcard() {
     for (host, held, concerns) in [
         ("192.0.2.1", Some("192.0.2.1"), true),
         ("192.0.2.1", Some("192.0.2.2"), false),
@@ -112,30 +113,36 @@ fn a_port_of_one_address_is_another_than_that_of_all() {
     ] {
         let mut view = self::view();
         hold(&mut view, "a", held, NodeState::Ready);
-        let told = said(&view, "web", &[port(PublishMode::Ingress, host)], &[]);
-        assert_eq!(!told.is_empty(), concerns, "{host} {held:?}");
+        let reported = reasons_for(&view, "web", &[port(PublishMode::Ingress, host)], &[]);
+        assert_eq!(!reported.is_empty(), concerns, "{host} {held:?}");
     }
 }
 
 #[test]
-fn bad_paths_concern_services_with_tasks_at_an_end_of_them() {
+fn bad_paths_affect_services_with_tasks_at_either_end() {
     let view = self::view();
-    let bad = |node, network, trouble| BadPath { network, node: node_id(node), trouble };
-    let silent = |node| bad(node, BACK, PathTrouble::Silent);
+    let bad = |node, network, problem| BadPath { network, node: node_id(node), problem };
+    let silent = |node| bad(node, BACK, PathProblem::Silent);
     assert_eq!(
-        said(&view, "web", &[], &[("a", silent("b")), ("b", silent("a"))]),
+        reasons_for(&view, "web", &[], &[("a", silent("b")), ("b", silent("a"))]),
         ["bad-path 2: not reached from everywhere: a - b (back): no answer over the data path"]
     );
-    let large = bad("b", BACK, PathTrouble::TooLarge(1_450));
-    let told = said(&view, "web", &[], &[("a", large)]);
-    assert!(told[0].ends_with("a - b (back): packets of 1450 bytes do not pass"), "{told:?}");
+    let large = bad("b", BACK, PathProblem::TooLarge(1_450));
+    let reported = reasons_for(&view, "web", &[], &[("a", large)]);
+    assert!(
+        reported[0].ends_with("a - b (back): packets of 1450 bytes do not pass"),
+        "{reported:?}"
+    );
     // Where the peer is watched on another network, silence is one of all; sizes are of one.
     let other = NetworkId(Id::from_u128(78).unwrap());
-    let elsewhere = [("a", bad("b", other, PathTrouble::Silent))];
-    assert_eq!(said(&view, "web", &[], &elsewhere).len(), 1);
-    let elsewhere = [("a", bad("b", other, PathTrouble::TooLarge(1_450)))];
-    assert!(said(&view, "web", &[], &elsewhere).is_empty());
-    let absent = [("a", bad("c", other, PathTrouble::Silent))];
-    assert!(said(&view, "web", &[], &absent).is_empty(), "c is not on it");
-    assert!(said(&view, "db", &[], &[("a", silent("c"))]).is_empty(), "it is not on that network");
+    let elsewhere = [("a", bad("b", other, PathProblem::Silent))];
+    assert_eq!(reasons_for(&view, "web", &[], &elsewhere).len(), 1);
+    let elsewhere = [("a", bad("b", other, PathProblem::TooLarge(1_450)))];
+    assert!(reasons_for(&view, "web", &[], &elsewhere).is_empty());
+    let absent = [("a", bad("c", other, PathProblem::Silent))];
+    assert!(reasons_for(&view, "web", &[], &absent).is_empty(), "c is not on it");
+    assert!(
+        reasons_for(&view, "db", &[], &[("a", silent("c"))]).is_empty(),
+        "it is not on that network"
+    );
 }

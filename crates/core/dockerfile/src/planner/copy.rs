@@ -4,13 +4,13 @@ use base::path::clean;
 
 use super::{Planner, StageState};
 use crate::budget::ITEM_STEPS;
-use crate::check::Rule;
-use crate::error::{Error, Lines};
-use crate::expand::Style;
+use crate::error::{DockerfileError, LineRange};
+use crate::expand::ExpandStyle;
 use crate::instruction::{CopyArgs, Instruction};
+use crate::lint::LintRule;
 use crate::plan::{Change, Copy, Selection, Work};
 use crate::remote::redacted;
-use crate::{GitSource, Mode, has_wildcard, is_url};
+use crate::{Chmod, GitSource, has_wildcard, is_url};
 
 impl Planner<'_> {
     /// Returns the arguments for the history, too.
@@ -19,13 +19,13 @@ impl Planner<'_> {
         state: &mut StageState,
         Instruction { keyword, line, .. }: &Instruction,
         written: &CopyArgs,
-    ) -> Result<(String, Change), Error> {
+    ) -> Result<(String, Change), DockerfileError> {
         let mut args = written.clone();
         let texts = [&mut args.chown, &mut args.chmod, &mut args.checksum, &mut args.destination];
         for text in texts.into_iter().chain(&mut args.sources) {
             *text = state.scope.expand(text)?;
         }
-        let chmod = (!args.chmod.is_empty()).then(|| Mode::parse(&args.chmod)).transpose()?;
+        let chmod = (!args.chmod.is_empty()).then(|| Chmod::parse(&args.chmod)).transpose()?;
         if !args.checksum.is_empty() && args.sources.len() != 1 {
             return Err("checksum can't be specified for multiple sources".into());
         }
@@ -34,7 +34,7 @@ impl Planner<'_> {
             shown.extend((!value.is_empty()).then(|| format!("--{flag}={value}")));
         }
         let mut sources = Vec::new();
-        let exclude_steps: usize = args.exclude.iter().map(|one| ITEM_STEPS + one.len()).sum();
+        let exclude_steps: usize = args.exclude.iter().map(|item| ITEM_STEPS + item.len()).sum();
         for source in &args.sources {
             self.budget.spend(ITEM_STEPS + exclude_steps)?;
             let selection = match remote(source, &args)? {
@@ -56,8 +56,11 @@ impl Planner<'_> {
         }
         for heredoc in &line.heredocs {
             let body = heredoc.body();
-            let content =
-                if heredoc.expands { state.scope.expand_as(&body, Style::Heredoc)? } else { body };
+            let content = if heredoc.expands {
+                state.scope.expand_as(&body, ExpandStyle::Heredoc)?
+            } else {
+                body
+            };
             let name = file_name(&heredoc.name);
             let step = self.add(
                 String::new(),
@@ -78,10 +81,10 @@ impl Planner<'_> {
     fn local(
         &mut self,
         state: &StageState,
-        (keyword, lines): (&str, Lines),
+        (keyword, lines): (&str, LineRange),
         source: &str,
         args: &CopyArgs,
-    ) -> Result<Selection, Error> {
+    ) -> Result<Selection, DockerfileError> {
         let step = self.source(&args.from, state, lines)?;
         let mut selection = self.select(step, source);
         let relative = &selection.path[1..];
@@ -93,7 +96,7 @@ impl Planner<'_> {
             let verb = if keyword == "ADD" { "Add" } else { "Copy" };
             let message =
                 format!("Attempting to {verb} file {source:?} that is excluded by .dockerignore");
-            self.checks.warn(Rule::CopyIgnoredFile, lines, message);
+            self.checks.warn(LintRule::CopyIgnoredFile, lines, message);
         }
         if args.parents {
             let (root, pattern) = source.split_once("/./").unwrap_or(("", source));
@@ -138,8 +141,9 @@ fn remote(source: &str, args: &CopyArgs) -> Result<Option<(Work, String)>, Strin
         ));
     }
     let address = source.split(['?', '#']).next().unwrap_or_default();
-    let name =
-        file_name(&base::percent::decoded(address.splitn(4, '/').nth(3).unwrap_or_default()));
+    let name = file_name(&base::percent::percent_decode(
+        address.splitn(4, '/').nth(3).unwrap_or_default(),
+    ));
     Ok(Some((Work::Download { url: source.to_owned(), name: name.clone(), checksum }, name)))
 }
 

@@ -4,30 +4,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Options;
-use crate::budget::{Budget, ITEM_STEPS};
-use crate::check::{Checks, Rule};
-use crate::error::{Error, suggestion, suggestion_steps};
-use crate::expand::{Style, Variables};
-use crate::file::{Stage, description, description_steps};
-use crate::instruction::Command;
-use crate::plan::Argument;
-use crate::{Dockerfile, Platform};
+use super::PlannerOptions;
+use crate::budget::{ITEM_STEPS, PlanningBudget};
+use crate::error::{DockerfileError, suggestion, suggestion_steps};
+use crate::expand::{ExpandStyle, Variables};
+use crate::instruction::InstructionKind;
+use crate::lint::{LintRule, Linter};
+use crate::parser::{Stage, description, description_steps};
+use crate::plan::BuildArg;
+use crate::{Dockerfile, ImagePlatform};
 
 pub(super) struct Globals {
     pub(super) variables: Variables,
-    pub(super) arguments: BTreeMap<String, Argument>,
+    pub(super) arguments: BTreeMap<String, BuildArg>,
     /// One per stage.
     pub(super) bases: Vec<Base>,
     /// The variables as they would be without `--build-arg`.
     defaults: Variables,
-    budget: Budget,
+    budget: PlanningBudget,
 }
 
 #[derive(Clone)]
 pub(super) struct Base {
     pub(super) name: String,
-    pub(super) platform: Platform,
+    pub(super) platform: ImagePlatform,
     /// Variables in the FROM.
     pub(super) used: BTreeSet<String>,
 }
@@ -35,16 +35,16 @@ pub(super) struct Base {
 impl Globals {
     pub(super) fn new(
         file: &Dockerfile,
-        options: &Options,
+        options: &PlannerOptions,
         target: usize,
-        checks: &mut Checks,
-        budget: &Budget,
-    ) -> Result<Self, Error> {
+        checks: &mut Linter,
+        budget: &PlanningBudget,
+    ) -> Result<Self, DockerfileError> {
         let mut globals = Self {
-            variables: Variables::of(&[], budget),
+            variables: Variables::from_entries(&[], budget),
             arguments: BTreeMap::new(),
             bases: Vec::new(),
-            defaults: Variables::of(&[], budget),
+            defaults: Variables::from_entries(&[], budget),
             budget: budget.clone(),
         };
         for (name, value) in predefined(options, &file.stages[target].name) {
@@ -52,7 +52,9 @@ impl Globals {
             globals.defaults.set(&name, &value)?;
         }
         for instruction in &file.globals {
-            let (Command::Arg(args), lines) = (&instruction.command, instruction.line.lines) else {
+            let (InstructionKind::Arg(args), lines) =
+                (&instruction.command, instruction.line.lines)
+            else {
                 continue;
             };
             for (name, default) in args {
@@ -63,7 +65,7 @@ impl Globals {
                 defined.map_err(|problem| lines.error(problem))?;
                 let value = globals.variables.get(name).unwrap_or_default().to_owned();
                 let description = description(&instruction.line, name).to_owned();
-                globals.arguments.insert(name.clone(), Argument { value, description, lines });
+                globals.arguments.insert(name.clone(), BuildArg { value, description, lines });
             }
         }
         for stage in &file.stages {
@@ -77,11 +79,13 @@ impl Globals {
         &mut self,
         name: &str,
         default: Option<&str>,
-        options: &Options,
+        options: &PlannerOptions,
         escape: char,
     ) -> Result<(), String> {
         let expand = |variables: &Variables| {
-            default.map(|text| variables.expand(text, (Style::Word, escape), &mut BTreeSet::new()))
+            default.map(|text| {
+                variables.expand(text, (ExpandStyle::Word, escape), &mut BTreeSet::new())
+            })
         };
         if let Some(Ok(value)) = expand(&self.defaults) {
             self.defaults.set(name, &value)?;
@@ -93,20 +97,20 @@ impl Globals {
     fn base(
         &self,
         stage: &Stage,
-        options: &Options,
+        options: &PlannerOptions,
         escape: char,
-        checks: &mut Checks,
+        checks: &mut Linter,
     ) -> Result<Base, String> {
         let (image, written, style) =
-            (&stage.from.image, &stage.from.platform, (Style::Word, escape));
+            (&stage.from.image, &stage.from.platform, (ExpandStyle::Word, escape));
         let mut warn = |rule, message: String| checks.warn(rule, stage.line.lines, message);
         let mut used = BTreeSet::new();
         let default = self.defaults.expand(image, style, &mut used);
-        if default.is_ok_and(|name| super::whole_name(&name.to_lowercase()).is_err()) {
+        if default.is_ok_and(|name| super::fully_qualified_name(&name.to_lowercase()).is_err()) {
             let message = format!(
                 "Default value for ARG {image} results in empty or invalid base image name"
             );
-            warn(Rule::InvalidDefaultArgInFrom, message);
+            warn(LintRule::InvalidDefaultArgInFrom, message);
         }
         let name = self.variables.expand(image, style, &mut used)?;
         let text = self.variables.expand(written, style, &mut used)?;
@@ -115,7 +119,10 @@ impl Globals {
         for name in used.iter().filter(|name| !is_known(name)) {
             self.budget.spend(suggestion_steps(name, self.variables.names()))?;
             let hint = suggestion(name, "", self.variables.names());
-            warn(Rule::UndefinedArgInFrom, format!("FROM argument '{name}' is not declared{hint}"));
+            warn(
+                LintRule::UndefinedArgInFrom,
+                format!("FROM argument '{name}' is not declared{hint}"),
+            );
         }
         if name.is_empty() {
             return Err(format!("base name ({image}) should not be blank"));
@@ -126,7 +133,7 @@ impl Globals {
         if written.is_empty() {
             return Ok(Base { name, platform: options.target_platform.clone(), used });
         }
-        let platform = Platform::parse(&text, &options.build_platform)
+        let platform = ImagePlatform::parse(&text, &options.build_platform)
             .map_err(|problem| format!("failed to parse platform {written}: {problem}"))?;
         let is_in_name =
             stage.name.contains(&platform.os) || stage.name.contains(&platform.architecture);
@@ -135,22 +142,22 @@ impl Globals {
                 "Setting platform to predefined {written} in FROM is redundant as this is the \
                  default behavior"
             );
-            warn(Rule::RedundantTargetPlatform, message);
+            warn(LintRule::RedundantTargetPlatform, message);
         } else if !written.contains('$') && !is_in_name {
             let message = format!("FROM --platform flag should not use constant value {written:?}");
-            warn(Rule::FromPlatformFlagConstDisallowed, message);
+            warn(LintRule::FromPlatformFlagConstDisallowed, message);
         }
         Ok(Base { name, platform, used })
     }
 }
 
-fn predefined(options: &Options, target: &str) -> Vec<(String, String)> {
+fn predefined(options: &PlannerOptions, target: &str) -> Vec<(String, String)> {
     let target = if target.is_empty() { "default" } else { target };
     let mut all = vec![("TARGETSTAGE".to_owned(), target.to_owned())];
     for (side, platform) in
         [("BUILD", &options.build_platform), ("TARGET", &options.target_platform)]
     {
-        let Platform { os, architecture, variant } = platform.clone();
+        let ImagePlatform { os, architecture, variant } = platform.clone();
         let values = [platform.to_string(), os, String::new(), architecture, variant];
         let names =
             ["PLATFORM", "OS", "OSVERSION", "ARCH", "VARIANT"].map(|name| format!("{side}{name}"));

@@ -4,11 +4,11 @@
 
 use super::copy::file_name;
 use super::{Planner, StageState};
-use crate::Platform;
-use crate::error::Error;
+use crate::ImagePlatform;
+use crate::error::DockerfileError;
 use crate::flags::parse_bool;
 use crate::instruction::RunArgs;
-use crate::lines::{Heredoc, Line, join_heredoc_words, with_heredocs};
+use crate::lines::{Heredoc, LogicalLine, join_heredoc_words, with_heredocs};
 use crate::plan::{Change, Mount, MountKind, Run, Work};
 use crate::setting::CommandLine;
 
@@ -17,11 +17,12 @@ impl Planner<'_> {
     pub(super) fn run(
         &mut self,
         state: &mut StageState,
-        line: &Line,
+        line: &LogicalLine,
         args: &RunArgs,
-    ) -> Result<(String, Change), Error> {
-        let (platform, own) = (Platform::of_image(&state.image), &self.options.build_platform);
-        if !platform.is_like(own) {
+    ) -> Result<(String, Change), DockerfileError> {
+        let (platform, own) =
+            (ImagePlatform::from_image_config(&state.image), &self.options.build_platform);
+        if !platform.matches_ignoring_variant(own) {
             return Err(format!(
                 "this node is {own} and cannot run programs of {platform}: build on such a \
                  node, or \
@@ -68,9 +69,9 @@ impl Planner<'_> {
     fn mounts(
         &mut self,
         state: &mut StageState,
-        line: &Line,
+        line: &LogicalLine,
         args: &RunArgs,
-    ) -> Result<Vec<Mount>, Error> {
+    ) -> Result<Vec<Mount>, DockerfileError> {
         let (mut mounts, mut agents) = (Vec::new(), 0);
         for spec in &args.mounts {
             let options = spec.expand(&mut state.scope)?;
@@ -91,7 +92,7 @@ impl Planner<'_> {
     /// A heredoc alone is the script; with `#!` it is a program. Other heredocs are the shell's.
     fn script(
         &mut self,
-        line: &Line,
+        line: &LogicalLine,
         command: &CommandLine,
         mounts: &mut Vec<Mount>,
     ) -> CommandLine {

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{Origin, Planner, SCRATCH, Stages};
-use crate::Platform;
+use super::{Planner, ResolvedSource, SCRATCH, StageSelection};
+use crate::ImagePlatform;
 use crate::budget::{BYTES_PER_STEP, ITEM_STEPS, copy_steps};
-use crate::check::Rule;
-use crate::error::{Error, Lines, suggestion, suggestion_steps};
-use crate::expand::Style;
-use crate::file::{description, description_steps};
-use crate::instruction::{Command, Instruction};
+use crate::error::{DockerfileError, LineRange, suggestion, suggestion_steps};
+use crate::expand::ExpandStyle;
+use crate::instruction::{Instruction, InstructionKind};
 use crate::lines::first_word;
-use crate::plan::{Argument, Change, Copy, HistoryEntry, StepNumber, Work};
+use crate::lint::LintRule;
+use crate::parser::{description, description_steps};
+use crate::plan::{BuildArg, Change, Copy, HistoryEntry, StepNumber, Work};
 use crate::remote::redacted;
 use crate::scope::Scope;
 use crate::setting::Setting;
@@ -35,17 +35,17 @@ pub(super) struct StageState {
     /// Its own steps, which get numbers.
     steps: Vec<StepNumber>,
     /// The last CMD, ENTRYPOINT and HEALTHCHECK.
-    singles: BTreeMap<String, Lines>,
+    singles: BTreeMap<String, LineRange>,
 }
 
 impl Planner<'_> {
-    pub(super) fn stage(&mut self, number: usize) -> Result<StageState, Error> {
+    pub(super) fn stage(&mut self, number: usize) -> Result<StageState, DockerfileError> {
         if let Some(done) = self.done.get(&number) {
             return Ok(done.clone());
         }
         let (stage, lines) = (&self.file.stages[number], self.file.stages[number].line.lines);
         let weight =
-            |one: &StageState| one.scope.expanded_bytes() + one.history.len() * ENTRY_BYTES;
+            |item: &StageState| item.scope.expanded_bytes() + item.history.len() * ENTRY_BYTES;
         if self.open.len() >= DEPTH_MAX
             || self.done.values().map(weight).sum::<usize>() > PLAN_BYTES_MAX
         {
@@ -57,7 +57,7 @@ impl Planner<'_> {
         self.open.insert(number, lines);
         let mut state = self.begin(number).map_err(|error| error.at(lines))?;
         // The stage has searched the others, and keeps a copy of the configuration it inherits.
-        let inherited: usize = state.scope.config.values().map(|one| copy_steps(one, 1)).sum();
+        let inherited: usize = state.scope.config.values().map(|item| copy_steps(item, 1)).sum();
         let lists = self.done.len() + self.globals.arguments.len() + state.args.len() * ITEM_STEPS;
         let steps = number + lists + inherited + copy_steps(&state.image, 1);
         self.budget.spend(steps).map_err(|problem| lines.error(problem))?;
@@ -75,7 +75,7 @@ impl Planner<'_> {
         Ok(state)
     }
 
-    fn begin(&mut self, number: usize) -> Result<StageState, Error> {
+    fn begin(&mut self, number: usize) -> Result<StageState, DockerfileError> {
         let (stage, base) = (&self.file.stages[number], self.globals.bases[number].clone());
         let used = self.globals.arguments.iter().filter(|(name, _)| base.used.contains(*name));
         self.plan.arguments.extend(used.map(|(name, argument)| (name.clone(), argument.clone())));
@@ -89,7 +89,7 @@ impl Planner<'_> {
             return Ok(state);
         }
         let name = if is_replaced { &stage.name } else { &base.name };
-        let Origin { step, image } = self.origin(name, &base.platform, stage.line.lines)?;
+        let ResolvedSource { step, image } = self.origin(name, &base.platform, stage.line.lines)?;
         let image = image.unwrap_or_else(|| empty_image(&base.platform));
         let mut scope = Scope::new(
             image["config"].as_object().cloned().unwrap_or_default(),
@@ -139,7 +139,7 @@ impl Planner<'_> {
         &mut self,
         state: &mut StageState,
         instruction: &Instruction,
-    ) -> Result<(), Error> {
+    ) -> Result<(), DockerfileError> {
         let Instruction { keyword, command, line } = instruction;
         self.open.insert(state.number, line.lines);
         let known: Vec<String> = state.scope.variables.names().map(str::to_owned).collect();
@@ -149,23 +149,27 @@ impl Planner<'_> {
         self.budget.record(line.text.len() + name_bytes + known_steps);
         state.scope.pay_for_instruction().map_err(|problem| line.lines.error(problem))?;
         let outcome = match command {
-            Command::From(_) => Err("FROM isn't allowed as an ONBUILD trigger".into()),
-            Command::Arg(args) => self.args(state, instruction, args).map(|shown| (shown, None)),
-            Command::Maintainer(name) => {
+            InstructionKind::From(_) => Err("FROM isn't allowed as an ONBUILD trigger".into()),
+            InstructionKind::Arg(args) => {
+                self.args(state, instruction, args).map(|shown| (shown, None))
+            }
+            InstructionKind::Maintainer(name) => {
                 state.image["author"] = json!(name);
                 Ok((name.clone(), None))
             }
-            Command::Setting(setting) => self.setting(state, instruction, setting),
-            Command::Copy(args) => self.copy(state, instruction, args).map(marked),
-            Command::Run(args) => self.run(state, line, args).map(marked),
+            InstructionKind::Setting(setting) => self.setting(state, instruction, setting),
+            InstructionKind::Copy(args) => self.copy(state, instruction, args).map(marked),
+            InstructionKind::Run(args) => self.run(state, line, args).map(marked),
         };
         self.report(state, &known, line.lines);
         let (shown, change) = outcome.map_err(|error| error.at(line.lines))?;
         let has_layer = change.is_some();
         if let Some(change) = change {
             let rest = first_word(&line.text).1;
-            let text =
-                state.scope.expand_as(rest, Style::Display).unwrap_or_else(|_| rest.to_owned());
+            let text = state
+                .scope
+                .expand_as(rest, ExpandStyle::Display)
+                .unwrap_or_else(|_| rest.to_owned());
             self.layer(state, format!("{keyword} {}", redacted(&text)), line.lines, change);
         }
         if keyword != "ONBUILD" {
@@ -178,20 +182,20 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn layer(&mut self, state: &mut StageState, name: String, lines: Lines, change: Change) {
+    fn layer(&mut self, state: &mut StageState, name: String, lines: LineRange, change: Change) {
         state.step = self.add(name, Some(lines), Work::Layer { base: state.step, change });
         state.steps.push(state.step);
         self.plan.steps[state.step].no_cache = match &self.options.no_cache {
-            Stages::None => false,
-            Stages::Named(names) => {
+            StageSelection::None => false,
+            StageSelection::Named(names) => {
                 names.iter().any(|name| name.to_lowercase() == self.label(state.number))
             }
-            Stages::All => true,
+            StageSelection::All => true,
         };
     }
 
     /// Takes the scope's findings; `known` are the variables from before the instruction.
-    fn report(&mut self, state: &mut StageState, known: &[String], lines: Lines) {
+    fn report(&mut self, state: &mut StageState, known: &[String], lines: LineRange) {
         for name in std::mem::take(&mut state.scope.undefined) {
             if self.checks.is_full() || self.budget.spend(state.args.len()).is_err() {
                 break;
@@ -200,7 +204,7 @@ impl Planner<'_> {
                 self.budget.record(suggestion_steps(&name, known.iter().map(String::as_str)));
                 let hint = suggestion(&name, "$", known.iter().map(String::as_str));
                 self.checks.warn(
-                    Rule::UndefinedVar,
+                    LintRule::UndefinedVar,
                     lines,
                     format!("Usage of undefined variable '${name}'{hint}"),
                 );
@@ -216,7 +220,7 @@ impl Planner<'_> {
         state: &mut StageState,
         Instruction { line, .. }: &Instruction,
         args: &[(String, Option<String>)],
-    ) -> Result<String, Error> {
+    ) -> Result<String, DockerfileError> {
         let mut shown = Vec::new();
         for (name, default) in args {
             self.budget.spend(ITEM_STEPS + description_steps(line))?;
@@ -237,7 +241,7 @@ impl Planner<'_> {
             let global = self.globals.arguments.get(name).filter(|_| default.is_none()).cloned();
             let (value, description) =
                 (value.unwrap_or_default(), description(line, name).to_owned());
-            let own = Argument { value, description, lines: line.lines };
+            let own = BuildArg { value, description, lines: line.lines };
             self.plan.arguments.entry(name.clone()).or_insert(global.unwrap_or(own));
         }
         Ok(shown.join(" "))
@@ -248,7 +252,7 @@ impl Planner<'_> {
         state: &mut StageState,
         Instruction { keyword, line, .. }: &Instruction,
         setting: &Setting,
-    ) -> Result<(String, Option<Change>), Error> {
+    ) -> Result<(String, Option<Change>), DockerfileError> {
         let is_single =
             matches!(setting, Setting::Cmd(_) | Setting::Entrypoint(_) | Setting::Healthcheck(_));
         if is_single && let Some(earlier) = state.singles.insert(keyword.clone(), line.lines) {
@@ -256,7 +260,7 @@ impl Planner<'_> {
                 "Multiple {keyword} instructions should not be used in the same stage because only \
                  the last one will be used"
             );
-            self.checks.warn(Rule::MultipleInstructionsDisallowed, earlier, message);
+            self.checks.warn(LintRule::MultipleInstructionsDisallowed, earlier, message);
         }
         let shown = state.scope.apply(setting)?;
         match setting {
@@ -273,7 +277,7 @@ impl Planner<'_> {
                         "Relative workdir {path:?} can have unexpected results if the base \
                          image changes"
                     );
-                    self.checks.warn(Rule::WorkdirRelativePath, line.lines, message);
+                    self.checks.warn(LintRule::WorkdirRelativePath, line.lines, message);
                 }
                 let change = Change::MakeDir {
                     path: shown.clone(),
@@ -305,7 +309,7 @@ fn marked((shown, change): (String, Change)) -> (String, Option<Change>) {
 }
 
 /// Takes the base image's ONBUILD instructions, and attributes them to the FROM line.
-fn take_triggers(scope: &mut Scope, lines: Lines) -> Result<Vec<Instruction>, Error> {
+fn take_triggers(scope: &mut Scope, lines: LineRange) -> Result<Vec<Instruction>, DockerfileError> {
     let all = Instruction::parse_all(&scope.list("OnBuild").join("\n"));
     let mut all = all.map_err(|error| lines.error(format!("ONBUILD of the base: {error}")))?;
     all.iter_mut().for_each(|trigger| trigger.line.lines = lines);
@@ -313,7 +317,7 @@ fn take_triggers(scope: &mut Scope, lines: Lines) -> Result<Vec<Instruction>, Er
     Ok(all)
 }
 
-fn empty_image(Platform { os, architecture, variant }: &Platform) -> Value {
+fn empty_image(ImagePlatform { os, architecture, variant }: &ImagePlatform) -> Value {
     let mut image =
         json!({ "architecture": architecture, "os": os, "config": { "WorkingDir": "/" } });
     if !variant.is_empty() {

@@ -35,8 +35,8 @@ fn instructions_set_their_fields() {
 #[test]
 fn wrong_instructions_are_refused() {
     for word in ["RUN", "NOSUCH", "COPY", "SHELL"] {
-        let refusal = format!("{word} is not a valid change command");
-        assert_eq!(changed(&format!("{word} true")).unwrap_err(), refusal);
+        let rejection = format!("{word} is not a valid change command");
+        assert_eq!(changed(&format!("{word} true")).unwrap_err(), rejection);
     }
     let (deep, doubling) = (format!("USER {}", "${A-".repeat(9999)), "ENV A=$A$A\n".repeat(99));
     for text in [
@@ -55,7 +55,7 @@ fn wrong_instructions_are_refused() {
 }
 
 #[test]
-fn generated_values_come_back_when_quoted_and_never_panic_when_not() {
+fn quoted_values_round_trip_and_unquoted_ones_never_panic() {
     let letters: Vec<char> = "aA1 \t\"'\\${}:-+=[]/é\u{a0}".chars().collect();
     for seed in 0..2_000_u64 {
         let mut state = seed;

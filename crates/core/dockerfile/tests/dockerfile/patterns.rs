@@ -1,6 +1,6 @@
 //! Wildcards and ignore files.
 
-use dockerfile::{Glob, Patterns, parse_ignore_file};
+use dockerfile::{Glob, IgnorePatterns, parse_ignore_file};
 
 /// The definition, by backtracking.
 fn model(pattern: &[&str], text: &str) -> bool {
@@ -27,12 +27,12 @@ fn generated_patterns_match_as_their_definition_says() {
         let pattern =
             Vec::from_iter((0..round % 5).map(|_| pick(&["a", "/", "a*", "/**/", "?", "[a-b]"])));
         let text: String = (0..round % 7).map(|_| pick(&["a", "b", "/"])).collect();
-        let glob = Glob::of_path(&pattern.concat()).unwrap();
+        let glob = Glob::for_path(&pattern.concat()).unwrap();
         assert_eq!(glob.matches(&text), model(&pattern, &text), "{pattern:?} {text}");
         if glob.matches(&text) {
             matched += 1;
-            assert!(glob.covers(&format!("{text}/c")));
-            assert!(text.match_indices('/').all(|(at, _)| glob.reaches_below(&text[..at])));
+            assert!(glob.matches_path_or_parent(&format!("{text}/c")));
+            assert!(text.match_indices('/').all(|(at, _)| glob.may_match_below(&text[..at])));
         }
     }
     assert!(matched > 1_000);
@@ -44,7 +44,7 @@ fn ignore_files_read_the_same_however_they_are_saved() {
     let wide = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let wide: Vec<u8> = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(parse_ignore_file(&wide), ["docs", "!docs/*.md", "**/*.log"]);
-    let patterns = Patterns::new(&parse_ignore_file(text.as_bytes())).unwrap();
+    let patterns = IgnorePatterns::new(&parse_ignore_file(text.as_bytes())).unwrap();
     assert!(
         patterns.excludes("docs")
             && !patterns.excludes_tree("docs")
@@ -55,5 +55,5 @@ fn ignore_files_read_the_same_however_they_are_saved() {
             && patterns.excludes("a.log")
             && !patterns.excludes("docs2")
     );
-    assert!(Patterns::new(&["[a".into()]).is_err());
+    assert!(IgnorePatterns::new(&["[a".into()]).is_err());
 }

@@ -1,36 +1,41 @@
 //! Plans, checks and limits that the recorded cases do not show.
 
-use dockerfile::plan::{Plan, Work};
+use dockerfile::plan::{BuildPlan, Work};
 use dockerfile::{
-    BaseImage, Budget, Checks, Decision, Dockerfile, Error, Facts, GitSource, Options, Platform,
-    decide, redacted, split_login,
+    BaseImage, Dockerfile, DockerfileError, GitSource, ImagePlatform, Linter, PlanInputs,
+    PlanOutcome, PlannerOptions, PlanningBudget, plan_build, redacted, split_login,
 };
 use serde_json::json;
 
 /// The image `arm` is of another platform, and `trigger` copies from one more image.
-fn plan_with(text: &str, args: &[(&str, &str)], checks: &mut Checks) -> Result<Plan, Error> {
-    plan_within(text, args, checks, &Budget::default())
+fn plan_with(
+    text: &str,
+    args: &[(&str, &str)],
+    checks: &mut Linter,
+) -> Result<BuildPlan, DockerfileError> {
+    plan_within(text, args, checks, &PlanningBudget::default())
 }
 
 fn plan_within(
     text: &str,
     args: &[(&str, &str)],
-    checks: &mut Checks,
-    budget: &Budget,
-) -> Result<Plan, Error> {
-    let platform = Platform::parse("linux/amd64", &Platform::default())?;
+    checks: &mut Linter,
+    budget: &PlanningBudget,
+) -> Result<BuildPlan, DockerfileError> {
+    let platform = ImagePlatform::parse("linux/amd64", &ImagePlatform::default())?;
     let args = args.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let options = Options {
+    let options = PlannerOptions {
         args,
         build_platform: platform.clone(),
         target_platform: platform,
-        ..Options::default()
+        ..PlannerOptions::default()
     };
-    let (file, mut facts) = (Dockerfile::parse(text, &options.args, checks)?, Facts::default());
+    let (file, mut facts) =
+        (Dockerfile::parse(text, &options.args, checks)?, PlanInputs::default());
     loop {
-        let needed = match decide(&file, &options, &facts, checks, budget)? {
-            Decision::Plan(plan) => return Ok(*plan),
-            Decision::Need(needed) => needed,
+        let needed = match plan_build(&file, &options, &facts, checks, budget)? {
+            PlanOutcome::Plan(plan) => return Ok(*plan),
+            PlanOutcome::NeedImages(needed) => needed,
         };
         for request in needed.into_keys() {
             let id = request.reference.clone();
@@ -44,12 +49,12 @@ fn plan_within(
     }
 }
 
-fn plan(text: &str) -> Result<Plan, Error> {
-    plan_with(text, &[], &mut Checks::default())
+fn plan(text: &str) -> Result<BuildPlan, DockerfileError> {
+    plan_with(text, &[], &mut Linter::default())
 }
 
 #[test]
-fn only_reached_stages_are_planned_and_only_named_paths_travel() {
+fn only_needed_stages_are_planned_and_only_named_paths_are_sent() {
     let text = "FROM unused\nCOPY big /\nFROM trigger AS one\nENV A=1\nCOPY --parents a/**/b \
         ./c /\n\
                 FROM scratch\nCOPY --from=one /a /\nRUN --mount=source=d,target=/d echo $A";
@@ -74,7 +79,7 @@ fn only_reached_stages_are_planned_and_only_named_paths_travel() {
 #[test]
 fn proxies_count_for_the_cache_only_when_they_are_named() {
     let key = |text, value| {
-        let plan = plan_with(text, &[("HTTP_PROXY", value)], &mut Checks::default()).unwrap();
+        let plan = plan_with(text, &[("HTTP_PROXY", value)], &mut Linter::default()).unwrap();
         json!(plan.steps[plan.target].work)
     };
     assert_eq!(key("FROM a\nRUN b", "1"), key("FROM a\nRUN b", "2"));
@@ -85,7 +90,7 @@ fn proxies_count_for_the_cache_only_when_they_are_named() {
 }
 
 #[test]
-fn further_rules_warn() {
+fn additional_lint_rules_warn() {
     for (text, rules) in [
         ("FROM arm", "InvalidBaseImagePlatform"),
         ("FROM a${SUFFIX}", "UndefinedArgInFrom"),
@@ -93,7 +98,7 @@ fn further_rules_warn() {
         ("# check=experimental=all\n\n# base is it\nFROM a AS base", ""),
         ("FROM a\n# check=skip=JSONArgsRecommended\nCMD a\nENTRYPOINT b", "JSONArgsRecommended"),
     ] {
-        let mut checks = Checks::default();
+        let mut checks = Linter::default();
         plan_with(text, &[], &mut checks).unwrap();
         assert_eq!(
             checks.warnings().map(|warning| warning.rule.name()).collect::<String>(),
@@ -174,7 +179,7 @@ fn all_work_of_planning_spends_from_one_budget() {
         let plan = |count| {
             let end = if start.contains("FROM") { "" } else { "FROM a" };
             let text = format!("{start}{}{end}", repeated.repeat(count));
-            plan_within(&text, &[], &mut Checks::default(), &Budget::new(1_000_000))
+            plan_within(&text, &[], &mut Linter::default(), &PlanningBudget::new(1_000_000))
         };
         plan(1).expect(repeated);
         assert!(plan(500).unwrap_err().message.contains("too complex"), "{repeated}");
@@ -184,8 +189,8 @@ fn all_work_of_planning_spends_from_one_budget() {
 #[test]
 fn a_long_plain_file_fits_the_budget_and_a_cancelled_build_does_not() {
     let text = format!("FROM a\n{}", "ENV A=$PATH\nCOPY a b\nRUN echo $A\n".repeat(3_000));
-    let budget = Budget::default();
-    plan_within(&text, &[], &mut Checks::default(), &budget).unwrap();
+    let budget = PlanningBudget::default();
+    plan_within(&text, &[], &mut Linter::default(), &budget).unwrap();
     budget.clone().cancel();
-    plan_within("FROM scratch", &[], &mut Checks::default(), &budget).unwrap_err();
+    plan_within("FROM scratch", &[], &mut Linter::default(), &budget).unwrap_err();
 }

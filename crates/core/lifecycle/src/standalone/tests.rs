@@ -1,13 +1,13 @@
 //! Scripted and random container lifecycles, interrupted between any two steps.
 
-use base::IdSource;
+use base::IdGenerator;
 
 use super::*;
 
 /// A machine with one container. Only `record` and `seen` outlive a daemon.
 struct Machine {
     record: RunRecord,
-    policy: Policy,
+    policy: ExitPolicy,
     seen: RunObservation,
     now: Timestamp,
     began: Timestamp,
@@ -21,7 +21,7 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(policy: Policy) -> Self {
+    fn new(policy: ExitPolicy) -> Self {
         Self {
             record: RunRecord::default(),
             policy,
@@ -50,15 +50,15 @@ impl Machine {
         }
     }
 
-    fn happen(&mut self, word: &str) {
+    fn apply_event(&mut self, word: &str) {
         if matches!(word, "start" | "stop" | "term") {
             self.record.boot.clone_from(&self.boot);
         }
         match word {
             "start" => self.record = self.record.started(),
-            "stop" => self.record.goal = Goal::Stopped,
-            "term" => self.record.goal = Goal::LastRun,
-            "rm" => self.record.goal = Goal::Removed,
+            "stop" => self.record.goal = ContainerGoal::Stopped,
+            "term" => self.record.goal = ContainerGoal::LastRun,
+            "rm" => self.record.goal = ContainerGoal::Removed,
             "ok" => self.exit(0),
             "fail" => self.exit(1),
             "later" => self.now = self.now + STEADY_RUN,
@@ -74,30 +74,30 @@ impl Machine {
         }
     }
 
-    fn decide(&self) -> KeepStep {
+    fn decide(&self) -> StandaloneStep {
         let Self { now, halted, blocked_since, .. } = *self;
-        let around = Surroundings { now, boot: &self.boot, halted, blocked_since };
-        decide_keep(&self.record, self.policy, &self.seen, around)
+        let around = HostContext { now, boot: &self.boot, halted, blocked_since };
+        decide_standalone(&self.record, self.policy, &self.seen, around)
     }
 
     /// `false`: nothing is left to do.
     fn step(&mut self) -> bool {
         match self.decide() {
             _ if self.is_removed => return false,
-            KeepStep::Wait => return false,
-            KeepStep::Sleep(length) => {
+            StandaloneStep::Wait => return false,
+            StandaloneStep::Sleep(length) => {
                 self.now = self.now + length;
                 let before = self.steps.pop_if(|last| last.parse::<u64>().is_ok());
                 let before: u64 = before.map_or(0, |text| text.parse().unwrap());
                 self.steps.push((before + length.0).to_string());
             }
-            KeepStep::Start => self.start(),
-            KeepStep::Stop => {
+            StandaloneStep::Start => self.start(),
+            StandaloneStep::Stop => {
                 self.exit(143);
                 self.steps.push("stop".into());
             }
-            KeepStep::Finish(record) | KeepStep::Store(record) => self.record = record,
-            KeepStep::Remove => {
+            StandaloneStep::Finish(record) | StandaloneStep::Store(record) => self.record = record,
+            StandaloneStep::Remove => {
                 assert!(!self.is_running());
                 self.is_removed = true;
                 self.steps.push("remove".into());
@@ -126,13 +126,13 @@ impl Machine {
     }
 }
 
-const POLICIES: [(&str, Policy); 6] = [
-    ("no", Policy::No),
-    ("rm", Policy::Remove),
-    ("on-failure", Policy::OnFailure(0)),
-    ("on-failure:2", Policy::OnFailure(2)),
-    ("unless-stopped", Policy::UnlessStopped),
-    ("always", Policy::Always),
+const POLICIES: [(&str, ExitPolicy); 6] = [
+    ("no", ExitPolicy::No),
+    ("rm", ExitPolicy::Remove),
+    ("on-failure", ExitPolicy::OnFailure(0)),
+    ("on-failure:2", ExitPolicy::OnFailure(2)),
+    ("unless-stopped", ExitPolicy::UnlessStopped),
+    ("always", ExitPolicy::Always),
 ];
 
 /// `POLICY | EVENTS | STEPS`; a number is a pause in milliseconds.
@@ -158,13 +158,13 @@ const CASES: &str = "
 ";
 
 #[test]
-fn policies_do_what_they_say() {
+fn restart_policies_behave_as_documented() {
     for case in CASES.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let parts: Vec<&str> = case.split(" | ").collect();
         let (_, policy) = POLICIES.into_iter().find(|(name, _)| *name == parts[0]).unwrap();
         let mut machine = Machine::new(policy);
         for word in parts[1].split(' ') {
-            machine.happen(word);
+            machine.apply_event(word);
             machine.settle();
         }
         assert_eq!(machine.steps.join(" "), parts[2], "{case}");
@@ -173,38 +173,38 @@ fn policies_do_what_they_say() {
 
 #[test]
 fn the_backoff_ends_at_a_minute_and_ignores_a_clock_that_was_set_back() {
-    let mut machine = Machine::new(Policy::Always);
-    machine.happen("start");
+    let mut machine = Machine::new(ExitPolicy::Always);
+    machine.apply_event("start");
     for _ in 0..20 {
         machine.settle();
-        machine.happen("fail");
+        machine.apply_event("fail");
     }
     machine.step();
-    assert_eq!(machine.decide(), KeepStep::Sleep(Millis(60_000)));
+    assert_eq!(machine.decide(), StandaloneStep::Sleep(Millis(60_000)));
     machine.now = Timestamp(5);
-    assert_eq!(machine.decide(), KeepStep::Start);
+    assert_eq!(machine.decide(), StandaloneStep::Start);
 }
 
 #[test]
 fn no_run_begins_twice_and_the_last_command_holds() {
     let words = ["start", "stop", "ok", "fail", "later", "broken", "reboot"];
     for seed in 0..3_000 {
-        let mut random = IdSource::new(seed);
-        let (_, policy) = POLICIES[random.below(6) as usize];
+        let mut random = IdGenerator::new(seed);
+        let (_, policy) = POLICIES[random.random_below(6) as usize];
         let (mut machine, mut expected) = (Machine::new(policy), Some(false));
-        let is_kept_up = matches!(policy, Policy::Always | Policy::UnlessStopped);
-        for _ in 0..random.below(30) {
-            let word = words[random.below(7) as usize];
-            machine.happen(word);
+        let is_kept_up = matches!(policy, ExitPolicy::Always | ExitPolicy::UnlessStopped);
+        for _ in 0..random.random_below(30) {
+            let word = words[random.random_below(7) as usize];
+            machine.apply_event(word);
             expected = match word {
                 "start" => is_kept_up.then_some(true),
                 "stop" => Some(false),
-                "reboot" if policy == Policy::Always && machine.began > Timestamp::ZERO => {
+                "reboot" if policy == ExitPolicy::Always && machine.began > Timestamp::ZERO => {
                     Some(true)
                 }
                 _ => expected,
             };
-            for _ in 0..random.below(4) {
+            for _ in 0..random.random_below(4) {
                 machine.step();
             }
         }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use base::Millis;
 use types::{NodeId, PathCheck};
 
-use super::{Peers, SMALL_BYTES};
+use super::{NetworkPeers, SMALL_BYTES};
 
 /// The results for one path.
 #[derive(Clone, Copy, Debug)]
-struct Measurement {
+struct PathResult {
     node: NodeId,
     sent: u32,
     answered: u32,
@@ -26,7 +26,7 @@ struct Measurement {
     step: u32,
 }
 
-impl Measurement {
+impl PathResult {
     /// Returns `true` while the largest size is still being searched for.
     fn is_open(&self) -> bool {
         self.answered > 0 && self.passes < self.wanted && self.step > 1
@@ -43,8 +43,8 @@ impl Measurement {
 
 /// A measurement in progress.
 #[derive(Debug)]
-pub struct Measure {
-    paths: BTreeMap<u32, Measurement>,
+pub struct PathMeasurement {
+    paths: BTreeMap<u32, PathResult>,
     queue: VecDeque<(u32, u32)>,
     /// When to stop waiting for replies, once all probes of a stage have been sent.
     until: Option<Millis>,
@@ -52,10 +52,10 @@ pub struct Measure {
     outstanding: usize,
 }
 
-impl Measure {
+impl PathMeasurement {
     #[must_use]
-    pub fn new(peers: &Peers) -> Self {
-        let path = |peer: &super::Peer| Measurement {
+    pub fn new(peers: &NetworkPeers) -> Self {
+        let path = |peer: &super::ProbePeer| PathResult {
             node: peer.node,
             sent: 0,
             answered: 0,
@@ -64,7 +64,7 @@ impl Measure {
             passes: 0,
             step: peer.mtu.saturating_sub(SMALL_BYTES),
         };
-        let paths: BTreeMap<u32, Measurement> =
+        let paths: BTreeMap<u32, PathResult> =
             peers.peers.iter().map(|(number, peer)| (*number, path(peer))).collect();
         let queue = paths.keys().map(|number| (*number, SMALL_BYTES)).collect();
         Self { paths, queue, until: None, stage: 0, outstanding: 0 }
@@ -78,29 +78,29 @@ impl Measure {
                 return Some(Vec::new());
             }
             self.until = None;
-            if !self.begin_stage() {
+            if !self.start_stage() {
                 return None;
             }
         }
         let count = self.queue.len().min(PER_TICK);
-        let asked: Vec<(u32, u32)> = self.queue.drain(..count).collect();
-        for (number, size) in &asked {
+        let requested: Vec<(u32, u32)> = self.queue.drain(..count).collect();
+        for (number, size) in &requested {
             let counts = *size == SMALL_BYTES && self.stage > 0;
             if let Some(path) = self.paths.get_mut(number).filter(|_| counts) {
                 path.sent += 1;
             }
         }
-        self.outstanding += asked.len();
+        self.outstanding += requested.len();
         if self.queue.is_empty() {
-            let period = if self.stage == 0 { WARM_UP_PERIOD } else { ANSWER_PERIOD };
+            let period = if self.stage == 0 { WARM_UP_PERIOD } else { REPLY_TIMEOUT };
             self.until = Some(Millis(now.0 + period.0));
         }
-        Some(asked)
+        Some(requested)
     }
 
     /// The first stage counts loss. Later ones narrow down the largest size on paths that drop
     /// full-size packets. Returns `false` if there are none.
-    fn begin_stage(&mut self) -> bool {
+    fn start_stage(&mut self) -> bool {
         self.stage += 1;
         self.outstanding = 0;
         if self.stage == 1 {
@@ -111,7 +111,7 @@ impl Measure {
             return false;
         }
         let open = self.paths.values().filter(|path| path.is_open()).count().max(1);
-        let tries_max = (QUESTIONS_MAX / open / SIZES as usize).max(TRIES_MIN as usize);
+        let tries_max = (PROBES_MAX / open / SIZES as usize).max(TRIES_MIN as usize);
         for (number, path) in self.paths.iter_mut().filter(|(_, path)| path.is_open()) {
             let low = path.passes.max(SMALL_BYTES);
             let high = low.saturating_add(path.step).min(path.wanted);
@@ -127,7 +127,7 @@ impl Measure {
     }
 
     fn queue_rounds(&mut self) {
-        let rounds = (QUESTIONS_MAX / self.paths.len().max(1)).clamp(ROUNDS_MIN, ROUNDS_MAX);
+        let rounds = (PROBES_MAX / self.paths.len().max(1)).clamp(ROUNDS_MIN, ROUNDS_MAX);
         for round in 0..rounds {
             for (number, path) in &self.paths {
                 self.queue.push_back((*number, SMALL_BYTES));
@@ -138,7 +138,7 @@ impl Measure {
         }
     }
 
-    pub fn answered(&mut self, number: u32, size: u32, round_us: u64) {
+    pub fn record_reply(&mut self, number: u32, size: u32, round_us: u64) {
         let Some(path) = self.paths.get_mut(&number) else { return };
         self.outstanding = self.outstanding.saturating_sub(1);
         if size == SMALL_BYTES && path.answered < path.sent {
@@ -150,14 +150,14 @@ impl Measure {
 
     /// Returns the results so far.
     #[must_use]
-    pub fn checks(&self) -> Vec<PathCheck> {
-        let check = |path: &Measurement| PathCheck {
+    pub fn results(&self) -> Vec<PathCheck> {
+        let check = |path: &PathResult| PathCheck {
             node: path.node,
             sent: path.sent,
             answered: path.answered,
             round_trip_us: path.round_us.checked_div(u64::from(path.answered)).unwrap_or_default(),
-            wanted: path.wanted,
-            passes: path.passes,
+            wanted_mtu: path.wanted,
+            measured_mtu: path.passes,
             tunnel: None,
         };
         self.paths.values().map(check).collect()
@@ -169,7 +169,7 @@ pub const MEASURE_TICK: Millis = Millis(20);
 const PER_TICK: usize = 40;
 
 /// The small probes of one measurement, which all peers share.
-const QUESTIONS_MAX: usize = 8_000;
+const PROBES_MAX: usize = 8_000;
 const ROUNDS_MIN: usize = 4;
 const ROUNDS_MAX: usize = 50;
 /// The number of full-size probes. They are expected to pass, so a few are enough.
@@ -178,7 +178,7 @@ const FULL_ROUNDS: usize = 4;
 /// counted, and this is how long they are waited for.
 const WARM_UP_PERIOD: Millis = Millis(500);
 /// How long to wait after the last probe of a stage.
-const ANSWER_PERIOD: Millis = Millis(700);
+const REPLY_TIMEOUT: Millis = Millis(700);
 /// Each stage splits the remaining range into this many sizes, so four stages cover 64 KiB.
 const SIZES: u32 = 16;
 const STAGES_MAX: u32 = 5;

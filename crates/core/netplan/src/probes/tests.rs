@@ -7,30 +7,30 @@ use types::PathCheck;
 
 use super::*;
 
-fn scope(network: u128) -> Scope {
-    Scope::Overlay(network_id(network))
+fn scope(network: u128) -> NamespaceId {
+    NamespaceId::Overlay(network_id(network))
 }
 
 fn network_id(network: u128) -> NetworkId {
     NetworkId(Id::from_u128(network).unwrap())
 }
 
-fn peers(numbers: impl IntoIterator<Item = u32>) -> Arc<Peers> {
+fn peers(numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
     peers_on(9, numbers)
 }
 
-fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<Peers> {
+fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<NetworkPeers> {
     let peer = |number: u32| {
         let node = NodeId(Id::from_u128(u128::from(number)).unwrap());
-        (number, Peer { node, mtu: 1450 })
+        (number, ProbePeer { node, mtu: 1450 })
     };
     let network = network_id(network);
-    Arc::new(Peers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })
+    Arc::new(NetworkPeers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })
 }
 
 /// Runs the monitor between two times. `answers` decides which probes get a reply.
 fn run(
-    watch: &mut Watch,
+    watch: &mut PathMonitor,
     from: u64,
     to: u64,
     mut answers: impl FnMut(&Probe) -> bool,
@@ -39,7 +39,7 @@ fn run(
     for now in (from..to).step_by(TICK.0 as usize) {
         for probe in watch.next(Millis(now)) {
             if answers(&probe) {
-                watch.answered(probe.scope, probe.number, probe.size);
+                watch.record_reply(probe.scope, probe.number, probe.size);
             }
             all.push(probe);
         }
@@ -49,55 +49,57 @@ fn run(
 
 #[test]
 fn each_peer_is_watched_on_one_network_once_a_second() {
-    let mut watch = Watch::default();
+    let mut watch = PathMonitor::default();
     let all = AllPeers::from([
-        (Scope::Mesh, peers(1..=3)),
+        (NamespaceId::Mesh, peers(1..=3)),
         (scope(1), peers([2, 3, 4])),
         (scope(2), peers([4])),
     ]);
     watch.set_peers(&all);
     assert_eq!(watch.watched(), 4);
-    let asked = run(&mut watch, 0, 10_000, |_| true);
-    for (number, scope) in [(1, Scope::Mesh), (2, Scope::Mesh), (3, Scope::Mesh), (4, scope(1))] {
-        let small = asked.iter().filter(|p| p.number == number && p.size == SMALL_BYTES);
-        let scopes: Vec<Scope> = small.map(|probe| probe.scope).collect();
+    let requested = run(&mut watch, 0, 10_000, |_| true);
+    for (number, scope) in
+        [(1, NamespaceId::Mesh), (2, NamespaceId::Mesh), (3, NamespaceId::Mesh), (4, scope(1))]
+    {
+        let small = requested.iter().filter(|p| p.number == number && p.size == SMALL_BYTES);
+        let scopes: Vec<NamespaceId> = small.map(|probe| probe.scope).collect();
         assert!((9..=11).contains(&scopes.len()), "{number}: {}", scopes.len());
-        assert!(scopes.iter().all(|one| *one == scope));
+        assert!(scopes.iter().all(|item| *item == scope));
     }
     // The others are looked at within their period.
-    let asked = run(&mut watch, 10_000, 75_000, |_| true);
-    let full: BTreeSet<Key> =
-        asked.iter().filter(|p| p.size == 1450).map(|p| (p.scope, p.number)).collect();
+    let requested = run(&mut watch, 10_000, 75_000, |_| true);
+    let full: BTreeSet<PathKey> =
+        requested.iter().filter(|p| p.size == 1450).map(|p| (p.scope, p.number)).collect();
     assert_eq!(full.len(), 7);
     assert!(watch.bad_paths(Millis(75_000)).is_empty());
 }
 
 #[test]
-fn a_thousand_peers_on_many_networks_cost_a_bounded_number_of_questions() {
-    let mut watch = Watch::default();
-    let mut all = AllPeers::from([(Scope::Mesh, peers(1..=1_000))]);
+fn a_thousand_peers_on_many_networks_cost_a_bounded_number_of_probes() {
+    let mut watch = PathMonitor::default();
+    let mut all = AllPeers::from([(NamespaceId::Mesh, peers(1..=1_000))]);
     for network in 1..=40 {
         all.insert(scope(network), peers(1..=1_000));
     }
     watch.set_peers(&all);
-    let asked = run(&mut watch, 0, 60_000, |_| true);
-    assert!(asked.len() <= 60 * 251, "{}", asked.len());
+    let requested = run(&mut watch, 0, 60_000, |_| true);
+    assert!(requested.len() <= 60 * 251, "{}", requested.len());
     let watched: BTreeSet<u32> =
-        asked.iter().filter(|p| p.scope == Scope::Mesh).map(|p| p.number).collect();
+        requested.iter().filter(|p| p.scope == NamespaceId::Mesh).map(|p| p.number).collect();
     assert_eq!(watched.len(), 1_000);
     // When nobody answers, it is no more than that, either.
-    let asked = run(&mut watch, 60_000, 120_000, |_| false);
-    assert!(asked.len() <= 60 * 350, "{}", asked.len());
+    let requested = run(&mut watch, 60_000, 120_000, |_| false);
+    assert!(requested.len() <= 60 * 350, "{}", requested.len());
     watch.set_alert(true);
-    let asked = run(&mut watch, 120_000, 180_000, |_| false);
-    assert!(asked.len() <= 60 * 650, "{}", asked.len());
+    let requested = run(&mut watch, 120_000, 180_000, |_| false);
+    assert!(requested.len() <= 60 * 650, "{}", requested.len());
     assert!(watch.bad_paths(Millis(180_000)).len() <= BAD_PATHS_MAX);
 }
 
 #[test]
 fn a_peer_that_does_not_answer_is_silent_after_a_few_seconds_and_no_longer_once_it_does() {
-    let mut watch = Watch::default();
-    watch.set_peers(&AllPeers::from([(Scope::Mesh, peers(1..=3)), (scope(1), peers(1..=3))]));
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&AllPeers::from([(NamespaceId::Mesh, peers(1..=3)), (scope(1), peers(1..=3))]));
     run(&mut watch, 0, 5_000, |_| true);
     let period = Millis::from_secs(3);
     run(&mut watch, 5_000, 7_900, |probe| probe.number != 2);
@@ -107,7 +109,7 @@ fn a_peer_that_does_not_answer_is_silent_after_a_few_seconds_and_no_longer_once_
     run(&mut watch, 9_500, 90_000, |probe| probe.number != 2);
     let bad = watch.bad_paths(Millis(90_000));
     assert_eq!(bad.len(), 1, "one path says it all: {bad:?}");
-    assert_eq!((bad[0].network, bad[0].trouble), (network_id(9), PathTrouble::Silent));
+    assert_eq!((bad[0].network, bad[0].problem), (network_id(9), PathProblem::Silent));
     run(&mut watch, 90_000, 92_000, |_| true);
     assert!(watch.silent(Millis(92_000), period).is_empty());
     run(&mut watch, 92_000, 100_000, |_| true);
@@ -116,8 +118,8 @@ fn a_peer_that_does_not_answer_is_silent_after_a_few_seconds_and_no_longer_once_
 
 #[test]
 fn one_lost_packet_in_ten_is_no_silence() {
-    let mut watch = Watch::default();
-    watch.set_peers(&AllPeers::from([(Scope::Mesh, peers(1..=20))]));
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&AllPeers::from([(NamespaceId::Mesh, peers(1..=20))]));
     let mut count = 0;
     for from in (0..120_000).step_by(1_000) {
         run(&mut watch, from, from + 1_000, |_| {
@@ -130,37 +132,37 @@ fn one_lost_packet_in_ten_is_no_silence() {
 
 #[test]
 fn a_network_whose_packets_are_dropped_is_bad_though_the_peer_lives() {
-    let mut watch = Watch::default();
+    let mut watch = PathMonitor::default();
     watch.set_peers(&AllPeers::from([
-        (Scope::Mesh, peers([1, 2])),
+        (NamespaceId::Mesh, peers([1, 2])),
         (scope(1), peers_on(1, [1, 2])),
     ]));
-    let lives = |probe: &Probe| probe.scope == Scope::Mesh || probe.number == 1;
+    let lives = |probe: &Probe| probe.scope == NamespaceId::Mesh || probe.number == 1;
     run(&mut watch, 0, 80_000, lives);
     let bad = watch.bad_paths(Millis(80_000));
     assert_eq!(bad.len(), 1, "{bad:?}");
-    assert_eq!((bad[0].network, bad[0].trouble), (network_id(1), PathTrouble::Silent));
+    assert_eq!((bad[0].network, bad[0].problem), (network_id(1), PathProblem::Silent));
 }
 
 #[test]
 fn large_packets_that_do_not_come_back_are_named_by_their_size() {
-    let mut watch = Watch::default();
-    watch.set_peers(&AllPeers::from([(Scope::Mesh, peers([1, 2]))]));
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&AllPeers::from([(NamespaceId::Mesh, peers([1, 2]))]));
     run(&mut watch, 0, 80_000, |probe| probe.size < 1_400 || probe.number == 1);
     let bad = watch.bad_paths(Millis(80_000));
     assert_eq!(bad.len(), 1, "{bad:?}");
-    assert_eq!(bad[0].trouble, PathTrouble::TooLarge(1450));
+    assert_eq!(bad[0].problem, PathProblem::TooLarge(1450));
     assert!(watch.silent(Millis(80_000), Millis::from_secs(3)).is_empty());
 }
 
 #[test]
-fn peers_that_are_gone_are_not_asked_any_more() {
-    let mut watch = Watch::default();
-    watch.set_peers(&AllPeers::from([(Scope::Mesh, peers([1, 2]))]));
+fn removed_peers_are_no_longer_probed() {
+    let mut watch = PathMonitor::default();
+    watch.set_peers(&AllPeers::from([(NamespaceId::Mesh, peers([1, 2]))]));
     run(&mut watch, 0, 80_000, |_| false);
-    watch.set_peers(&AllPeers::from([(Scope::Mesh, peers([1]))]));
-    let asked = run(&mut watch, 80_000, 90_000, |_| false);
-    assert!(!asked.is_empty() && asked.iter().all(|probe| probe.number == 1));
+    watch.set_peers(&AllPeers::from([(NamespaceId::Mesh, peers([1]))]));
+    let requested = run(&mut watch, 80_000, 90_000, |_| false);
+    assert!(!requested.is_empty() && requested.iter().all(|probe| probe.number == 1));
     watch.set_peers(&AllPeers::new());
     assert!(run(&mut watch, 90_000, 95_000, |_| false).is_empty());
     assert!(watch.bad_paths(Millis(95_000)).is_empty());
@@ -169,19 +171,19 @@ fn peers_that_are_gone_are_not_asked_any_more() {
 /// Measures paths, of which those in `largest` pass packets only up to a size.
 fn measured(largest: &[(u32, u32)], lost: impl Fn(usize) -> bool) -> BTreeMap<u32, PathCheck> {
     let largest: BTreeMap<u32, u32> = largest.iter().copied().collect();
-    let mut measure = Measure::new(&peers(largest.keys().copied()));
+    let mut measure = PathMeasurement::new(&peers(largest.keys().copied()));
     let (mut now, mut count) = (0, 0);
-    while let Some(asked) = measure.next(Millis(now)) {
-        for (number, size) in asked {
+    while let Some(requested) = measure.next(Millis(now)) {
+        for (number, size) in requested {
             count += 1;
             if size <= largest[&number] && !lost(count) {
-                measure.answered(number, size, 200);
+                measure.record_reply(number, size, 200);
             }
         }
         now += 20;
         assert!(now < 15_000, "it ends");
     }
-    largest.into_keys().zip(measure.checks()).collect()
+    largest.into_keys().zip(measure.results()).collect()
 }
 
 #[test]
@@ -189,7 +191,7 @@ fn a_measurement_finds_the_largest_size_to_the_byte() {
     let paths = [(1, 9_000), (2, 1_400), (3, 1_399), (4, 73), (5, 72), (6, 0), (7, 1_449)];
     let found = measured(&paths, |_| false);
     for (number, largest) in paths {
-        assert_eq!(found[&number].passes, largest.min(1_450), "{number}");
+        assert_eq!(found[&number].measured_mtu, largest.min(1_450), "{number}");
     }
     assert_eq!((found[&6].loss_percent(), found[&6].round_trip_us), (100, 0));
     assert_eq!((found[&1].loss_percent(), found[&1].round_trip_us), (0, 200));
@@ -199,11 +201,11 @@ fn a_measurement_finds_the_largest_size_to_the_byte() {
 fn a_measurement_counts_what_is_lost() {
     let found = measured(&[(1, 1_450)], |count| count % 5 == 0);
     assert!((10..=30).contains(&found[&1].loss_percent()), "{:?}", found[&1]);
-    assert_eq!(found[&1].passes, 1_450);
+    assert_eq!(found[&1].measured_mtu, 1_450);
 }
 
 #[test]
-fn packets_that_are_lost_by_chance_do_not_make_a_path_narrow() {
+fn random_loss_does_not_lower_the_measured_mtu() {
     let paths: Vec<(u32, u32)> = (1..=10).map(|number| (number, 1_390 + 6 * number)).collect();
     for (seed, loss) in (0..300_u64).zip([10, 30, 50].into_iter().cycle()) {
         let found = measured(&paths, |count| {
@@ -212,7 +214,7 @@ fn packets_that_are_lost_by_chance_do_not_make_a_path_narrow() {
             hasher.finish() % 100 < loss
         });
         for (number, largest) in &paths {
-            assert_eq!(found[number].passes, *largest, "{loss} % with seed {seed}");
+            assert_eq!(found[number].measured_mtu, *largest, "{loss} % with seed {seed}");
         }
     }
 }
@@ -220,7 +222,7 @@ fn packets_that_are_lost_by_chance_do_not_make_a_path_narrow() {
 #[test]
 fn the_first_packets_between_two_hosts_are_not_counted() {
     let found = measured(&[(1, 1_450), (2, 1_450)], |count| count <= 2);
-    assert!(found.values().all(|path| path.loss_percent() == 0 && path.passes == 1_450));
+    assert!(found.values().all(|path| path.loss_percent() == 0 && path.measured_mtu == 1_450));
 }
 
 #[test]

@@ -2,12 +2,12 @@
 
 use base::Id;
 use types::{
-    EndpointMode, NetworkDriver, NetworkPart, OwnPart, PeerPart, PortPart, PortProtocol,
+    EndpointMode, LocalNodePart, NetworkDriver, NetworkPart, PeerPart, PortPart, PortProtocol,
     PublishMode, ServicePart,
 };
 
 use super::*;
-use crate::mesh::MeshLinks;
+use crate::mesh::MeshSubnets;
 use crate::set;
 
 fn id<T: From<Id>>(number: u128) -> T {
@@ -66,10 +66,12 @@ fn service(network: u8, number: u8) -> ServicePart {
 }
 
 /// Node 1, with peers 2, 3 and 4 on an overlay and on the mesh.
-fn planner() -> Planner {
-    let links =
-        MeshLinks { v4: "100.64.0.0/20".parse().unwrap(), v6: "fd00:5368::/112".parse().unwrap() };
-    let mut planner = Planner::new(links, "gw");
+fn planner() -> NetworkPlanner {
+    let links = MeshSubnets {
+        v4: "100.64.0.0/20".parse().unwrap(),
+        v6: "fd00:5368::/112".parse().unwrap(),
+    };
+    let mut planner = NetworkPlanner::new(links, "gw");
     let peer = |network: u8, number: u32| PeerPart {
         network: id(u128::from(network)),
         node: id(u128::from(number)),
@@ -81,11 +83,11 @@ fn planner() -> Planner {
     };
     let update = NetworkMapUpdate {
         full: true,
-        own: Some(OwnPart {
+        own: Some(LocalNodePart {
             node: id(1),
             number: 1,
             data_path_port: 4789,
-            encryption: types::OwnEncryption::default(),
+            encryption: types::LocalEncryption::default(),
         }),
         networks: vec![network(1, false), network(9, true)],
         peers: [1, 9].into_iter().flat_map(|n| (2..=4).map(move |p| peer(n, p))).collect(),
@@ -103,8 +105,8 @@ fn planner() -> Planner {
     planner
 }
 
-fn backends(planner: &Planner, scope: Scope, set: &str) -> usize {
-    slots(planner.wanted(scope).unwrap(), set)
+fn backends(planner: &NetworkPlanner, scope: NamespaceId, set: &str) -> usize {
+    slots(planner.desired(scope).unwrap(), set)
 }
 
 /// Returns the number of elements in a set. For the set of backends, it counts the distinct
@@ -114,9 +116,9 @@ fn slots(wanted: &crate::DesiredState, set: &str) -> usize {
     if set != set::BACKEND4 {
         return elements(set).count();
     }
-    let different = |value: &crate::Value| match value {
-        crate::Value::Bytes(block) => block.chunks(4).collect::<BTreeSet<_>>().len(),
-        crate::Value::Member | crate::Value::Class(_) => 0,
+    let different = |value: &crate::ElementValue| match value {
+        crate::ElementValue::Bytes(block) => block.chunks(4).collect::<BTreeSet<_>>().len(),
+        crate::ElementValue::Member | crate::ElementValue::Class(_) => 0,
     };
     set::BLOCKS4.iter().flat_map(|set| elements(set)).map(|(_, value)| different(value)).sum()
 }
@@ -124,17 +126,18 @@ fn slots(wanted: &crate::DesiredState, set: &str) -> usize {
 #[test]
 fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
     let mut planner = planner();
-    let overlay = Scope::Overlay(id(1));
-    let whole = (planner.wanted(overlay).cloned(), planner.wanted(Scope::Mesh).cloned());
+    let overlay = NamespaceId::Overlay(id(1));
+    let whole = (planner.desired(overlay).cloned(), planner.desired(NamespaceId::Mesh).cloned());
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 3);
     let (changes, update) = planner.set_suspected(BTreeSet::from([2]));
-    assert!(changes.contains_key(&overlay) && changes.contains_key(&Scope::Mesh));
+    assert!(changes.contains_key(&overlay) && changes.contains_key(&NamespaceId::Mesh));
     // One of the first service is left, and the one of the second, though it is suspected.
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 2);
-    assert_eq!(backends(&planner, Scope::Mesh, set::TARGET4), 1);
-    let told: Vec<_> = update.endpoints.iter().map(|e| (e.network, e.task, e.serving)).collect();
-    assert_eq!(told, [(id(1), id(10), false), (id(9), id(10), false)]);
-    assert_eq!(planner.take_departed().len(), 2);
+    assert_eq!(backends(&planner, NamespaceId::Mesh, set::TARGET4), 1);
+    let reported: Vec<_> =
+        update.endpoints.iter().map(|e| (e.network, e.task, e.serving)).collect();
+    assert_eq!(reported, [(id(1), id(10), false), (id(9), id(10), false)]);
+    assert_eq!(planner.take_removed_backends().len(), 2);
     // What is said meanwhile counts, too.
     let more = NetworkMapUpdate {
         endpoints: vec![endpoint(1, 13, 2, 3), endpoint(1, 14, 1, 2)],
@@ -151,7 +154,7 @@ fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
     assert_eq!(update.endpoints.len(), 2);
     assert!(update.endpoints.iter().all(|part| part.serving));
     let elements = |wanted: &Option<crate::DesiredState>, set| slots(wanted.as_ref().unwrap(), set);
-    let now = (planner.wanted(overlay).cloned(), planner.wanted(Scope::Mesh).cloned());
+    let now = (planner.desired(overlay).cloned(), planner.desired(NamespaceId::Mesh).cloned());
     for set in [set::BACKEND4, set::VIP4, set::TARGET4, set::PUBLISHED4] {
         assert_eq!(elements(&now.0, set), elements(&whole.0, set), "{set}");
         assert_eq!(elements(&now.1, set), elements(&whole.1, set), "{set}");
@@ -161,16 +164,16 @@ fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
 }
 
 #[test]
-fn peers_are_told_with_the_size_that_reaches_them() {
+fn peers_are_listed_with_their_mtu() {
     let mut planner = planner();
     let all = planner.peers(&AllPeers::new(), |_| true);
     assert_eq!(all.len(), 2);
-    let mtus: Vec<u32> = all[&Scope::Mesh].peers.values().map(|peer| peer.mtu).collect();
+    let mtus: Vec<u32> = all[&NamespaceId::Mesh].peers.values().map(|peer| peer.mtu).collect();
     assert_eq!(mtus, [1_450, 1_450, 1_350]);
     let gone =
         NetworkMapUpdate { removed_peers: vec![(id(1), id(2))], ..NetworkMapUpdate::default() };
     planner.update(&gone);
     let now = planner.peers(&all, |network| network == id(1));
-    assert_eq!(now[&Scope::Overlay(id(1))].peers.len(), 2);
-    assert!(Arc::ptr_eq(&now[&Scope::Mesh], &all[&Scope::Mesh]));
+    assert_eq!(now[&NamespaceId::Overlay(id(1))].peers.len(), 2);
+    assert!(Arc::ptr_eq(&now[&NamespaceId::Mesh], &all[&NamespaceId::Mesh]));
 }

@@ -4,13 +4,13 @@
 use base::Id;
 use proptest::prelude::*;
 use types::{
-    EndpointPart, NetworkDriver, NetworkMapUpdate, OwnEncryption, OwnPart, PeerEncryption,
+    EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver, NetworkMapUpdate, PeerEncryption,
 };
 
 use super::*;
-use crate::mesh::MeshLinks;
-use crate::numbers::node_hardware;
-use crate::state::Surplus;
+use crate::mesh::MeshSubnets;
+use crate::node_addresses::node_mac;
+use crate::state::SurplusPolicy;
 
 fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number).unwrap())
@@ -61,23 +61,30 @@ fn endpoint(network: u8, number: u32) -> EndpointPart {
     }
 }
 
-fn own(number: u32) -> OwnPart {
-    OwnPart { node: id(100), number, data_path_port: 4789, encryption: OwnEncryption::default() }
+fn own(number: u32) -> LocalNodePart {
+    LocalNodePart {
+        node: id(100),
+        number,
+        data_path_port: 4789,
+        encryption: LocalEncryption::default(),
+    }
 }
 
-fn planner() -> Planner {
-    let links =
-        MeshLinks { v4: "100.64.0.0/20".parse().unwrap(), v6: "fd00:5368::/112".parse().unwrap() };
-    Planner::new(links, "gw")
+fn planner() -> NetworkPlanner {
+    let links = MeshSubnets {
+        v4: "100.64.0.0/20".parse().unwrap(),
+        v6: "fd00:5368::/112".parse().unwrap(),
+    };
+    NetworkPlanner::new(links, "gw")
 }
 
-fn elements(planner: &Planner, scope: Scope, set: &str) -> Vec<Vec<u8>> {
-    let all = planner.wanted(scope).and_then(|wanted| wanted.elements.get(set));
+fn elements(planner: &NetworkPlanner, scope: NamespaceId, set: &str) -> Vec<Vec<u8>> {
+    let all = planner.desired(scope).and_then(|wanted| wanted.elements.get(set));
     all.into_iter().flat_map(BTreeMap::keys).map(|key| key.to_vec()).collect()
 }
 
 #[test]
-fn an_encrypted_network_leads_into_the_tunnel_and_the_host_lets_nothing_of_it_pass() {
+fn an_encrypted_network_uses_the_tunnel_and_the_host_drops_its_plaintext() {
     let mut planner = planner();
     let update = NetworkMapUpdate {
         full: true,
@@ -87,24 +94,24 @@ fn an_encrypted_network_leads_into_the_tunnel_and_the_host_lets_nothing_of_it_pa
         ..NetworkMapUpdate::default()
     };
     planner.update(&update);
-    let at = |planner: &Planner, network: u8, number| {
-        let wanted = planner.wanted(Scope::Overlay(id(u128::from(network)))).unwrap();
-        wanted.forwarding.get(&node_hardware(number)).copied()
+    let at = |planner: &NetworkPlanner, network: u8, number| {
+        let wanted = planner.desired(NamespaceId::Overlay(id(u128::from(network)))).unwrap();
+        wanted.forwarding.get(&node_mac(number)).copied()
     };
     assert_eq!(at(&planner, 1, 2), Some([192, 0, 2, 12].into()));
     assert_eq!(at(&planner, 2, 2), Some([10, 0, 0, 2].into()));
-    assert_eq!(elements(&planner, Scope::Host, set::SEALED), [[0, 0x10, 2, 0]]);
-    assert_eq!(elements(&planner, Scope::Host, set::VNIS).len(), 2);
-    let members = elements(&planner, Scope::Host, set::MEMBERS4);
+    assert_eq!(elements(&planner, NamespaceId::Host, set::SEALED), [[0, 0x10, 2, 0]]);
+    assert_eq!(elements(&planner, NamespaceId::Host, set::VNIS).len(), 2);
+    let members = elements(&planner, NamespaceId::Host, set::MEMBERS4);
     assert_eq!(members, [[192, 0, 2, 12, 0, 0x10, 1, 0]]);
-    let tunnel = planner.wanted(Scope::Tunnel).unwrap();
+    let tunnel = planner.desired(NamespaceId::Tunnel).unwrap();
     assert!(tunnel.addresses.contains(&("lo".into(), "10.0.0.1/32".parse().unwrap())));
-    assert_eq!(elements(&planner, Scope::Tunnel, set::MEMBERS4).len(), 2);
+    assert_eq!(elements(&planner, NamespaceId::Tunnel, set::MEMBERS4).len(), 2);
     assert!(tunnel.routes.is_empty(), "no generation is chosen yet");
     let changes = planner.set_generations([(2, 1), (3, 2), (7, 1)].into());
-    assert_eq!(changes[&Scope::Tunnel].routes.len(), 2);
+    assert_eq!(changes[&NamespaceId::Tunnel].routes.len(), 2);
     let links: Vec<String> = planner
-        .wanted(Scope::Tunnel)
+        .desired(NamespaceId::Tunnel)
         .unwrap()
         .routes
         .values()
@@ -115,16 +122,16 @@ fn an_encrypted_network_leads_into_the_tunnel_and_the_host_lets_nothing_of_it_pa
     let gone =
         NetworkMapUpdate { removed_peers: vec![(id(2), id(103))], ..NetworkMapUpdate::default() };
     let changes = planner.update(&gone);
-    assert_eq!(changes[&Scope::Tunnel].routes_gone.len(), 1);
+    assert_eq!(changes[&NamespaceId::Tunnel].routes_gone.len(), 1);
     assert_eq!(planner.tunnel_nodes().into_keys().collect::<Vec<_>>(), [2]);
     let last = NetworkMapUpdate { removed_networks: vec![id(2)], ..NetworkMapUpdate::default() };
     planner.update(&last);
-    assert!(planner.wanted(Scope::Tunnel).is_none() && !planner.is_tunnelled());
-    assert!(elements(&planner, Scope::Host, set::SEALED).is_empty());
+    assert!(planner.desired(NamespaceId::Tunnel).is_none() && !planner.is_tunnelled());
+    assert!(elements(&planner, NamespaceId::Host, set::SEALED).is_empty());
 }
 
 #[test]
-fn of_two_peers_with_one_key_the_first_has_it() {
+fn the_first_of_two_peers_with_the_same_key_wins() {
     let mut planner = planner();
     let mut twin = peer(2, 3, 13);
     twin.encryption = peer(2, 2, 12).encryption;
@@ -142,13 +149,13 @@ fn of_two_peers_with_one_key_the_first_has_it() {
 }
 
 #[test]
-fn the_tunnels_ports_are_no_containers_business() {
+fn containers_cannot_reach_the_tunnels_ports() {
     let mut planner = planner();
     planner.update(&NetworkMapUpdate { own: Some(own(1)), ..NetworkMapUpdate::default() });
-    let guarded = elements(&planner, Scope::Mesh, set::GUARDED);
+    let guarded = elements(&planner, NamespaceId::Mesh, set::GUARDED);
     assert_eq!(guarded, [[17, 0, 0, 0, 0x12, 0xb9, 0, 0], [17, 0, 0, 0, 0x12, 0xba, 0, 0]]);
     planner.set_managers(&["192.0.2.1:2377".parse().unwrap()].into());
-    assert_eq!(elements(&planner, Scope::Mesh, set::GUARDED).len(), 3);
+    assert_eq!(elements(&planner, NamespaceId::Mesh, set::GUARDED).len(), 3);
 }
 
 /// A change to one of three networks, one of them the ingress network, or to one of three peers.
@@ -197,7 +204,7 @@ impl Model {
     }
 
     /// Applies a step, and returns it as an incremental update.
-    fn take(&mut self, step: &Step) -> NetworkMapUpdate {
+    fn apply(&mut self, step: &Step) -> NetworkMapUpdate {
         let mut update = NetworkMapUpdate::default();
         match step {
             Step::Network(number, Some(encrypted)) => {
@@ -244,57 +251,61 @@ impl Model {
     }
 }
 
-fn scopes(planner: &Planner) -> Vec<Scope> {
-    let overlays = planner.networks().map(|part| Scope::Overlay(part.id));
-    let all = overlays.chain([Scope::Mesh, Scope::Host]);
-    all.chain(planner.is_tunnelled().then_some(Scope::Tunnel)).collect()
+fn scopes(planner: &NetworkPlanner) -> Vec<NamespaceId> {
+    let overlays = planner.networks().map(|part| NamespaceId::Overlay(part.id));
+    let all = overlays.chain([NamespaceId::Mesh, NamespaceId::Host]);
+    all.chain(planner.is_tunnelled().then_some(NamespaceId::Tunnel)).collect()
 }
 
 /// Leaves out empty sets.
-fn whole(planner: &Planner, scope: Scope) -> Option<DesiredState> {
-    let mut wanted = planner.wanted(scope)?.clone();
+fn whole(planner: &NetworkPlanner, scope: NamespaceId) -> Option<DesiredState> {
+    let mut wanted = planner.desired(scope)?.clone();
     wanted.elements.retain(|_, elements| !elements.is_empty());
     Some(wanted)
 }
 
 /// Updates `held`, the state of each namespace, and checks that `changes` covers every difference.
-fn follow(held: &mut BTreeMap<Scope, DesiredState>, changes: &All, planner: &Planner) {
-    held.retain(|scope, _| planner.wanted(*scope).is_some());
+fn follow(
+    held: &mut BTreeMap<NamespaceId, DesiredState>,
+    changes: &NamespaceChanges,
+    planner: &NetworkPlanner,
+) {
+    held.retain(|scope, _| planner.desired(*scope).is_some());
     for scope in scopes(planner) {
-        let wanted = planner.wanted(scope).unwrap();
+        let wanted = planner.desired(scope).unwrap();
         let Some(before) = held.get_mut(&scope) else {
             held.insert(scope, wanted.clone());
             continue;
         };
-        let differing = wanted.changes_from(before, Surplus::Remove);
-        let said = changes.get(&scope).cloned().unwrap_or_default();
+        let differing = wanted.changes_from(before, SurplusPolicy::Remove);
+        let output = changes.get(&scope).cloned().unwrap_or_default();
         for (key, _) in &differing.routes {
-            assert!(said.routes.iter().any(|(said, _)| said == key), "{scope:?} {key:?}");
+            assert!(output.routes.iter().any(|(output, _)| output == key), "{scope:?} {key:?}");
         }
         for key in &differing.routes_gone {
-            assert!(said.routes_gone.contains(key), "{scope:?} {key:?}");
+            assert!(output.routes_gone.contains(key), "{scope:?} {key:?}");
         }
         for (key, _) in &differing.forwarding {
-            assert!(said.forwarding.iter().any(|(said, _)| said == key), "{scope:?} {key:?}");
+            assert!(output.forwarding.iter().any(|(output, _)| output == key), "{scope:?} {key:?}");
         }
         for key in &differing.addresses_gone {
-            assert!(said.addresses_gone.contains(key), "{scope:?} {key:?}");
+            assert!(output.addresses_gone.contains(key), "{scope:?} {key:?}");
         }
         let edits = differing.edits.len() + differing.later.len();
-        assert!(said.edits.len() + said.later.len() >= edits, "{scope:?}");
+        assert!(output.edits.len() + output.later.len() >= edits, "{scope:?}");
         *before = wanted.clone();
     }
 }
 
 proptest! {
     #[test]
-    fn steps_lead_where_the_whole_does(steps in prop::collection::vec(step(), 1..40)) {
+    fn incremental_updates_equal_a_full_update(steps in prop::collection::vec(step(), 1..40)) {
         let mut known = Model { own: 10, ..Model::default() };
         let (mut stepwise, mut held) = (planner(), BTreeMap::new());
         let changes = stepwise.update(&known.as_update());
         follow(&mut held, &changes, &stepwise);
         for step in steps {
-            let update = known.take(&step);
+            let update = known.apply(&step);
             let changes = match &step {
                 Step::Uses(uses) => stepwise.set_generations(uses.clone()),
                 _ => stepwise.update(&update),
@@ -307,7 +318,7 @@ proptest! {
             for scope in scopes(&fresh) {
                 prop_assert_eq!(whole(&stepwise, scope), whole(&fresh, scope), "{:?}", step);
             }
-            let sealed = elements(&fresh, Scope::Host, set::SEALED);
+            let sealed = elements(&fresh, NamespaceId::Host, set::SEALED);
             prop_assert_eq!(sealed.len(), known.networks.values().filter(|e| **e).count());
         }
     }

@@ -4,16 +4,16 @@ use std::net::Ipv4Addr;
 
 use base::Id;
 use types::{
-    EndpointMode, EndpointPart, OwnEncryption, OwnPart, PortPart, PortProtocol, PublishMode,
-    ServicePart,
+    EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, PortPart, PortProtocol,
+    PublishMode, ServicePart,
 };
 
 use super::*;
-use crate::mesh::MeshLinks;
-use crate::overlay::tests::carry_out;
-use crate::overlay::{MAIN, host_net};
-use crate::plan::{HostPortPlan, LocalLink};
-use crate::state::{DesiredState, Surplus};
+use crate::mesh::MeshSubnets;
+use crate::overlay::tests::apply_edits;
+use crate::overlay::{MAIN_TABLE, host_net};
+use crate::planner::{HostPortPlan, LocalLink};
+use crate::state::{DesiredState, SurplusPolicy};
 
 fn id<T: From<Id>>(number: u32) -> T {
     T::from(Id::from_u128(u128::from(number) + 1).unwrap())
@@ -77,11 +77,11 @@ fn endpoint(network: u32, number: u32, node: u32) -> EndpointPart {
 /// Returns an update with three peers on each network, and the endpoints spread over the nodes.
 fn update(networks: &[u32], endpoints: u32) -> NetworkMapUpdate {
     let pairs = |number: u32| networks.iter().map(move |network| (*network, number));
-    let own = OwnPart {
+    let own = LocalNodePart {
         node: id(1),
         number: 1,
         data_path_port: 4789,
-        encryption: OwnEncryption::default(),
+        encryption: LocalEncryption::default(),
     };
     NetworkMapUpdate {
         full: true,
@@ -97,30 +97,32 @@ fn update(networks: &[u32], endpoints: u32) -> NetworkMapUpdate {
     }
 }
 
-fn planner() -> Planner {
-    let links =
-        MeshLinks { v4: "100.64.0.0/20".parse().unwrap(), v6: "fd00:5368::/112".parse().unwrap() };
-    Planner::new(links, "gw")
+fn planner() -> NetworkPlanner {
+    let links = MeshSubnets {
+        v4: "100.64.0.0/20".parse().unwrap(),
+        v6: "fd00:5368::/112".parse().unwrap(),
+    };
+    NetworkPlanner::new(links, "gw")
 }
 
 const NETWORKS: [u32; 3] = [1, 2, 9];
 
-fn scopes() -> [Scope; 3] {
-    [Scope::Overlay(id(1)), Scope::Overlay(id(2)), Scope::Mesh]
+fn scopes() -> [NamespaceId; 3] {
+    [NamespaceId::Overlay(id(1)), NamespaceId::Overlay(id(2)), NamespaceId::Mesh]
 }
 
 /// Applies an update in two steps. Returns the intermediate state, with all routes in their order.
 fn in_two_steps(
-    planner: &mut Planner,
+    planner: &mut NetworkPlanner,
     update: &NetworkMapUpdate,
-) -> BTreeMap<Scope, (DesiredState, usize)> {
-    let mut begun = planner.begin(update);
-    let mut held: BTreeMap<Scope, (DesiredState, usize)> = BTreeMap::new();
+) -> BTreeMap<NamespaceId, (DesiredState, usize)> {
+    let mut started = planner.begin_update(update);
+    let mut held: BTreeMap<NamespaceId, (DesiredState, usize)> = BTreeMap::new();
     for scope in scopes() {
-        begun.note_done(scope);
-        held.insert(scope, (planner.wanted(scope).unwrap().clone(), 0));
+        started.mark_applied(scope);
+        held.insert(scope, (planner.desired(scope).unwrap().clone(), 0));
     }
-    let changes = planner.finish(begun, |scope, routes| {
+    let changes = planner.finish_update(started, |scope, routes| {
         let (held, parts) = held.get_mut(&scope).unwrap();
         held.routes.extend(std::mem::take(routes));
         *parts += 1;
@@ -136,24 +138,24 @@ fn in_two_steps(
 }
 
 #[test]
-fn routes_that_are_handed_over_and_the_rest_are_all_that_is_wanted() {
+fn early_routes_plus_the_rest_give_the_desired_state() {
     let update = update(&NETWORKS, 10_000);
-    let (mut one, mut two) = (planner(), planner());
-    one.update(&update);
+    let (mut item, mut two) = (planner(), planner());
+    item.update(&update);
     let held = in_two_steps(&mut two, &update);
     for scope in scopes() {
-        let wanted = one.wanted(scope).unwrap();
-        assert!(two.wanted(scope) == Some(wanted), "{scope:?}");
+        let wanted = item.desired(scope).unwrap();
+        assert!(two.desired(scope) == Some(wanted), "{scope:?}");
         let (held, parts) = &held[&scope];
         assert!(held.routes == wanted.routes, "{scope:?}");
         assert_eq!(*parts, 10_000 * 2 * 3 / 4 / ROUTES_AT_ONCE, "{scope:?}");
-        let differing = wanted.route_changes_from(held, Surplus::Remove);
+        let differing = wanted.route_changes_from(held, SurplusPolicy::Remove);
         assert_eq!(differing.len(), 0, "{scope:?}");
     }
 }
 
 #[test]
-fn addresses_that_move_and_go_in_one_update_are_where_they_are_wanted() {
+fn addresses_can_move_and_disappear_in_one_update() {
     let mut planner = planner();
     planner.update(&update(&NETWORKS, 10_000));
     // All on other nodes, every address a task further, and the last ones go.
@@ -169,11 +171,12 @@ fn addresses_that_move_and_go_in_one_update_are_where_they_are_wanted() {
     for scope in scopes() {
         let (held, parts) = &held[&scope];
         assert!(*parts > 0);
-        assert!(held.routes == planner.wanted(scope).unwrap().routes, "{scope:?}");
-        assert!(held.routes == fresh.wanted(scope).unwrap().routes, "{scope:?}");
+        assert!(held.routes == planner.desired(scope).unwrap().routes, "{scope:?}");
+        assert!(held.routes == fresh.desired(scope).unwrap().routes, "{scope:?}");
     }
-    let first = RouteKey { table: MAIN, net: host_net(Ipv4Addr::from_bits(0x0a10_0000).into()) };
-    assert!(!held[&Scope::Mesh].0.routes.contains_key(&first));
+    let first =
+        RouteKey { table: MAIN_TABLE, net: host_net(Ipv4Addr::from_bits(0x0a10_0000).into()) };
+    assert!(!held[&NamespaceId::Mesh].0.routes.contains_key(&first));
 }
 
 type Elements = BTreeMap<&'static str, crate::Elements>;
@@ -195,46 +198,47 @@ fn published(service: &mut ServicePart, ports: &[u16]) {
 }
 
 #[test]
-fn what_a_service_leaves_another_one_gets_in_the_same_update() {
+fn one_service_can_take_over_from_another_in_one_update() {
     let mut first = update(&NETWORKS, 400);
     let edge = |number: u32| usize::try_from(number).unwrap() * NETWORKS.len();
     for (number, ports) in [(0, [80, 81]), (99, [90, 91])] {
-        first.services[edge(number)..][..3].iter_mut().for_each(|one| published(one, &ports));
+        first.services[edge(number)..][..3].iter_mut().for_each(|item| published(item, &ports));
     }
     // Each has what the other one had, whichever is taken first.
     let mut second = first.clone();
-    let (one, other) = (edge(0), edge(99));
+    let (item, other) = (edge(0), edge(99));
     for at in 0..NETWORKS.len() {
-        let (v4, ports) = (first.services[one + at].v4, first.services[one + at].ports.clone());
-        second.services[one + at].v4 = first.services[other + at].v4;
-        second.services[one + at].ports = first.services[other + at].ports.clone();
+        let (v4, ports) = (first.services[item + at].v4, first.services[item + at].ports.clone());
+        second.services[item + at].v4 = first.services[other + at].v4;
+        second.services[item + at].ports = first.services[other + at].ports.clone();
         (second.services[other + at].v4, second.services[other + at].ports) = (v4, ports);
     }
     // One goes, and its place is taken.
     let mut third = second.clone();
     third.services.drain(other..);
     for at in 0..NETWORKS.len() {
-        third.services[one + at].v4 = second.services[other + at].v4;
-        third.services[one + at].ports = second.services[other + at].ports.clone();
+        third.services[item + at].v4 = second.services[other + at].v4;
+        third.services[item + at].ports = second.services[other + at].ports.clone();
     }
-    let (mut planner, mut kernel) = (planner(), BTreeMap::<Scope, Elements>::new());
+    let (mut planner, mut kernel) = (planner(), BTreeMap::<NamespaceId, Elements>::new());
     for scope in scopes() {
-        kernel.insert(scope, planner.wanted(scope).map(|w| w.elements.clone()).unwrap_or_default());
+        kernel
+            .insert(scope, planner.desired(scope).map(|w| w.elements.clone()).unwrap_or_default());
     }
     for update in [&first, &second, &third, &first] {
         for (scope, changes) in planner.update(update) {
             let Some(kernel) = kernel.get_mut(&scope) else { continue };
-            carry_out(kernel, &changes.edits);
-            carry_out(kernel, &changes.later);
-            let wanted = &planner.wanted(scope).unwrap().elements;
+            apply_edits(kernel, &changes.edits);
+            apply_edits(kernel, &changes.later);
+            let wanted = &planner.desired(scope).unwrap().elements;
             assert!(without_empty(kernel) == without_empty(wanted), "{scope:?}");
         }
         let mut fresh = self::planner();
         fresh.update(update);
         for scope in scopes() {
             // Which slot a backend is in depends on those before it.
-            let keys = |planner: &Planner| {
-                let elements = planner.wanted(scope).unwrap().elements.clone().into_iter();
+            let keys = |planner: &NetworkPlanner| {
+                let elements = planner.desired(scope).unwrap().elements.clone().into_iter();
                 let keys = elements.map(|(set, all)| (set, all.into_keys().collect::<Vec<_>>()));
                 keys.filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>()
             };
@@ -244,7 +248,7 @@ fn what_a_service_leaves_another_one_gets_in_the_same_update() {
 }
 
 #[test]
-fn a_port_that_a_container_has_is_the_services_once_it_has_left() {
+fn a_service_gets_a_contested_port_once_the_container_has_left() {
     let mut planner = planner();
     let mut all = update(&NETWORKS, 400);
     planner.update(&all);
@@ -263,8 +267,9 @@ fn a_port_that_a_container_has_is_the_services_once_it_has_left() {
     let container =
         LocalContainer { links: vec![end], host_ports: vec![port], ..LocalContainer::default() };
     planner.attach("one", container);
-    let targets = |planner: &Planner| {
-        let elements = planner.wanted(Scope::Mesh).unwrap().elements.get(crate::set::TARGET4);
+    let targets = |planner: &NetworkPlanner| {
+        let elements =
+            planner.desired(NamespaceId::Mesh).unwrap().elements.get(crate::set::TARGET4);
         elements.map_or(0, BTreeMap::len)
     };
     assert_eq!((targets(&planner), planner.contested().len()), (1, 0));

@@ -43,7 +43,7 @@ fn a_name_means_a_service_of_the_same_stack_first() {
 }
 
 #[test]
-fn what_runs_does_not_stop_for_what_it_once_waited_for() {
+fn a_running_service_ignores_failed_dependencies() {
     let text = format!("{}\ntask web.1 @a failed restart=any", waiting("db", ""));
     check(
         &text,

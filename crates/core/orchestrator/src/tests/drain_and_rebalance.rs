@@ -59,7 +59,7 @@ fn a_drain_ends_with_its_deadline() {
 }
 
 #[test]
-fn what_must_never_run_twice_waits_until_its_node_has_stopped_it() {
+fn a_fenced_task_is_replaced_only_after_its_node_has_stopped_it() {
     let text = "now 12:00:00
          node a down since=AGE
          node b ready
@@ -109,7 +109,7 @@ fn crowded(settings: &str) -> String {
 }
 
 #[test]
-fn tasks_move_to_a_node_that_has_joined_where_the_service_wants_it() {
+fn auto_rebalance_moves_tasks_to_a_new_node() {
     check(&crowded(""), "");
     let auto = |since: &str| {
         format!("{}\nbalance web moves=0 since={since}", crowded("label.shoal.rebalance=auto"))
@@ -120,21 +120,21 @@ fn tasks_move_to_a_node_that_has_joined_where_the_service_wants_it() {
 }
 
 #[test]
-fn moves_keep_the_order_and_the_pace_of_updates_and_end() {
-    let asked =
+fn rebalancing_follows_the_update_config_and_ends() {
+    let requested =
         |settings: &str| format!("{}\nbalance web moves=2 since=12:00:00", crowded(settings));
     check(
-        &asked(""),
+        &requested(""),
         "create web.4 ready
          shutdown web.4
          balance web 1",
     );
     check(
-        &asked("update.order=start-first update.parallelism=2"),
+        &requested("update.order=start-first update.parallelism=2"),
         "create web.3..4 running
          balance web 0",
     );
-    let even = asked("")
+    let even = requested("")
         .replace("task web.3 @a", "task web.3 @b")
         .replace("task web.4 @a", "task web.4 @b");
     check(&even, "balance web 0");

@@ -3,7 +3,7 @@
 use super::check;
 
 #[test]
-fn a_job_runs_so_many_at_a_time_until_all_are_done() {
+fn a_job_respects_max_concurrent_until_complete() {
     let text = "now 12:00:00
          node a ready
          service web job=4/2

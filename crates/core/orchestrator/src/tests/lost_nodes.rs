@@ -27,12 +27,12 @@ fn back(more: &str) -> String {
 fn stopped(text: &str) -> Vec<TaskState> {
     let fixture = fixture(text);
     let plan = plan(&fixture.view, fixture.now);
-    let changes = plan.atoms.iter().flat_map(|atom| &atom.changes);
-    let told = changes.filter_map(|change| match change {
-        Change::DesireTasks { desired: TaskState::Shutdown, tasks } => Some(tasks),
+    let changes = plan.change_sets.iter().flat_map(|atom| &atom.changes);
+    let reported = changes.filter_map(|change| match change {
+        Change::SetDesiredState { desired: TaskState::Shutdown, tasks } => Some(tasks),
         _ => None,
     });
-    told.flatten().map(|id| fixture.view.task(*id).unwrap().status.state).collect()
+    reported.flatten().map(|id| fixture.view.task(*id).unwrap().status.state).collect()
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_task_on_a_lost_node_is_stopped_only_when_its_replacement_runs() {
 }
 
 #[test]
-fn a_task_goes_on_that_is_back_before_its_replacement_runs() {
+fn a_task_that_returns_before_its_replacement_runs_is_kept() {
     for prepared in ["pending", "@a assigned", "@b preparing", "@b ready"] {
         let text = back(&format!("task web.1 {prepared} desired=ready age=20s"));
         let state = prepared.split(' ').next_back().and_then(TaskState::from_name).unwrap();
@@ -68,7 +68,7 @@ fn a_task_goes_on_that_is_back_before_its_replacement_runs() {
 }
 
 #[test]
-fn a_task_on_a_lost_node_is_stopped_at_once_that_may_not_go_on() {
+fn a_lost_task_that_may_not_continue_is_stopped_at_once() {
     let text = lost("task web.1 pending desired=ready age=20s");
     for (from, to) in [
         ("@a running", "@a starting"),

@@ -19,7 +19,7 @@ fn with(settings: &str) -> String {
 }
 
 #[test]
-fn as_many_are_replaced_at_a_time_as_the_service_allows() {
+fn replacements_respect_parallelism() {
     check(
         &with("update.parallelism=2"),
         "create web.1..2 ready
@@ -36,7 +36,7 @@ fn as_many_are_replaced_at_a_time_as_the_service_allows() {
 
 /// Replacing it leaves the slot without a task, as if it had been running.
 #[test]
-fn a_task_that_was_about_to_run_counts_as_one_that_is_replaced() {
+fn a_task_about_to_run_counts_against_parallelism() {
     let text = "now 12:00:00
          node a ready
          service web replicas=3
@@ -82,7 +82,7 @@ fn a_successor_that_starts_first_has_its_predecessor_beside_it() {
 }
 
 #[test]
-fn of_two_that_may_run_the_older_one_stays() {
+fn the_older_of_two_possibly_running_tasks_stays() {
     let text = "now 12:00:00
          node a ready
          service web replicas=1 update.order=start-first
@@ -94,8 +94,8 @@ fn of_two_that_may_run_the_older_one_stays() {
     let fixture = testkit::fixture(text);
     let plan = super::plan(&fixture.view, fixture.now);
     let stopped =
-        plan.atoms.iter().flat_map(|atom| &atom.changes).find_map(|change| match change {
-            Change::DesireTasks { desired: TaskState::Shutdown, tasks } => Some(tasks.clone()),
+        plan.change_sets.iter().flat_map(|atom| &atom.changes).find_map(|change| match change {
+            Change::SetDesiredState { desired: TaskState::Shutdown, tasks } => Some(tasks.clone()),
             _ => None,
         });
     let mut by_age: Vec<_> = fixture.view.tasks().collect();
@@ -105,7 +105,7 @@ fn of_two_that_may_run_the_older_one_stays() {
 
 /// A task that waits to be started does no work, whatever its template.
 #[test]
-fn what_runs_does_not_go_for_one_that_waits() {
+fn a_running_task_is_not_stopped_for_a_pending_one() {
     let text = "now 12:00:00
          node a ready
          service web replicas=1 update.order=start-first
@@ -128,7 +128,7 @@ fn after_a_rollback_the_old_task_is_simply_the_current_one_again() {
 }
 
 #[test]
-fn a_successor_that_cannot_be_beside_its_predecessor_gets_its_place_after_a_while() {
+fn a_blocked_start_first_replacement_falls_back_to_stop_first() {
     let text = format!(
         "{}\ntask web.1 pending age=AGE",
         with("update.order=start-first port=80").replace("image=nginx:2", "image=nginx:2 port=81")
@@ -139,7 +139,7 @@ fn a_successor_that_cannot_be_beside_its_predecessor_gets_its_place_after_a_whil
 
 /// Its node may be ahead of its reports, so stopping it could stop a running task.
 #[test]
-fn a_task_that_nobody_has_heard_of_yet_may_run_too() {
+fn an_unreported_task_may_be_running_too() {
     let text = with("update.order=start-first replicas=1").replace(
         "task web.1 @a running rev=old
      task web.2 @a running rev=old
@@ -338,7 +338,7 @@ fn a_rollback_keeps_the_task_that_still_does_the_work() {
 }
 
 #[test]
-fn a_task_that_does_not_come_to_run_fails_the_update_with_the_reason() {
+fn a_task_that_never_starts_fails_the_update_with_the_reason() {
     let text = "now 12:00:00
          node a ready
          service web replicas=2 label.shoal.update-deadline=90s
@@ -366,7 +366,7 @@ fn a_paused_update_waits_for_a_user() {
 }
 
 #[test]
-fn what_never_found_a_place_does_not_hold_up_the_others() {
+fn an_unschedulable_task_does_not_block_the_others() {
     check(
         "now 12:00:00
          node a ready

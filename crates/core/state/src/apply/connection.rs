@@ -5,24 +5,25 @@
 use std::net::IpAddr;
 
 use types::{
-    Connection, ErrorCode, Fault, NetworkDriver, NetworkId, Slot, Task, TaskId, TaskState, limits,
+    ErrorCode, Fault, NetworkConnection, NetworkDriver, NetworkId, Slot, Task, TaskId, TaskState,
+    limits,
 };
 
-use crate::apply::network::{Cursors, check_apart, conflict};
-use crate::apply::{Stamp, missing};
-use crate::{Event, Refusal, Resting, Snapshot};
+use crate::apply::network::{Cursors, check_no_overlap, conflict};
+use crate::apply::{EntryStamp, missing};
+use crate::{ApplyError, Quarantined, Snapshot, StateEvent};
 
 impl Snapshot {
     pub(crate) fn connect_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: TaskId,
-        connection: &Connection,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        connection: &NetworkConnection,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let network = connection.attachment.network;
         self.check_connection(id, network)?;
-        types::check_aliases("--alias", &connection.aliases).map_err(Refusal::Invalid)?;
+        types::validate_aliases("--alias", &connection.aliases).map_err(ApplyError::Invalid)?;
         let mut cursors = Cursors::new();
         self.check_attachment(id, &connection.attachment, &mut cursors)?;
         self.with_task(stamp, id, events, |task| {
@@ -33,41 +34,41 @@ impl Snapshot {
         Ok(())
     }
 
-    fn check_connection(&self, id: TaskId, network: NetworkId) -> Result<(), Refusal> {
+    fn check_connection(&self, id: TaskId, network: NetworkId) -> Result<(), ApplyError> {
         let task = self.task(id).ok_or_else(|| missing("task", &id))?;
         let known = self.network(network).ok_or_else(|| missing("network", &network))?;
         let name = &known.spec.name;
         let running = TaskState::Running;
         if task.status.state != running || task.desired > running {
             let (state, wanted) = (task.status.state.name(), running.name());
-            return Err(Refusal::WrongState { task: id, state, wanted });
+            return Err(ApplyError::WrongState { task: id, state, wanted });
         }
         if known.spec.driver != NetworkDriver::Overlay || !known.spec.attachable {
             let message = format!("network {name} not manually attachable");
-            return Err(Refusal::Invalid(Fault::new(ErrorCode::PermissionDenied, message)));
+            return Err(ApplyError::Invalid(Fault::new(ErrorCode::PermissionDenied, message)));
         }
         let container = self.container_name(task);
-        if task.held().any(|one| one.network == network) {
+        if task.held_network().any(|item| item.network == network) {
             let message =
                 format!("endpoint with name {container} already exists in network {name}");
             return Err(conflict("", message));
         }
-        let others = task.held().filter_map(|one| self.network(one.network));
-        check_apart(known, others.map(|other| &**other))?;
-        if task.held().count() >= limits::NETWORKS_PER_CONTAINER_MAX {
+        let others = task.held_network().filter_map(|item| self.network(item.network));
+        check_no_overlap(known, others.map(|other| &**other))?;
+        if task.held_network().count() >= limits::NETWORKS_PER_CONTAINER_MAX {
             let max = limits::NETWORKS_PER_CONTAINER_MAX;
-            return Err(Refusal::Full { what: "networks of a container", max });
+            return Err(ApplyError::Full { what: "networks of a container", max });
         }
         Ok(())
     }
 
     pub(crate) fn disconnect_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: TaskId,
         network: NetworkId,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let task = self.task(id).ok_or_else(|| missing("task", &id))?;
         let given = task.network.as_deref();
         let Some(connection) = given.and_then(|given| given.connection(network)).cloned() else {
@@ -80,18 +81,23 @@ impl Snapshot {
         };
         self.with_task(stamp, id, events, |task| {
             if let Some(given) = &mut task.network {
-                given.connected.retain(|one| one.attachment.network != network);
+                given.connected.retain(|item| item.attachment.network != network);
             }
         })?;
         for address in held {
-            self.net.rest_now(stamp.time, Resting::Address(network, address));
+            self.net.start_quarantine(stamp.time, Quarantined::Address(network, address));
         }
         Ok(())
     }
 
     /// The error for removing a network that is in use. A connected container is named as its user
     /// knows it.
-    pub(crate) fn in_use_by(&self, name: &str, network: NetworkId, task: &Task) -> String {
+    pub(crate) fn network_in_use_error(
+        &self,
+        name: &str,
+        network: NetworkId,
+        task: &Task,
+    ) -> String {
         let connected = task.network.as_deref().and_then(|given| given.connection(network));
         match connected {
             Some(_) => {

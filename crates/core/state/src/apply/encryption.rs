@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use types::{Cluster, NetworkKey, Node, NodeDescription, NodeEncryption, NodeId, limits};
 
-use crate::apply::Stamp;
-use crate::{Event, Refusal, Snapshot};
+use crate::apply::EntryStamp;
+use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {
     /// The node that has a key.
@@ -19,14 +19,15 @@ impl Snapshot {
 
     pub(crate) fn describe_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
         description: &NodeDescription,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let mut description = description.clone();
         let encryption = description.data_path.encryption.take();
-        description.data_path.encryption = encryption.and_then(|said| self.fitting(id, said));
+        description.data_path.encryption =
+            encryption.and_then(|output| self.accepted_encryption(id, output));
         self.with_node(stamp, id, events, |node| node.description = description)
     }
 
@@ -34,36 +35,42 @@ impl Snapshot {
     /// are skipped, and the node generates a new key once it learns the current generation. If a
     /// key belongs to another node, nothing is accepted, because peers could no longer tell the two
     /// apart.
-    pub(crate) fn fitting(&self, id: NodeId, said: NodeEncryption) -> Option<NodeEncryption> {
+    pub(crate) fn accepted_encryption(
+        &self,
+        id: NodeId,
+        output: NodeEncryption,
+    ) -> Option<NodeEncryption> {
         let taken = |key: &NetworkKey| {
-            self.node_of_network_key(key).is_some_and(|other| other != id) || *key == NO_KEY
+            self.node_of_network_key(key).is_some_and(|other| other != id) || *key == ZERO_KEY
         };
-        let fitting = fitting_generation(said, self.generation());
+        let fitting = without_stale_keys(output, self.generation());
         (!fitting.keys.values().any(taken)).then_some(fitting)
     }
 
     /// Starts the next key generation, and drops keys older than the current one.
     pub(crate) fn rotate_network_key(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         expect: u32,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let found = self.cluster.as_ref().map(|cluster| cluster.network_key_generation);
-        let found = found.ok_or_else(|| Refusal::Missing { what: "the cluster".into() })?;
+        let found = found.ok_or_else(|| ApplyError::Missing { what: "the cluster".into() })?;
         if found != expect {
-            return Err(Refusal::OutOfDate { what: "the key of encrypted networks".into() });
+            return Err(ApplyError::OutOfDate { what: "the key of encrypted networks".into() });
         }
-        let full = || Refusal::Full { what: "generations of keys", max: u32::MAX as usize };
+        let full = || ApplyError::Full { what: "generations of keys", max: u32::MAX as usize };
         let next = expect.checked_add(1).ok_or_else(full)?;
         self.with_cluster(stamp, events, |cluster| cluster.network_key_generation = next)?;
-        let late =
-            |node: &&Arc<Node>| encryption(node).is_some_and(|said| !is_of_generation(said, next));
+        let late = |node: &&Arc<Node>| {
+            encryption(node).is_some_and(|output| !has_only_current_keys(output, next))
+        };
         let late: Vec<NodeId> = self.nodes.values().filter(late).map(|node| node.id).collect();
         for id in late {
             self.with_node(stamp, id, events, |node| {
                 let path = &mut node.description.data_path;
-                path.encryption = path.encryption.take().map(|said| fitting_generation(said, next));
+                path.encryption =
+                    path.encryption.take().map(|output| without_stale_keys(output, next));
             })?;
         }
         Ok(())
@@ -72,14 +79,14 @@ impl Snapshot {
     /// Updates the index from keys to nodes.
     pub(crate) fn reindex_keys(&mut self, old: Option<&Node>, new: Option<&Node>) {
         let (was, is) = (old.and_then(encryption), new.and_then(encryption));
-        if was.map(|said| &said.keys) == is.map(|said| &said.keys) {
+        if was.map(|output| &output.keys) == is.map(|output| &output.keys) {
             return;
         }
-        for key in was.iter().flat_map(|said| said.keys.values()) {
+        for key in was.iter().flat_map(|output| output.keys.values()) {
             self.network_keys.remove(key);
         }
         let Some(node) = new else { return };
-        for key in is.iter().flat_map(|said| said.keys.values()) {
+        for key in is.iter().flat_map(|output| output.keys.values()) {
             self.network_keys.insert(*key, node.id);
         }
     }
@@ -94,17 +101,17 @@ pub(crate) fn encryption(node: &Node) -> Option<&NodeEncryption> {
 }
 
 /// Drops the keys of generations that are not in use.
-fn fitting_generation(mut said: NodeEncryption, generation: u32) -> NodeEncryption {
-    said.keys.retain(|of, _| is_current(*of, generation));
-    if !said.keys.contains_key(&said.sends_with) {
-        said.sends_with = 0;
+fn without_stale_keys(mut output: NodeEncryption, generation: u32) -> NodeEncryption {
+    output.keys.retain(|of, _| is_current(*of, generation));
+    if !output.keys.contains_key(&output.sends_with) {
+        output.sends_with = 0;
     }
-    said
+    output
 }
 
-pub(crate) fn is_of_generation(said: &NodeEncryption, generation: u32) -> bool {
-    said.keys.keys().all(|of| is_current(*of, generation))
-        && (said.sends_with == 0 || said.keys.contains_key(&said.sends_with))
+pub(crate) fn has_only_current_keys(output: &NodeEncryption, generation: u32) -> bool {
+    output.keys.keys().all(|of| is_current(*of, generation))
+        && (output.sends_with == 0 || output.keys.contains_key(&output.sends_with))
 }
 
 /// `true` for the generations in use. A node has one port for each.
@@ -114,4 +121,4 @@ fn is_current(of: u32, generation: u32) -> bool {
 }
 
 /// The all-zero key, which is unusable and belongs to no node.
-const NO_KEY: NetworkKey = NetworkKey([0; NetworkKey::LENGTH]);
+const ZERO_KEY: NetworkKey = NetworkKey([0; NetworkKey::LENGTH]);

@@ -8,19 +8,21 @@ use std::sync::Arc;
 
 use types::{Attachment, NodeId, ServiceMode, ServiceSpec, Task, TaskSpec, TaskState, limits};
 
-use crate::apply::{Stamp, born, missing};
-use crate::{Change, Event, Refusal, Resting, Snapshot};
+use crate::apply::{EntryStamp, missing, new_meta};
+use crate::{ApplyError, Change, Quarantined, Snapshot, StateEvent};
 
 impl Snapshot {
-    pub(crate) fn apply_survival_change(
+    pub(crate) fn apply_recovery_change(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         change: &Change,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         match change {
             Change::SetImage(image) => self.set_image(image, events),
-            Change::KeepImage { key, keepers } => self.keep_image(key, keepers, events),
+            Change::SetImageReplicas { key, keepers } => {
+                self.set_image_replicas(key, keepers, events)
+            }
             Change::RemoveImage(key) => self.remove_image(key, events),
             Change::AdoptTask { task, spec } => self.adopt_task(stamp, task, spec, events),
             Change::SettleNode { id, in_use } => self.settle_node(stamp, *id, in_use, events),
@@ -47,24 +49,24 @@ impl Snapshot {
 
     fn adopt_task(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         task: &Task,
         template: &TaskSpec,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let id = task.service;
         let old = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
         self.check_adoption(task)?;
         let mut spec = ServiceSpec { task: template.clone(), ..(*old.spec).clone() };
         // Nodes do not store logins.
         spec.task.container.registry_auth.clone_from(&old.spec.task.container.registry_auth);
-        spec.check(self.format_level()).map_err(Refusal::Invalid)?;
-        self.check_uses(id, &spec)?;
-        self.check_files(&spec)?;
+        spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
+        self.check_service_networking(id, &spec)?;
+        self.check_file_references(&spec)?;
         if self.revision(id, task.revision).is_none() {
             self.add_revision(id, task.revision, &spec);
         }
-        self.store_task(None, Task { meta: born(stamp), ..task.clone() }, events);
+        self.store_task(None, Task { meta: new_meta(stamp), ..task.clone() }, events);
 
         if task.revision <= old.revision {
             spec.task.clone_from(&old.spec.task);
@@ -76,7 +78,7 @@ impl Snapshot {
                 (*replicas).max(wanted.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u64);
         }
         if spec.is_stopped() {
-            spec.labels.remove(types::wishes::STOPPED);
+            spec.labels.remove(types::labels::STOPPED);
         }
         self.with_service(stamp, id, events, |service| {
             service.spec = Arc::new(spec);
@@ -90,20 +92,20 @@ impl Snapshot {
         Ok(())
     }
 
-    fn check_adoption(&self, task: &Task) -> Result<(), Refusal> {
+    fn check_adoption(&self, task: &Task) -> Result<(), ApplyError> {
         self.node_of(task).ok_or_else(|| missing("the node of task", &task.id))?;
-        if self.task(task.id).is_some() || self.guest(task.id).is_some() {
-            return Err(Refusal::Exists { what: format!("task {}", task.id) });
+        if self.task(task.id).is_some() || self.external_endpoint(task.id).is_some() {
+            return Err(ApplyError::Exists { what: format!("task {}", task.id) });
         }
         if self.task_count() >= limits::TASKS_MAX {
-            return Err(Refusal::Full { what: "tasks", max: limits::TASKS_MAX });
+            return Err(ApplyError::Full { what: "tasks", max: limits::TASKS_MAX });
         }
-        for held in task.held().filter(|held| !held.network.is_predefined()) {
+        for held in task.held_network().filter(|held| !held.network.is_predefined()) {
             self.network(held.network).ok_or_else(|| missing("network", &held.network))?;
             if let Some(address) =
-                held.addresses().find(|one| self.holder(held.network, *one).is_some())
+                held.addresses().find(|item| self.address_owner(held.network, *item).is_some())
             {
-                return Err(Refusal::Taken {
+                return Err(ApplyError::Taken {
                     what: format!("address {address}"),
                     by: "another task or service".into(),
                 });
@@ -114,15 +116,15 @@ impl Snapshot {
 
     fn settle_node(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: NodeId,
         in_use: &[Attachment],
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         for held in in_use {
             for address in held.addresses() {
-                self.net.rest(
-                    Resting::Address(held.network, address),
+                self.net.quarantine_until(
+                    Quarantined::Address(held.network, address),
                     stamp.time + limits::NODE_ORPHAN_PERIOD,
                 );
             }

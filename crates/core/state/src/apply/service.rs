@@ -5,39 +5,39 @@
 use std::sync::Arc;
 
 use types::{
-    Balance, ErrorCode, Fault, JobRun, Reason, Revision, Service, ServiceId, ServiceSpec, SlotKey,
-    Tally, UpdateStatus, limits,
+    ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceId,
+    ServiceReason, ServiceSpec, SlotKey, UpdateStatus, limits,
 };
 
-use crate::apply::{Stamp, born, check_version, missing, touch};
-use crate::{Event, Refusal, Snapshot};
+use crate::apply::{EntryStamp, check_version, missing, new_meta, touch};
+use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {
     pub(crate) fn create_service(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         spec: &Arc<ServiceSpec>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        spec.check(self.format_level()).map_err(Refusal::Invalid)?;
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
         if self.services.contains_key(&id) {
-            return Err(Refusal::Exists { what: format!("service {id}") });
+            return Err(ApplyError::Exists { what: format!("service {id}") });
         }
         if self.services.len() >= limits::SERVICES_MAX {
-            return Err(Refusal::Full { what: "services", max: limits::SERVICES_MAX });
+            return Err(ApplyError::Full { what: "services", max: limits::SERVICES_MAX });
         }
-        self.check_uses(id, spec)?;
-        self.check_files(spec)?;
+        self.check_service_networking(id, spec)?;
+        self.check_file_references(spec)?;
         let name: Arc<str> = spec.name.to_lowercase().into();
         if self.names.contains_key(&name) {
-            return Err(Refusal::NameTaken { name: spec.name.clone() });
+            return Err(ApplyError::NameTaken { name: spec.name.clone() });
         }
         self.names.insert(name, id);
         self.add_revision(id, stamp.index, spec);
         let service = Service {
             id,
-            meta: born(stamp),
+            meta: new_meta(stamp),
             spec: Arc::clone(spec),
             previous: None,
             revision: stamp.index,
@@ -45,39 +45,39 @@ impl Snapshot {
             reasons: Vec::new(),
             endpoint: None,
             run: first_run(stamp, spec),
-            balance: None,
+            rebalance: None,
         };
         self.net.reindex_service(None, Some(&service));
         self.services.insert(id, Arc::new(service));
-        events.push(Event::Service(id));
+        events.push(StateEvent::Service(id));
         Ok(())
     }
 
     pub(crate) fn update_service(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         expect: u64,
         spec: &Arc<ServiceSpec>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        spec.check(self.format_level()).map_err(Refusal::Invalid)?;
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
         let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
         check_version(&format!("service {}", old.spec.name), Some(old.meta.spec_version), expect)?;
         if old.spec.name != spec.name {
-            return Err(Refusal::Invalid(Fault {
+            return Err(ApplyError::Invalid(Fault {
                 code: ErrorCode::Unimplemented,
                 ..Fault::invalid("--name", "renaming services is not supported")
             }));
         }
         if old.spec.mode.name() != spec.mode.name() {
-            return Err(Refusal::Invalid(Fault {
+            return Err(ApplyError::Invalid(Fault {
                 code: ErrorCode::Unimplemented,
                 ..Fault::invalid("--mode", "service mode change is not allowed")
             }));
         }
-        self.check_uses(id, spec)?;
-        self.check_files(spec)?;
+        self.check_service_networking(id, spec)?;
+        self.check_file_references(spec)?;
         self.replace_spec(stamp, &old, spec, events, |s| {
             s.previous = Some(Arc::clone(&old.spec));
             // Any change by a user resumes a paused update.
@@ -97,22 +97,22 @@ impl Snapshot {
     ///
     /// # Errors
     /// Names what is missing.
-    pub fn can_roll_back(&self, service: &Service) -> Result<(), Refusal> {
+    pub fn can_roll_back(&self, service: &Service) -> Result<(), ApplyError> {
         let name = &service.spec.name;
-        let nothing = || Refusal::Missing { what: format!("a spec before that of {name}") };
+        let nothing = || ApplyError::Missing { what: format!("a spec before that of {name}") };
         let previous = service.previous.as_ref().ok_or_else(nothing)?;
-        self.check_uses(service.id, previous)?;
-        self.check_files(previous)
+        self.check_service_networking(service.id, previous)?;
+        self.check_file_references(previous)
     }
 
     pub(crate) fn roll_back(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         expect: u64,
         (status, forget): (&UpdateStatus, bool),
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
         check_version(&format!("service {}", old.spec.name), Some(old.meta.spec_version), expect)?;
         self.can_roll_back(&old)?;
@@ -130,12 +130,12 @@ impl Snapshot {
     /// Replaces the spec, and adds a revision if the change affects tasks.
     fn replace_spec(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         old: &Service,
         spec: &Arc<ServiceSpec>,
-        events: &mut Vec<Event>,
+        events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Service),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApplyError> {
         let id = old.id;
         // A further port of the mesh changes nothing for tasks that have an address there already.
         let changed = old.spec.task != spec.task
@@ -160,11 +160,11 @@ impl Snapshot {
 
     pub(crate) fn set_update_status(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         (expect, status): (u64, Option<&UpdateStatus>),
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         if let Some(service) = self.services.get(&id).filter(|_| expect != 0) {
             let what = format!("service {}", service.spec.name);
             check_version(&what, Some(service.meta.spec_version), expect)?;
@@ -174,96 +174,99 @@ impl Snapshot {
 
     pub(crate) fn set_job_run(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         run: &JobRun,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let known = self.services.get(&id).and_then(|service| service.run.as_ref());
         // A user's change has started a new run meanwhile.
         if known.is_some_and(|known| known.revision != run.revision) {
-            return Err(Refusal::OutOfDate { what: format!("the run of service {id}") });
+            return Err(ApplyError::OutOfDate { what: format!("the run of service {id}") });
         }
         self.with_service(stamp, id, events, |s| s.run = Some(run.clone()))
     }
 
-    pub(crate) fn set_balance(
+    pub(crate) fn set_rebalance(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
-        balance: Option<Balance>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
-        let known = self.services.get(&id).and_then(|service| service.balance);
-        let is_older = |known: Balance| balance.is_some_and(|new| new.since < known.since);
+        balance: Option<Rebalance>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let known = self.services.get(&id).and_then(|service| service.rebalance);
+        let is_older = |known: Rebalance| balance.is_some_and(|new| new.since < known.since);
         if known.is_some_and(is_older) {
-            return Err(Refusal::OutOfDate { what: format!("the moves of service {id}") });
+            return Err(ApplyError::OutOfDate { what: format!("the moves of service {id}") });
         }
-        self.with_service(stamp, id, events, |s| s.balance = balance)
+        self.with_service(stamp, id, events, |s| s.rebalance = balance)
     }
 
     /// Each run gets its own revision, which tells its tasks from those of other runs.
     pub(crate) fn run_job(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
         self.add_revision(id, stamp.index, &old.spec);
         self.with_service(stamp, id, events, |s| {
             s.revision = stamp.index;
-            s.run = Some(run_of(stamp));
+            s.run = Some(new_run(stamp));
         })?;
         self.release_revision((id, old.revision));
         Ok(())
     }
 
     pub(crate) fn add_revision(&mut self, service: ServiceId, number: u64, spec: &ServiceSpec) {
-        self.revisions.insert((service, number), Arc::new(Revision::of(service, number, spec)));
+        self.revisions.insert(
+            (service, number),
+            Arc::new(Revision::from_service_spec(service, number, spec)),
+        );
     }
 
     pub(crate) fn with_service(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
-        events: &mut Vec<Event>,
+        events: &mut Vec<StateEvent>,
         change: impl FnOnce(&mut Service),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApplyError> {
         let found = self.services.get(&id).ok_or_else(|| missing("service", &id))?;
         let mut service = (**found).clone();
         change(&mut service);
         touch(&mut service.meta, stamp);
         self.services.insert(id, Arc::new(service));
-        events.push(Event::Service(id));
+        events.push(StateEvent::Service(id));
         Ok(())
     }
 
     pub(crate) fn remove_service(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         let service = self.services.remove(&id).ok_or_else(|| missing("service", &id))?;
         self.net.reindex_service(Some(&service), None);
-        self.net.rest_of_service(stamp.time, &service, None);
+        self.net.quarantine_freed_by_service(stamp.time, &service, None);
         self.names.remove(service.spec.name.to_lowercase().as_str());
-        let slots: Vec<SlotKey> = self.tallies_of_service(id).map(|(slot, _)| slot).collect();
+        let slots: Vec<SlotKey> = self.restart_histories_of(id).map(|(slot, _)| slot).collect();
         slots.iter().for_each(|slot| drop(self.tallies.remove(&(id, *slot))));
         self.release_revision((id, service.revision));
-        events.push(Event::Service(id));
+        events.push(StateEvent::Service(id));
         Ok(())
     }
 
     pub(crate) fn set_reason(
         &mut self,
-        stamp: Stamp,
+        stamp: EntryStamp,
         id: ServiceId,
         decider: &str,
-        reason: Option<&Reason>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Refusal> {
+        reason: Option<&ServiceReason>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
         self.with_service(stamp, id, events, |s| {
             s.reasons.retain(|r| r.decider != decider);
             s.reasons.extend(reason.cloned());
@@ -271,7 +274,12 @@ impl Snapshot {
         })
     }
 
-    pub(crate) fn set_tally(&mut self, service: ServiceId, slot: SlotKey, tally: Option<&Tally>) {
+    pub(crate) fn set_restart_history(
+        &mut self,
+        service: ServiceId,
+        slot: SlotKey,
+        tally: Option<&RestartHistory>,
+    ) {
         match tally {
             Some(tally) if self.services.contains_key(&service) => {
                 self.tallies.insert((service, slot), Arc::new(tally.clone()));
@@ -284,10 +292,10 @@ impl Snapshot {
 }
 
 /// A job runs at once unless it has a schedule.
-fn first_run(stamp: Stamp, spec: &ServiceSpec) -> Option<JobRun> {
-    (spec.mode.is_job() && !spec.is_scheduled()).then(|| run_of(stamp))
+fn first_run(stamp: EntryStamp, spec: &ServiceSpec) -> Option<JobRun> {
+    (spec.mode.is_job() && !spec.is_scheduled()).then(|| new_run(stamp))
 }
 
-fn run_of(stamp: Stamp) -> JobRun {
+fn new_run(stamp: EntryStamp) -> JobRun {
     JobRun { revision: stamp.index, started: stamp.time, ..JobRun::default() }
 }

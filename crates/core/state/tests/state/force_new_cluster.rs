@@ -4,7 +4,7 @@ use testkit::{fixture, node_id};
 use types::{ManagerStatus, NodeRole};
 
 #[test]
-fn the_manager_that_is_left_is_the_only_one_and_is_followed() {
+fn the_surviving_manager_becomes_the_only_one() {
     let view = fixture(
         "now 12:00:00
          node a ready

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use state::{Author, Change, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use testkit::fixture;
 use types::{Availability, ServiceMode};
 
 #[test]
-fn what_makes_room_is_stored_with_little_of_it() {
+fn changes_that_free_space_are_accepted() {
     let view = fixture(
         "now 12:00:00
          node a ready
@@ -27,17 +27,17 @@ fn what_makes_room_is_stored_with_little_of_it() {
     };
     let new = Change::CreateService { id: types::ServiceId::MAX, spec: service.spec.clone() };
     for (author, change, stored) in [
-        (Author::Api, Change::RemoveService(service.id), true),
-        (Author::Api, scaled(0), true),
-        (Author::Api, scaled(2), false),
-        (Author::Api, scaled(3), false),
-        (Author::Api, node(Availability::Drain), true),
-        (Author::Api, node(Availability::Active), false),
-        (Author::Api, new.clone(), false),
-        (Author::Orchestrator, new, true),
+        (ChangeAuthor::Api, Change::RemoveService(service.id), true),
+        (ChangeAuthor::Api, scaled(0), true),
+        (ChangeAuthor::Api, scaled(2), false),
+        (ChangeAuthor::Api, scaled(3), false),
+        (ChangeAuthor::Api, node(Availability::Drain), true),
+        (ChangeAuthor::Api, node(Availability::Active), false),
+        (ChangeAuthor::Api, new.clone(), false),
+        (ChangeAuthor::Orchestrator, new, true),
     ] {
         let text = format!("{author:?} {change:?}");
         let proposal = Proposal::new(view.time(), vec![ChangeSet::one(author, change)]);
-        assert_eq!(proposal.needs_little_room(&view), stored, "{text}");
+        assert_eq!(proposal.is_allowed_on_low_disk(&view), stored, "{text}");
     }
 }

@@ -3,5 +3,5 @@
 #![allow(clippy::unwrap_used)] // test helpers unwrap outside of test functions
 
 mod apply;
-mod reform;
-mod room;
+mod force_new_cluster;
+mod low_disk;

@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 
 use base::Nanos;
 
-use super::{check_duration, check_labels, check_list, check_text, network, older, unsupported};
+use super::{
+    needs_upgrade, network, unsupported, validate_duration, validate_labels, validate_list,
+    validate_text,
+};
 use crate::limits::{LIST_ENTRIES_MAX, MEMORY_BYTES_MIN};
 use crate::{
     BindOptions, Capability, ContainerSpec, DeviceRequest, Fault, FileReference, Healthcheck,
@@ -15,14 +18,14 @@ use crate::{
 };
 
 impl ContainerSpec {
-    pub(super) fn check(&self, level: u32) -> Result<(), Fault> {
+    pub(super) fn validate(&self, level: u32) -> Result<(), Fault> {
         if self.image.trim().is_empty() {
             return Err(
                 Fault::invalid("image", "must not be empty").hint("name an image, e.g. nginx:1")
             );
         }
         ImageName::parse(&self.image)?;
-        check_labels("--container-label", &self.labels)?;
+        validate_labels("--container-label", &self.labels)?;
         for (field, list) in [
             ("--entrypoint", &self.command),
             ("args", &self.args),
@@ -31,30 +34,30 @@ impl ContainerSpec {
             ("--cap-drop", &self.cap_drop),
             ("--group", &self.groups),
         ] {
-            check_list(field, list)?;
+            validate_list(field, list)?;
         }
         for entry in &self.env {
-            check_env(entry)?;
+            validate_env(entry)?;
         }
         for capability in self.cap_add.iter().chain(&self.cap_drop) {
-            check_capability(capability)?;
+            validate_capability(capability)?;
         }
         if !self.workdir.is_empty() && !self.workdir.starts_with('/') {
             return Err(Fault::invalid("--workdir", "must be an absolute path"));
         }
-        check_hostname(&self.hostname)?;
-        check_text("--user", &self.user)?;
-        check_signal(&self.stop_signal)?;
-        check_duration("--stop-grace-period", self.stop_grace())?;
-        network::check_hosts(&self.hosts)?;
-        self.dns.as_ref().map_or(Ok(()), network::check_dns)?;
-        self.check_level(level)?;
-        check_mounts(&self.mounts)?;
-        self.healthcheck.as_ref().map_or(Ok(()), |check| check_health(check, level))?;
-        check_files("secret", &self.secrets, level)?;
-        check_files("config", &self.configs, level)?;
+        validate_hostname(&self.hostname)?;
+        validate_text("--user", &self.user)?;
+        validate_signal(&self.stop_signal)?;
+        validate_duration("--stop-grace-period", self.stop_grace())?;
+        network::validate_extra_hosts(&self.hosts)?;
+        self.dns.as_ref().map_or(Ok(()), network::validate_dns)?;
+        self.validate_format_level(level)?;
+        validate_mounts(&self.mounts)?;
+        self.healthcheck.as_ref().map_or(Ok(()), |check| validate_healthcheck(check, level))?;
+        validate_files("secret", &self.secrets, level)?;
+        validate_files("config", &self.configs, level)?;
         for (name, value) in &self.sysctls {
-            check_text("--sysctl", value)?;
+            validate_text("--sysctl", value)?;
             if !name.contains(['.', '/']) || name.contains(char::is_whitespace) {
                 let message = format!("`{name}` is not a kernel parameter");
                 return Err(
@@ -62,20 +65,20 @@ impl ContainerSpec {
                 );
             }
         }
-        self.ulimits.iter().try_for_each(check_ulimit)?;
+        self.ulimits.iter().try_for_each(validate_ulimit)?;
         if !(-1_000..=1_000).contains(&self.oom_score_adj) {
             return Err(Fault::invalid("--oom-score-adj", "must be between -1000 and 1000"));
         }
-        self.privileges.as_ref().map_or(Ok(()), check_privileges)?;
+        self.privileges.as_ref().map_or(Ok(()), validate_privileges)?;
         if !matches!(self.isolation.as_str(), "" | "default") {
             let message = format!("`{}` is for Windows: nodes of Shoal run Linux", self.isolation);
             return Err(Fault::invalid("--isolation", message));
         }
-        check_host(&self.host)
+        validate_host_options(&self.host)
     }
 
     /// Rejects fields that managers of the first release don't support, if `level` is theirs.
-    fn check_level(&self, level: u32) -> Result<(), Fault> {
+    fn validate_format_level(&self, level: u32) -> Result<(), Fault> {
         let is_template = |text: &String| text.contains("{{");
         let newer = [
             (self.init.is_some(), "--init"),
@@ -97,22 +100,22 @@ impl ContainerSpec {
             (self.env.iter().any(is_template), "--env"),
         ];
         match newer.iter().find(|(present, _)| *present && level < 2) {
-            Some((_, field)) => Err(older(field)),
+            Some((_, field)) => Err(needs_upgrade(field)),
             None => Ok(()),
         }
     }
 }
 
-fn check_env(entry: &str) -> Result<(), Fault> {
+fn validate_env(entry: &str) -> Result<(), Fault> {
     if entry.is_empty() || entry.starts_with('=') {
         return Err(Fault::invalid("--env", format!("`{entry}` has no name: write NAME=value")));
     }
     Ok(())
 }
 
-fn check_hostname(hostname: &str) -> Result<(), Fault> {
+fn validate_hostname(hostname: &str) -> Result<(), Fault> {
     if hostname.contains("{{") {
-        return check_text("--hostname", hostname);
+        return validate_text("--hostname", hostname);
     }
     let label = |part: &str| {
         (1..=63).contains(&part.len())
@@ -124,7 +127,7 @@ fn check_hostname(hostname: &str) -> Result<(), Fault> {
     Err(Fault::invalid("--hostname", "must be DNS labels joined by dots, at most 64 characters"))
 }
 
-fn check_signal(signal: &str) -> Result<(), Fault> {
+fn validate_signal(signal: &str) -> Result<(), Fault> {
     let name = signal.trim_start_matches("SIG");
     let number = signal.parse::<u8>().is_ok_and(|n| (1..=64).contains(&n));
     let realtime = name.starts_with("RTMIN") || name.starts_with("RTMAX");
@@ -135,7 +138,7 @@ fn check_signal(signal: &str) -> Result<(), Fault> {
         .hint("write for example SIGTERM, INT or 15"))
 }
 
-fn check_capability(text: &str) -> Result<(), Fault> {
+fn validate_capability(text: &str) -> Result<(), Fault> {
     match Capability::parse(text) {
         Some(_) => Ok(()),
         None => {
@@ -145,14 +148,14 @@ fn check_capability(text: &str) -> Result<(), Fault> {
     }
 }
 
-fn check_mounts(mounts: &[Mount]) -> Result<(), Fault> {
+fn validate_mounts(mounts: &[Mount]) -> Result<(), Fault> {
     let wrong = |message: String| Fault::invalid("--mount", message);
     if mounts.len() > LIST_ENTRIES_MAX {
         return Err(wrong(format!("at most {LIST_ENTRIES_MAX} mounts are allowed")));
     }
     let mut targets = BTreeSet::new();
     for mount in mounts {
-        check_mount(mount)?;
+        validate_mount(mount)?;
         let target = mount.target.trim_end_matches('/');
         if target.is_empty() {
             return Err(wrong("target must not be /: the image is there".into()));
@@ -164,10 +167,10 @@ fn check_mounts(mounts: &[Mount]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_mount(mount: &Mount) -> Result<(), Fault> {
+fn validate_mount(mount: &Mount) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--mount", message));
     for text in [&mount.source, &mount.target] {
-        check_text("--mount", text)?;
+        validate_text("--mount", text)?;
     }
     if !mount.target.starts_with('/') && !mount.target.starts_with("{{") {
         let text = format!("invalid mount target, must be an absolute path: {}", mount.target);
@@ -188,8 +191,8 @@ fn check_mount(mount: &Mount) -> Result<(), Fault> {
         MountKind::Bind if !mount.source.starts_with('/') && !mount.source.starts_with("{{") => {
             wrong(format!("invalid bind mount source, must be an absolute path: {}", mount.source))
         }
-        MountKind::Bind => check_bind(mount.bind.as_ref().unwrap_or(&BindOptions::default())),
-        MountKind::Volume => check_volume(mount),
+        MountKind::Bind => validate_bind(mount.bind.as_ref().unwrap_or(&BindOptions::default())),
+        MountKind::Volume => validate_volume(mount),
         MountKind::Tmpfs if !mount.source.is_empty() => {
             wrong("a tmpfs has no source: leave it out".into())
         }
@@ -204,7 +207,7 @@ fn check_mount(mount: &Mount) -> Result<(), Fault> {
     }
 }
 
-fn check_bind(options: &BindOptions) -> Result<(), Fault> {
+fn validate_bind(options: &BindOptions) -> Result<(), Fault> {
     let known = ["", "private", "rprivate", "shared", "rshared", "slave", "rslave"];
     if known.contains(&options.propagation.as_str()) {
         return Ok(());
@@ -214,9 +217,9 @@ fn check_bind(options: &BindOptions) -> Result<(), Fault> {
         .hint("write rprivate, private, rshared, shared, rslave or slave"))
 }
 
-fn check_volume(mount: &Mount) -> Result<(), Fault> {
+fn validate_volume(mount: &Mount) -> Result<(), Fault> {
     let options = mount.volume.clone().unwrap_or_default();
-    check_labels("--mount", &options.labels)?;
+    validate_labels("--mount", &options.labels)?;
     let driver = options.driver.map(|driver| driver.name).unwrap_or_default();
     if !matches!(driver.as_str(), "" | "local") {
         return Err(unsupported("--mount", &format!("volume driver `{driver}`: plugins")));
@@ -226,12 +229,12 @@ fn check_volume(mount: &Mount) -> Result<(), Fault> {
     }
     match mount.source.is_empty() || mount.source.contains("{{") {
         true => Ok(()),
-        false => check_volume_name("--mount", &mount.source),
+        false => validate_volume_name("--mount", &mount.source),
     }
 }
 
 /// Rejects an invalid volume name.
-pub fn check_volume_name(field: &str, name: &str) -> Result<(), Fault> {
+pub fn validate_volume_name(field: &str, name: &str) -> Result<(), Fault> {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let begins_well = name.bytes().next().is_some_and(|first| first.is_ascii_alphanumeric());
     if begins_well && name.len() > 1 && name.len() <= 255 && name.bytes().all(inner) {
@@ -250,8 +253,8 @@ pub fn check_volume_name(field: &str, name: &str) -> Result<(), Fault> {
     Err(Fault::invalid(field, message).hint("a path of the node needs type=bind"))
 }
 
-fn check_health(check: &Healthcheck, level: u32) -> Result<(), Fault> {
-    check_list("--health-cmd", &check.test)?;
+fn validate_healthcheck(check: &Healthcheck, level: u32) -> Result<(), Fault> {
+    validate_list("--health-cmd", &check.test)?;
     let times = [
         ("--health-interval", check.interval),
         ("--health-timeout", check.timeout),
@@ -259,9 +262,9 @@ fn check_health(check: &Healthcheck, level: u32) -> Result<(), Fault> {
         ("--health-start-interval", check.start_interval),
     ];
     for (field, length) in times {
-        check_duration(field, length.as_millis())?;
+        validate_duration(field, length.as_millis())?;
         if level < 3 && length.split().1 > 0 {
-            return Err(older(field));
+            return Err(needs_upgrade(field));
         }
     }
     let words: Vec<&str> = check.test.iter().map(String::as_str).collect();
@@ -283,7 +286,7 @@ fn check_health(check: &Healthcheck, level: u32) -> Result<(), Fault> {
     }
 }
 
-fn check_files(kind: &str, files: &[FileReference], level: u32) -> Result<(), Fault> {
+fn validate_files(kind: &str, files: &[FileReference], level: u32) -> Result<(), Fault> {
     let field = format!("--{kind}");
     if files.len() > LIST_ENTRIES_MAX {
         return Err(Fault::invalid(field, format!("at most {LIST_ENTRIES_MAX} are allowed")));
@@ -291,7 +294,7 @@ fn check_files(kind: &str, files: &[FileReference], level: u32) -> Result<(), Fa
     let mut targets: Vec<(&str, &str)> = Vec::new();
     for file in files {
         let target = file.target.as_str();
-        check_text(&field, target)?;
+        validate_text(&field, target)?;
         let last = target.rsplit('/').next().unwrap_or_default();
         if ["", ".", ".."].contains(&last) {
             let message = format!("`{target}` is not the name of a file");
@@ -299,7 +302,7 @@ fn check_files(kind: &str, files: &[FileReference], level: u32) -> Result<(), Fa
         }
         // It stays in the container, whose root has nothing above it.
         if level < 3 && target.split('/').any(|part| part == "..") {
-            return Err(older(&field));
+            return Err(needs_upgrade(&field));
         }
         for (what, number) in [("uid", &file.uid), ("gid", &file.gid)] {
             if number.parse::<u32>().is_err() {
@@ -323,7 +326,7 @@ fn check_files(kind: &str, files: &[FileReference], level: u32) -> Result<(), Fa
     Ok(())
 }
 
-fn check_ulimit(limit: &Ulimit) -> Result<(), Fault> {
+fn validate_ulimit(limit: &Ulimit) -> Result<(), Fault> {
     let wrong = |message| Err(Fault::invalid("--ulimit", message));
     if !ULIMITS.contains(&limit.name.as_str()) {
         return wrong(format!("invalid ulimit type: {}", limit.name));
@@ -340,7 +343,7 @@ fn check_ulimit(limit: &Ulimit) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_privileges(privileges: &Privileges) -> Result<(), Fault> {
+fn validate_privileges(privileges: &Privileges) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--security-opt", message));
     match (privileges.seccomp_mode.as_str(), privileges.seccomp_profile.is_empty()) {
         ("" | "default" | "unconfined", true) | ("custom", false) => {}
@@ -363,7 +366,7 @@ fn check_privileges(privileges: &Privileges) -> Result<(), Fault> {
     }
 }
 
-fn check_host(host: &HostOptions) -> Result<(), Fault> {
+fn validate_host_options(host: &HostOptions) -> Result<(), Fault> {
     for device in &host.devices {
         let paths = [&device.path_on_host, &device.path_in_container];
         let letters = &device.cgroup_permissions;
@@ -381,7 +384,7 @@ fn check_host(host: &HostOptions) -> Result<(), Fault> {
             return Err(Fault::invalid("--device-cgroup-rule", message).hint("write c 10:200 rwm"));
         }
     }
-    host.device_requests.iter().try_for_each(DeviceRequest::check)?;
+    host.device_requests.iter().try_for_each(DeviceRequest::validate)?;
     for (field, mode, known) in [
         ("--pid", &host.pid_mode, &["", "host"][..]),
         ("--ipc", &host.ipc_mode, &["", "private", "shareable", "none", "host"]),
@@ -423,10 +426,10 @@ fn is_device_rule(rule: &str) -> bool {
         && access.chars().all(|letter| "rwm".contains(letter))
 }
 
-pub(super) fn check_swap(resources: &TaskResources, level: u32) -> Result<(), Fault> {
+pub(super) fn validate_swap(resources: &TaskResources, level: u32) -> Result<(), Fault> {
     let (limit, swap) = (resources.limits.memory_bytes, resources.swap_bytes);
     if level < 2 && (swap.is_some() || resources.memory_swappiness.is_some()) {
-        return Err(older("--memory-swap"));
+        return Err(needs_upgrade("--memory-swap"));
     }
     if swap.is_some_and(|swap| swap < -1) {
         return Err(Fault::invalid("--memory-swap", "must be -1 for any amount, or a size"));

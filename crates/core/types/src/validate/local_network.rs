@@ -3,33 +3,38 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::network::{check_from_config, check_mtu, check_pools, is_interface, operator_fields};
-use super::{check_labels, check_name};
+use super::network::{
+    is_interface_name, operator_fields_error, validate_config_from, validate_mtu, validate_pools,
+};
+use super::{validate_labels, validate_name};
 use crate::local_option as option;
-use crate::{ErrorCode, Family, Fault, NetworkDriver, NetworkId, NetworkSpec, Subnet};
+use crate::{ErrorCode, Fault, IpFamily, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
 /// Rejects an invalid local network, without looking at the node's other networks.
-pub fn check_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
-    check_name("name", &spec.name)?;
+pub fn validate_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
+    validate_name("name", &spec.name)?;
     if NetworkId::from_predefined_name(&spec.name).is_some() {
         let name = &spec.name;
         let message =
             format!("operation is not permitted on predefined {name} network: every node has it");
         return Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid("name", message) });
     }
-    check_labels("--label", &spec.labels)?;
+    validate_labels("--label", &spec.labels)?;
     if spec.config_only {
-        return check_config_only(spec);
+        return validate_config_only(spec);
     }
-    if !spec.config_from.is_empty() && spec.driver.is_of_nodes() && !spec.ingress {
-        return check_from_config(spec);
+    if !spec.config_from.is_empty() && spec.driver.is_per_node() && !spec.ingress {
+        return validate_config_from(spec);
     }
-    check_made(spec)
+    validate_complete(spec)
 }
 
 /// Combines a `--config-from` network with its config-only network. Fails if the result is invalid.
-pub fn from_config(spec: &NetworkSpec, config: &NetworkSpec) -> Result<NetworkSpec, Fault> {
-    let mut made = NetworkSpec {
+pub fn merge_config_network(
+    spec: &NetworkSpec,
+    config: &NetworkSpec,
+) -> Result<NetworkSpec, Fault> {
+    let mut created = NetworkSpec {
         ipv4: config.ipv4,
         ipv6: config.ipv6,
         ipam: config.ipam.clone(),
@@ -37,21 +42,21 @@ pub fn from_config(spec: &NetworkSpec, config: &NetworkSpec) -> Result<NetworkSp
         ..spec.clone()
     };
     for (key, value) in &config.labels {
-        made.labels.entry(key.clone()).or_insert_with(|| value.clone());
+        created.labels.entry(key.clone()).or_insert_with(|| value.clone());
     }
-    check_made(&made)?;
-    Ok(made)
+    validate_complete(&created)?;
+    Ok(created)
 }
 
 /// Accepts the options of any driver, since the network that refers to this one chooses the driver.
-fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
+fn validate_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     for (set, field) in [
         (spec.ingress, "--ingress"),
         (spec.internal, "--internal"),
         (spec.attachable, "--attachable"),
     ] {
         if set {
-            return Err(operator_fields(field));
+            return Err(operator_fields_error(field));
         }
     }
     if !spec.config_from.is_empty() {
@@ -61,7 +66,7 @@ fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     let drivers = [NetworkDriver::Bridge, NetworkDriver::Macvlan, NetworkDriver::Ipvlan];
     let mut worst = Ok(());
     for driver in drivers {
-        match check_made(&NetworkSpec { driver, ..spec.clone() }) {
+        match validate_complete(&NetworkSpec { driver, ..spec.clone() }) {
             Ok(()) => return Ok(()),
             // "Unknown option" from one driver is less useful than another driver's specific error.
             Err(fault) if worst.is_ok() || !fault.message.starts_with(UNKNOWN) => {
@@ -74,7 +79,7 @@ fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
 }
 
 /// Validates a spec that doesn't depend on a config-only network.
-fn check_made(spec: &NetworkSpec) -> Result<(), Fault> {
+fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver.name();
     match spec.driver {
         NetworkDriver::Bridge | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => {}
@@ -94,15 +99,15 @@ fn check_made(spec: &NetworkSpec) -> Result<(), Fault> {
     if !spec.ipv4 && !spec.ipv6 {
         return Err(Fault::invalid("--ipv4", "IPv4 or IPv6 must be enabled"));
     }
-    check_options(spec)?;
-    check_pools(spec)?;
-    for family in Family::ALL {
+    validate_options(spec)?;
+    validate_pools(spec)?;
+    for family in IpFamily::ALL {
         if spec.pools_of(family).count() > 1 {
             let message = format!("{driver} network can have one {} subnet at most", family.name());
             return Err(Fault::invalid("--subnet", message));
         }
     }
-    check_aux(spec)
+    validate_aux_addresses(spec)
 }
 
 const UNKNOWN: &str = "unknown option";
@@ -110,7 +115,7 @@ const UNKNOWN: &str = "unknown option";
 fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
     match driver {
         NetworkDriver::Bridge => {
-            &[NetworkSpec::MTU, option::BRIDGE_NAME, option::MASQUERADE, option::BETWEEN]
+            &[NetworkSpec::MTU, option::BRIDGE_NAME, option::MASQUERADE, option::ENABLE_ICC]
         }
         NetworkDriver::Macvlan => &[NetworkSpec::MTU, option::PARENT, option::MACVLAN_MODE],
         NetworkDriver::Ipvlan => {
@@ -120,7 +125,7 @@ fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
     }
 }
 
-pub(super) fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
+pub(super) fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
     let (driver, known) = (spec.driver.name(), known_options(spec.driver));
     for (key, value) in &spec.options {
         let bad = |what: String| Err(Fault::invalid("--opt", format!("{key}={value}: {what}")));
@@ -130,14 +135,14 @@ pub(super) fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
         }
         let words: &[&str] = match key.as_str() {
             NetworkSpec::MTU => {
-                check_mtu(spec, value)?;
+                validate_mtu(spec, value)?;
                 continue;
             }
-            option::MASQUERADE | option::BETWEEN => &["true", "false"],
+            option::MASQUERADE | option::ENABLE_ICC => &["true", "false"],
             option::MACVLAN_MODE => &option::MACVLAN_MODES,
             option::IPVLAN_MODE => &option::IPVLAN_MODES,
             option::IPVLAN_FLAG => &option::IPVLAN_FLAGS,
-            _ if is_interface(value) && !value.is_empty() => continue,
+            _ if is_interface_name(value) && !value.is_empty() => continue,
             _ => return bad("must be the name of an interface".into()),
         };
         if !words.contains(&value.as_str()) {
@@ -148,14 +153,14 @@ pub(super) fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
 }
 
 /// Each `--aux-address` must lie in its subnet and appear only once.
-fn check_aux(spec: &NetworkSpec) -> Result<(), Fault> {
+fn validate_aux_addresses(spec: &NetworkSpec) -> Result<(), Fault> {
     let mut seen: BTreeSet<IpAddr> = BTreeSet::new();
     for pool in &spec.ipam {
         let Some(net) = pool.subnet else { continue };
         for (name, address) in &pool.aux {
             let bad =
                 |what| Err(Fault::invalid("--aux-address", format!("{name}={address} {what}")));
-            if !Subnet::new(net, pool.range, pool.gateway).may_hold(*address) {
+            if !Subnet::new(net, pool.range, pool.gateway).is_assignable(*address) {
                 return bad("must be an address of the subnet that is not its gateway");
             }
             if !seen.insert(*address) {
@@ -186,46 +191,49 @@ mod tests {
     fn each_driver_has_its_own_options() {
         use NetworkDriver::{Bridge, Ipvlan, Macvlan};
         for (driver, options) in [
-            (Bridge, &[(option::BRIDGE_NAME, "br7"), (option::BETWEEN, "false")][..]),
+            (Bridge, &[(option::BRIDGE_NAME, "br7"), (option::ENABLE_ICC, "false")][..]),
             (Bridge, &[(NetworkSpec::MTU, "1400"), (option::MASQUERADE, "true")]),
             (Macvlan, &[(option::PARENT, "eth0.7"), (option::MACVLAN_MODE, "passthru")]),
             (Ipvlan, &[(option::PARENT, "eth0"), (option::IPVLAN_MODE, "l3s")]),
         ] {
-            assert_eq!(check_local_network_spec(&spec(driver, options)), Ok(()), "{options:?}");
+            assert_eq!(validate_local_network_spec(&spec(driver, options)), Ok(()), "{options:?}");
         }
         for (driver, option, part) in [
             (Bridge, (option::PARENT, "eth0"), "unknown option parent: bridge networks have"),
-            (Bridge, (option::BETWEEN, "yes"), "true, false"),
+            (Bridge, (option::ENABLE_ICC, "yes"), "true, false"),
             (Bridge, (option::BRIDGE_NAME, "much-too-long-a-name"), "interface"),
             (Bridge, (NetworkSpec::MTU, "9"), "between"),
             (Macvlan, (option::MACVLAN_MODE, "source"), "bridge, private, vepa, passthru"),
             (Ipvlan, (option::IPVLAN_MODE, "l4"), "l2, l3, l3s"),
             (Ipvlan, (NetworkSpec::VNI, "7"), "unknown option"),
         ] {
-            let fault = check_local_network_spec(&spec(driver, &[option])).unwrap_err();
+            let fault = validate_local_network_spec(&spec(driver, &[option])).unwrap_err();
             assert_eq!(fault.field, "--opt");
             assert!(fault.message.contains(part), "{}", fault.message);
         }
     }
 
     #[test]
-    fn a_configuration_says_what_a_network_does_not_say_itself() {
+    fn a_config_network_supplies_the_missing_settings() {
         let pool = |text: &str| IpamPool { subnet: text.parse().ok(), ..IpamPool::default() };
         let mut config = spec(NetworkDriver::None, &[(option::PARENT, "eth0")]);
         config.config_only = true;
         config.ipam = vec![pool("10.7.0.0/24")];
         config.labels = [("a".to_owned(), "b".to_owned())].into();
-        assert_eq!(check_local_network_spec(&config), Ok(()));
+        assert_eq!(validate_local_network_spec(&config), Ok(()));
         let mut of = spec(NetworkDriver::Macvlan, &[]);
         of.config_from = "lan-config".into();
-        assert_eq!(check_local_network_spec(&of), Ok(()));
-        let made = from_config(&of, &config).unwrap();
-        assert_eq!((&made.ipam, &made.options), (&config.ipam, &config.options));
-        assert_eq!((made.driver, made.labels.len()), (NetworkDriver::Macvlan, 1));
+        assert_eq!(validate_local_network_spec(&of), Ok(()));
+        let created = merge_config_network(&of, &config).unwrap();
+        assert_eq!((&created.ipam, &created.options), (&config.ipam, &config.options));
+        assert_eq!((created.driver, created.labels.len()), (NetworkDriver::Macvlan, 1));
         // The config-only network's options must be valid for this driver.
         of.driver = NetworkDriver::Bridge;
         assert!(
-            from_config(&of, &config).unwrap_err().message.starts_with("unknown option parent")
+            merge_config_network(&of, &config)
+                .unwrap_err()
+                .message
+                .starts_with("unknown option parent")
         );
 
         for (change, field) in [
@@ -238,7 +246,7 @@ mod tests {
         ] {
             let mut bad = config.clone();
             change(&mut bad);
-            assert_eq!(check_local_network_spec(&bad).unwrap_err().field, field, "{bad:?}");
+            assert_eq!(validate_local_network_spec(&bad).unwrap_err().field, field, "{bad:?}");
         }
         for (change, field) in [
             ((|spec| spec.ipv6 = true) as fn(&mut NetworkSpec), "--ipv6"),
@@ -247,16 +255,16 @@ mod tests {
         ] {
             let mut bad = of.clone();
             change(&mut bad);
-            assert_eq!(check_local_network_spec(&bad).unwrap_err().field, field, "{bad:?}");
+            assert_eq!(validate_local_network_spec(&bad).unwrap_err().field, field, "{bad:?}");
         }
     }
 
     #[test]
-    fn a_network_that_nodes_make_says_nothing_of_addresses() {
+    fn a_per_node_network_cannot_set_addresses() {
         use NetworkDriver::{Bridge, Host, Macvlan, Overlay};
         let of =
             |driver, config: &str| NetworkSpec { config_from: config.into(), ..spec(driver, &[]) };
-        let check = crate::check_network_spec;
+        let check = crate::validate_network_spec;
         for good in [of(Macvlan, "parts"), of(Bridge, ""), of(Bridge, "parts")] {
             assert_eq!(check(&good), Ok(()), "{good:?}");
         }
@@ -276,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_cannot_have_is_refused_with_its_field() {
+    fn errors_name_the_invalid_field() {
         let bridge = || spec(NetworkDriver::Bridge, &[]);
         let pool = |text: &str| IpamPool { subnet: text.parse().ok(), ..IpamPool::default() };
         let aux = |address: &str| IpamPool {
@@ -297,9 +305,9 @@ mod tests {
             (spec(NetworkDriver::Host, &[]), "--driver"),
             (spec(NetworkDriver::Overlay, &[]), "--scope"),
         ] {
-            assert_eq!(check_local_network_spec(&spec).unwrap_err().field, field, "{spec:?}");
+            assert_eq!(validate_local_network_spec(&spec).unwrap_err().field, field, "{spec:?}");
         }
         let good = NetworkSpec { ipam: vec![aux("10.7.0.9")], ..bridge() };
-        assert_eq!(check_local_network_spec(&good), Ok(()));
+        assert_eq!(validate_local_network_spec(&good), Ok(()));
     }
 }

@@ -3,12 +3,12 @@
 //! Each driver accepts the options of Docker's driver of the same name, although some have no
 //! effect here. Options that older managers reject stay rejected until all managers are upgraded.
 
-use super::{older, unsupported};
+use super::{needs_upgrade, unsupported};
 use crate::{Fault, LogDriver, parse_size};
 
-pub(super) fn check_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
+pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
     if level < 2 {
-        return Err(older("--log-driver"));
+        return Err(needs_upgrade("--log-driver"));
     }
     let Some((_, known, newer)) = DRIVERS.iter().find(|(name, ..)| *name == driver.name) else {
         let name = &driver.name;
@@ -16,28 +16,28 @@ pub(super) fn check_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fau
         return Err(unsupported("--log-driver", &format!("`{name}`: drivers but {known}")));
     };
     for key in driver.options.keys().map(String::as_str) {
-        if known.contains(&key) || driver.name != "none" && OF_ALL.contains(&key) {
+        if known.contains(&key) || driver.name != "none" && COMMON_OPTIONS.contains(&key) {
             continue;
         }
-        let is_newer = newer.contains(&key) || NEWER_OF_ALL.contains(&key);
+        let is_newer = newer.contains(&key) || COMMON_OPTIONS_LEVEL_3.contains(&key);
         if !is_newer || driver.name == "none" {
             let message = format!("unknown log opt '{key}' for {} log driver", driver.name);
             return Err(Fault::invalid("--log-opt", message));
         }
         if level < 3 {
-            return Err(older("--log-opt"));
+            return Err(needs_upgrade("--log-opt"));
         }
     }
     if level >= 3 {
-        check_buffer(driver)?;
+        validate_buffer_options(driver)?;
     } else if driver.options.values().any(|value| value.starts_with("tcp+tls:")) {
-        return Err(older("--log-opt"));
+        return Err(needs_upgrade("--log-opt"));
     }
     driver.address().map(drop)
 }
 
 /// Applies Docker's rule, although no driver here ever blocks a container.
-fn check_buffer(driver: &LogDriver) -> Result<(), Fault> {
+fn validate_buffer_options(driver: &LogDriver) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--log-opt", message));
     let mode = driver.options.get("mode").map_or("", String::as_str);
     if !["", "blocking", "non-blocking"].contains(&mode) {
@@ -54,16 +54,16 @@ fn check_buffer(driver: &LogDriver) -> Result<(), Fault> {
     }
 }
 
-const OF_ALL: [&str; 4] = ["mode", "labels", "env", "tag"];
+const COMMON_OPTIONS: [&str; 4] = ["mode", "labels", "env", "tag"];
 /// Accepted from format level 3 on.
-const NEWER_OF_ALL: [&str; 3] = ["max-buffer-size", "labels-regex", "env-regex"];
-const FILES: &[&str] = &["max-size", "max-file", "compress"];
+const COMMON_OPTIONS_LEVEL_3: [&str; 3] = ["max-buffer-size", "labels-regex", "env-regex"];
+const FILE_OPTIONS: &[&str] = &["max-size", "max-file", "compress"];
 
 /// Each driver's name, its own options, and those added at format level 3.
 const DRIVERS: [(&str, &[&str], &[&str]); 8] = [
-    ("", FILES, &[]),
-    ("json-file", FILES, &[]),
-    ("local", FILES, &[]),
+    ("", FILE_OPTIONS, &[]),
+    ("json-file", FILE_OPTIONS, &[]),
+    ("local", FILE_OPTIONS, &[]),
     ("none", &[], &[]),
     ("journald", &[], &[]),
     (
@@ -100,7 +100,7 @@ mod tests {
     fn check(driver: &str, options: &[(&str, &str)], level: u32) -> Result<(), String> {
         let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         let driver = LogDriver { name: driver.into(), options: options.collect() };
-        check_log_driver(&driver, level).map_err(|fault| fault.message)
+        validate_log_driver(&driver, level).map_err(|fault| fault.message)
     }
 
     #[test]
@@ -114,14 +114,14 @@ mod tests {
             ("syslog", &[("syslog-address", "tcp+tls://a:6514")]),
         ] {
             assert_eq!(check(driver, options, 3), Ok(()), "{driver} {options:?}");
-            let refused = check(driver, options, 2).unwrap_err();
-            assert!(refused.contains("not every manager"), "{refused}");
+            let rejected = check(driver, options, 2).unwrap_err();
+            assert!(rejected.contains("not every manager"), "{rejected}");
         }
         assert_eq!(check("json-file", &[("max-size", "1m"), ("tag", "x")], 2), Ok(()));
     }
 
     #[test]
-    fn what_no_driver_of_docker_takes_is_named() {
+    fn unknown_options_are_named_in_the_error() {
         for (driver, key, value, part) in [
             ("json-file", "max-sise", "1m", "unknown log opt 'max-sise' for json-file"),
             ("journald", "max-size", "1m", "unknown log opt"),
@@ -130,8 +130,8 @@ mod tests {
             ("local", "max-buffer-size", "4m", "only supported with 'mode=non-blocking'"),
             ("splunk", "tag", "x", "drivers but json-file"),
         ] {
-            let refused = check(driver, &[(key, value)], 3).unwrap_err();
-            assert!(refused.contains(part), "{driver} {key}: {refused}");
+            let rejected = check(driver, &[(key, value)], 3).unwrap_err();
+            assert!(rejected.contains(part), "{driver} {key}: {rejected}");
         }
         let odd = [("mode", "non-blocking"), ("max-buffer-size", "much")];
         assert!(check("local", &odd, 3).unwrap_err().contains("for example 4m"));

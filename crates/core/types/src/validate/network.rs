@@ -7,14 +7,15 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{check_labels, check_list, check_name, check_text};
+use super::{validate_labels, validate_list, validate_name, validate_text};
 use crate::limits::{
     ADDRESS_POOLS_MAX, ENCRYPTED_OVERHEAD, FIXED_ADDRESSES_MAX, MTU_MAX, MTU_MIN, MTU_V6_MIN,
     NETWORKS_PER_SERVICE_MAX, PORTS_PER_SERVICE_MAX, SUBNETS_PER_NETWORK_MAX, VNI_MAX,
 };
 use crate::{
-    DnsConfig, EndpointMode, ErrorCode, Family, Fault, IpamPool, NetworkAttachment, NetworkDriver,
-    NetworkId, NetworkSpec, PortSpec, PublishMode, ServiceMode, ServiceSpec, Subnet, nets_overlap,
+    DnsConfig, EndpointMode, ErrorCode, Fault, IpFamily, IpamPool, NetworkAttachment,
+    NetworkDriver, NetworkId, NetworkSpec, PortSpec, PublishMode, ServiceMode, ServiceSpec, Subnet,
+    nets_overlap,
 };
 
 /// The supported network options, under Docker's names.
@@ -23,7 +24,7 @@ const OPTIONS: [&str; 5] = [
     NetworkSpec::VNI,
     NetworkSpec::ENCRYPTED,
     NetworkSpec::OVERLAP,
-    NetworkSpec::DIRECT,
+    NetworkSpec::DSR,
 ];
 /// The smallest VNI that a user may choose, as in Docker.
 const CHOSEN_VNI_MIN: u32 = 256;
@@ -36,18 +37,18 @@ const INTERFACE_BYTES_MAX: usize = 15;
 const DOMAIN_CHARS_MAX: usize = 253;
 
 /// Rejects an invalid network, without looking at other networks.
-pub fn check_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
-    check_name("name", &spec.name)?;
+pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
+    validate_name("name", &spec.name)?;
     if NetworkId::from_predefined_name(&spec.name).is_some() {
         let message = format!("network with name {} already exists: every node has it", spec.name);
         return Err(Fault { code: ErrorCode::Conflict, ..Fault::invalid("name", message) });
     }
-    check_labels("--label", &spec.labels)?;
+    validate_labels("--label", &spec.labels)?;
     if spec.config_only {
-        return Err(operator_fields("--config-only"));
+        return Err(operator_fields_error("--config-only"));
     }
-    if spec.driver.is_of_nodes() {
-        return check_of_nodes(spec);
+    if spec.driver.is_per_node() {
+        return validate_per_node_network(spec);
     }
     if spec.driver != NetworkDriver::Overlay {
         let message = format!("a network of the cluster cannot have driver {}", spec.driver.name());
@@ -70,24 +71,24 @@ pub fn check_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     if spec.ingress && !spec.ipv4 {
         return Err(Fault::invalid("--ipv4", "ingress network cannot be without IPv4"));
     }
-    check_options(spec)?;
+    validate_options(spec)?;
     if spec.ipam.iter().any(|pool| !pool.aux.is_empty()) {
         let message = "networks of the cluster have none: their addresses are given out by it";
         return Err(Fault::invalid("--aux-address", message)
             .hint("use --ip-range to keep a part of the subnet for others"));
     }
-    check_pools(spec)
+    validate_pools(spec)
 }
 
 /// Validates a cluster network that each node creates locally.
-fn check_of_nodes(spec: &NetworkSpec) -> Result<(), Fault> {
+fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver.name();
     if spec.ingress {
         let message = format!("the network of the routing mesh is an overlay, not a {driver}");
         return Err(Fault::invalid("--ingress", message));
     }
     if !spec.config_from.is_empty() {
-        return check_from_config(spec);
+        return validate_config_from(spec);
     }
     let hint = "make one on each node with --config-only, and name it here with --config-from";
     if spec.driver != NetworkDriver::Bridge {
@@ -99,13 +100,13 @@ fn check_of_nodes(spec: &NetworkSpec) -> Result<(), Fault> {
         let message = "each node has addresses of its own on such a network";
         return Err(Fault::invalid(field, message).hint(hint));
     }
-    super::local_network::check_options(spec)
+    super::local_network::validate_options(spec)
 }
 
 /// Checks that a network which refers to a configuration sets nothing that belongs in the
 /// configuration.
-pub(super) fn check_from_config(spec: &NetworkSpec) -> Result<(), Fault> {
-    check_name("--config-from", &spec.config_from)?;
+pub(super) fn validate_config_from(spec: &NetworkSpec) -> Result<(), Fault> {
+    validate_name("--config-from", &spec.config_from)?;
     let refuse = |field: &str, what: &str| {
         let message =
             format!("{what} are not supported if the network depends on a configuration network");
@@ -124,7 +125,7 @@ pub(super) fn check_from_config(spec: &NetworkSpec) -> Result<(), Fault> {
 }
 
 /// Docker's error for fields that a config-only network can't have.
-pub(super) fn operator_fields(field: &str) -> Fault {
+pub(super) fn operator_fields_error(field: &str) -> Fault {
     let message = "configuration network can only contain network specific fields. Network \
                    operator fields like [ ingress | internal | attachable | scope ] are not \
                    supported.";
@@ -132,7 +133,7 @@ pub(super) fn operator_fields(field: &str) -> Fault {
 }
 
 /// Rejects pools that are too small for a subnet. The defaults are Docker's: `10.0.0.0/8` and /24.
-pub fn check_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> {
+pub fn validate_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> {
     let mask = if mask == 0 { POOL_MASK } else { mask };
     let length = "--default-addr-pool-mask-length";
     if !PREFIX_V4.contains(&u8::try_from(mask).unwrap_or(u8::MAX)) {
@@ -145,7 +146,8 @@ pub fn check_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> {
     }
     let mut seen: Vec<IpNet> = Vec::new();
     for text in pools {
-        let bad = |why: String| Err(Fault::invalid("--default-addr-pool", format!("{text} {why}")));
+        let bad =
+            |reason: String| Err(Fault::invalid("--default-addr-pool", format!("{text} {reason}")));
         let Ok(IpNet::V4(net)) = text.parse() else {
             return bad("is not an IPv4 network such as 10.0.0.0/8".into());
         };
@@ -168,11 +170,11 @@ pub const POOL_DEFAULT: &str = "10.0.0.0/8";
 /// The default prefix length of subnets from the pools.
 pub const POOL_MASK: u32 = 24;
 
-fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
+fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
     for (key, value) in &spec.options {
         let bad = |message: String| Err(Fault::invalid("--opt", message));
         match key.as_str() {
-            NetworkSpec::MTU => check_mtu(spec, value)?,
+            NetworkSpec::MTU => validate_mtu(spec, value)?,
             NetworkSpec::VNI => {
                 if !spec.vni().is_some_and(|vni| (CHOSEN_VNI_MIN..=VNI_MAX).contains(&vni)) {
                     return bad(format!(
@@ -183,7 +185,7 @@ fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
             NetworkSpec::OVERLAP if spec.ingress => {
                 return bad(format!("{key}: the ingress network cannot overlap with others"));
             }
-            NetworkSpec::ENCRYPTED | NetworkSpec::OVERLAP | NetworkSpec::DIRECT => {
+            NetworkSpec::ENCRYPTED | NetworkSpec::OVERLAP | NetworkSpec::DSR => {
                 if !["", "true", "1", "false", "0"].contains(&value.as_str()) {
                     return bad(format!(
                         "{key}={value}: must be true or false, or without a value"
@@ -199,8 +201,8 @@ fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-pub(super) fn check_mtu(spec: &NetworkSpec, value: &str) -> Result<(), Fault> {
-    let min = if spec.wants(Family::V6) { MTU_V6_MIN } else { MTU_MIN };
+pub(super) fn validate_mtu(spec: &NetworkSpec, value: &str) -> Result<(), Fault> {
+    let min = if spec.has_family(IpFamily::V6) { MTU_V6_MIN } else { MTU_MIN };
     let max = if spec.is_encrypted() { MTU_MAX - ENCRYPTED_OVERHEAD } else { MTU_MAX };
     if value.parse().is_ok_and(|mtu: u32| (min..=max).contains(&mtu)) {
         return Ok(());
@@ -210,14 +212,14 @@ pub(super) fn check_mtu(spec: &NetworkSpec, value: &str) -> Result<(), Fault> {
     Err(Fault::invalid("--opt", message))
 }
 
-pub(super) fn check_pools(spec: &NetworkSpec) -> Result<(), Fault> {
+pub(super) fn validate_pools(spec: &NetworkSpec) -> Result<(), Fault> {
     if spec.ipam.len() > SUBNETS_PER_NETWORK_MAX {
         let message = format!("at most {SUBNETS_PER_NETWORK_MAX} subnets are allowed");
         return Err(Fault::invalid("--subnet", message));
     }
     let mut seen: Vec<IpNet> = Vec::new();
     for pool in &spec.ipam {
-        let net = check_pool(spec, pool)?;
+        let net = validate_pool(spec, pool)?;
         if let Some(other) = seen.iter().find(|other| nets_overlap(**other, net)) {
             let message = format!("subnet {net} overlaps with subnet {other} of the same network");
             return Err(Fault::invalid("--subnet", message));
@@ -227,7 +229,7 @@ pub(super) fn check_pools(spec: &NetworkSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
+fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     let Some(net) = pool.subnet else {
         let message = "every ip-range or gateway must have a corresponding subnet";
         return Err(Fault::invalid("--subnet", message));
@@ -236,17 +238,21 @@ fn check_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     if net != net.trunc() {
         return bad(format!("invalid subnet {net}: it should be {}", net.trunc()));
     }
-    let family = Family::of_net(net);
-    if !spec.wants(family) {
-        let flag = if family == Family::V6 { "--ipv6" } else { "--ipv4" };
+    let family = IpFamily::of_net(net);
+    if !spec.has_family(family) {
+        let flag = if family == IpFamily::V6 { "--ipv6" } else { "--ipv4" };
         return bad(format!("subnet {net} needs {}: add {flag}", family.name()));
     }
-    let lengths = if family == Family::V6 { PREFIX_V6 } else { PREFIX_V4 };
+    let lengths = if family == IpFamily::V6 { PREFIX_V6 } else { PREFIX_V4 };
     if !lengths.contains(&net.prefix_len()) {
         let (min, max) = (lengths.start(), lengths.end());
         return bad(format!("subnet {net} must have a prefix length between /{min} and /{max}"));
     }
-    if SPECIAL.iter().filter_map(|text| text.parse().ok()).any(|other| nets_overlap(other, net)) {
+    if RESERVED_RANGES
+        .iter()
+        .filter_map(|text| text.parse().ok())
+        .any(|other| nets_overlap(other, net))
+    {
         return bad(format!(
             "subnet {net} is not for ordinary addresses: use for example 10.1.0.0/24"
         ));
@@ -260,7 +266,7 @@ fn check_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     if let Some(gateway) = pool.gateway {
         // With another gateway the address counts as any other.
         let other = if gateway == net.network() { None } else { Some(net.network()) };
-        if !Subnet::new(net, None, other).may_hold(gateway) {
+        if !Subnet::new(net, None, other).is_assignable(gateway) {
             let message = format!("gateway {gateway} must be an address of subnet {net}");
             return Err(Fault::invalid("--gateway", message));
         }
@@ -269,7 +275,7 @@ fn check_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
 }
 
 /// This host, loopback, link-local, multicast: RFC 6890.
-const SPECIAL: [&str; 8] = [
+const RESERVED_RANGES: [&str; 8] = [
     "0.0.0.0/8",
     "127.0.0.0/8",
     "169.254.0.0/16",
@@ -281,8 +287,8 @@ const SPECIAL: [&str; 8] = [
 ];
 
 /// Validates the networks and ports of a service.
-pub(super) fn check_service(spec: &ServiceSpec, level: u32) -> Result<(), Fault> {
-    check_ports(spec)?;
+pub(super) fn validate_service_networking(spec: &ServiceSpec, level: u32) -> Result<(), Fault> {
+    validate_ports(spec)?;
     let networks = &spec.task.networks;
     if networks.len() > NETWORKS_PER_SERVICE_MAX {
         let message = format!("at most {NETWORKS_PER_SERVICE_MAX} networks are allowed");
@@ -290,7 +296,7 @@ pub(super) fn check_service(spec: &ServiceSpec, level: u32) -> Result<(), Fault>
     }
     let mut seen = BTreeSet::new();
     for network in networks {
-        check_attachment(spec, network, level)?;
+        validate_attachment(spec, network, level)?;
         if !seen.insert(network.target.as_str()) {
             let message = format!("service is already attached to network {}", network.target);
             return Err(Fault::invalid("--network", message));
@@ -314,7 +320,7 @@ fn predefined(target: &str) -> Option<NetworkId> {
     NetworkId::from_predefined_name(target).or_else(by_id).filter(|id| id.is_predefined())
 }
 
-fn check_attachment(
+fn validate_attachment(
     spec: &ServiceSpec,
     network: &NetworkAttachment,
     level: u32,
@@ -324,7 +330,7 @@ fn check_attachment(
     if name.is_empty() || name.len() > DOMAIN_CHARS_MAX {
         return bad("name a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
-    check_aliases("--network", &network.aliases)?;
+    validate_aliases("--network", &network.aliases)?;
     // Later managers keep them, as Docker does, and no driver reads them.
     if let Some(key) = network.driver_options.keys().next().filter(|_| level < 2) {
         return bad(format!(
@@ -348,8 +354,8 @@ fn check_attachment(
     if let Some(twice) = fixed().find(|address| !seen.insert(**address)) {
         return bad(format!("address {twice} is named twice"));
     }
-    for family in Family::ALL {
-        if network.vips.iter().filter(|at| Family::of(**at) == family).count() > 1 {
+    for family in IpFamily::ALL {
+        if network.vips.iter().filter(|at| IpFamily::of(**at) == family).count() > 1 {
             return bad(format!("at most one {} virtual address is allowed", family.name()));
         }
     }
@@ -360,15 +366,15 @@ fn check_attachment(
 }
 
 /// Validates the aliases of a container or service on one network.
-pub fn check_aliases(flag: &str, aliases: &[String]) -> Result<(), Fault> {
-    check_list(flag, aliases)?;
+pub fn validate_aliases(flag: &str, aliases: &[String]) -> Result<(), Fault> {
+    validate_list(flag, aliases)?;
     match aliases.iter().find(|alias| !is_domain(alias)) {
         Some(alias) => Err(Fault::invalid(flag, format!("alias `{alias}` must be a DNS name"))),
         None => Ok(()),
     }
 }
 
-fn check_ports(spec: &ServiceSpec) -> Result<(), Fault> {
+fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
     let ports = spec.ports();
     if ports.len() > PORTS_PER_SERVICE_MAX {
         let message = format!("at most {PORTS_PER_SERVICE_MAX} ports are allowed");
@@ -382,7 +388,7 @@ fn check_ports(spec: &ServiceSpec) -> Result<(), Fault> {
     }
     let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
     for port in ports {
-        check_port(port)?;
+        validate_port(port)?;
         if !port.name.is_empty() && !names.insert((port.protocol, port.name.to_lowercase())) {
             let message = format!("port name {} occurs twice", port.name);
             return Err(Fault::invalid("--publish", message));
@@ -417,16 +423,16 @@ fn published(
     taken.range((key, mode, "")..).next().is_some_and(|found| (found.0, found.1) == (key, mode))
 }
 
-fn check_port(port: &PortSpec) -> Result<(), Fault> {
+fn validate_port(port: &PortSpec) -> Result<(), Fault> {
     if port.target == 0 {
         return Err(Fault::invalid("--publish", "a target port between 1 and 65535 is needed"));
     }
-    if !port.name.is_empty() && !is_label(&port.name) {
+    if !port.name.is_empty() && !is_dns_label(&port.name) {
         let message = format!("port name `{}` must be a DNS label", port.name);
         return Err(Fault::invalid("--publish", message));
     }
     let host = port.host.as_str();
-    if !is_interface(host) && host.parse::<IpAddr>().is_err() {
+    if !is_interface_name(host) && host.parse::<IpAddr>().is_err() {
         let message = format!("`{host}` is neither an address nor the name of an interface");
         return Err(Fault::invalid("--publish", message));
     }
@@ -434,16 +440,16 @@ fn check_port(port: &PortSpec) -> Result<(), Fault> {
 }
 
 /// The empty string counts as valid.
-pub(super) fn is_interface(name: &str) -> bool {
+pub(super) fn is_interface_name(name: &str) -> bool {
     name.len() <= INTERFACE_BYTES_MAX
         && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':')
         && !matches!(name, "." | "..")
 }
 
-pub(super) fn check_dns(dns: &DnsConfig) -> Result<(), Fault> {
-    check_list("--dns", &dns.nameservers)?;
-    check_list("--dns-search", &dns.search)?;
-    check_list("--dns-option", &dns.options)?;
+pub(super) fn validate_dns(dns: &DnsConfig) -> Result<(), Fault> {
+    validate_list("--dns", &dns.nameservers)?;
+    validate_list("--dns-search", &dns.search)?;
+    validate_list("--dns-option", &dns.options)?;
     if let Some(bad) = dns.nameservers.iter().find(|text| text.parse::<IpAddr>().is_err()) {
         return Err(Fault::invalid("--dns", format!("`{bad}` is not an address")));
     }
@@ -459,10 +465,10 @@ pub(super) fn check_dns(dns: &DnsConfig) -> Result<(), Fault> {
 }
 
 /// Lines `name:address`, where the address may be `host-gateway`.
-pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Fault> {
-    check_list("--host", hosts)?;
+pub(super) fn validate_extra_hosts(hosts: &[String]) -> Result<(), Fault> {
+    validate_list("--host", hosts)?;
     for line in hosts {
-        check_text("--host", line)?;
+        validate_text("--host", line)?;
         let good = line.split_once(':').is_some_and(|(name, address)| {
             let address =
                 address.strip_prefix('[').map_or(address, |rest| rest.trim_end_matches(']'));
@@ -476,7 +482,7 @@ pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn is_label(text: &str) -> bool {
+fn is_dns_label(text: &str) -> bool {
     let bytes = text.as_bytes();
     let edge = |byte: Option<&u8>| byte.is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
     bytes.len() <= 63
@@ -488,7 +494,7 @@ fn is_label(text: &str) -> bool {
 /// `true` for DNS labels joined by dots, with an optional trailing dot.
 fn is_domain(text: &str) -> bool {
     let name = text.strip_suffix('.').unwrap_or(text);
-    name.len() <= DOMAIN_CHARS_MAX && name.split('.').all(is_label)
+    name.len() <= DOMAIN_CHARS_MAX && name.split('.').all(is_dns_label)
 }
 
 #[cfg(test)]
@@ -506,25 +512,25 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_encrypted_when_its_option_says_so_and_never_by_a_slip() {
+    fn the_encrypted_option_is_parsed_strictly() {
         for (value, encrypted) in
             [("", true), ("true", true), ("1", true), ("false", false), ("0", false)]
         {
             let mut spec = network(&[("encrypted", value)]);
-            assert_eq!(check_network_spec(&spec), Ok(()), "{value}");
+            assert_eq!(validate_network_spec(&spec), Ok(()), "{value}");
             assert_eq!(spec.is_encrypted(), encrypted, "{value}");
             // That of the mesh may be one, too.
             spec.ingress = true;
-            assert_eq!(check_network_spec(&spec), Ok(()), "{value}");
+            assert_eq!(validate_network_spec(&spec), Ok(()), "{value}");
         }
         for value in ["yes", "True", "2", " "] {
-            let fault = check_network_spec(&network(&[("encrypted", value)])).unwrap_err();
+            let fault = validate_network_spec(&network(&[("encrypted", value)])).unwrap_err();
             assert_eq!(fault.field, "--opt");
             assert!(fault.message.contains("must be true or false"), "{}", fault.message);
         }
         let spec = NetworkSpec { driver: NetworkDriver::Bridge, ..network(&[("encrypted", "")]) };
-        assert_eq!(check_network_spec(&spec).unwrap_err().field, "--opt");
-        let fault = super::super::check_local_network_spec(&spec).unwrap_err();
+        assert_eq!(validate_network_spec(&spec).unwrap_err().field, "--opt");
+        let fault = super::super::validate_local_network_spec(&spec).unwrap_err();
         assert!(fault.message.starts_with("unknown option encrypted"), "{}", fault.message);
     }
 
@@ -532,25 +538,25 @@ mod tests {
     fn a_network_may_overlap_when_its_option_says_so() {
         for (value, may) in [("", true), ("true", true), ("0", false), ("false", false)] {
             let spec = network(&[("overlap", value)]);
-            check_network_spec(&spec).unwrap();
+            validate_network_spec(&spec).unwrap();
             assert_eq!(spec.may_overlap(), may, "{value}");
         }
         assert!(!network(&[]).may_overlap());
-        let fault = check_network_spec(&network(&[("overlap", "maybe")])).unwrap_err();
+        let fault = validate_network_spec(&network(&[("overlap", "maybe")])).unwrap_err();
         assert_eq!(fault.field, "--opt");
         let ingress = NetworkSpec { ingress: true, ..network(&[("overlap", "")]) };
-        let fault = check_network_spec(&ingress).unwrap_err();
+        let fault = validate_network_spec(&ingress).unwrap_err();
         assert!(fault.message.contains("the ingress network"), "{}", fault.message);
     }
 
     #[test]
-    fn a_packet_of_an_encrypted_network_fits_into_another() {
+    fn the_mtu_of_an_encrypted_network_leaves_room_for_the_tunnel() {
         let max = (MTU_MAX - ENCRYPTED_OVERHEAD).to_string();
         let good = network(&[("encrypted", ""), (NetworkSpec::MTU, &max)]);
-        assert_eq!(check_network_spec(&good), Ok(()));
+        assert_eq!(validate_network_spec(&good), Ok(()));
         let large = MTU_MAX.to_string();
-        assert_eq!(check_network_spec(&network(&[(NetworkSpec::MTU, &large)])), Ok(()));
+        assert_eq!(validate_network_spec(&network(&[(NetworkSpec::MTU, &large)])), Ok(()));
         let bad = network(&[("encrypted", ""), (NetworkSpec::MTU, &large)]);
-        assert_eq!(check_network_spec(&bad).unwrap_err().field, "--opt");
+        assert_eq!(validate_network_spec(&bad).unwrap_err().field, "--opt");
     }
 }

@@ -1,18 +1,18 @@
 //! Ends a job, and notes its result in the volume's record.
 
 use types::{
-    BackupState, EmptyStart, Findings, JobOutcome, PruneResult, RepositoryId, Volume, VolumeAction,
-    VolumeJob, VolumePhase,
+    BackupState, EmptyStart, JobFindings, JobOutcome, PruneResult, RepositoryId, Volume,
+    VolumeAction, VolumeJob, VolumePhase,
 };
 
-use super::has_state;
-use crate::Input;
+use super::can_store_backup_state;
+use crate::VolumeInput;
 
-pub(super) fn fail(input: Input<'_>, volume: &mut Volume, why: &str) {
-    end(input, volume, &JobOutcome::new(0, Err(why.to_owned())));
+pub(super) fn fail(input: VolumeInput<'_>, volume: &mut Volume, reason: &str) {
+    end(input, volume, &JobOutcome::new(0, Err(reason.to_owned())));
 }
 
-pub(super) fn end(input: Input<'_>, volume: &mut Volume, reported: &JobOutcome) {
+pub(super) fn end(input: VolumeInput<'_>, volume: &mut Volume, reported: &JobOutcome) {
     let Some(job) = volume.job.take() else { return };
     let failure = match job.action {
         VolumeAction::Backup => "not backed up",
@@ -20,12 +20,12 @@ pub(super) fn end(input: Input<'_>, volume: &mut Volume, reported: &JobOutcome) 
         VolumeAction::Prune => "old backups are not pruned",
         VolumeAction::Restore { .. } | VolumeAction::Use { .. } => "not restored",
     };
-    let result = reported.result.clone().map_err(|why| format!("{failure}: {why}"));
+    let result = reported.result.clone().map_err(|reason| format!("{failure}: {reason}"));
     if job.action == VolumeAction::Backup {
         volume.backup_tried = input.now;
         volume.backup_done = result.is_ok().then_some(input.now).or(volume.backup_done);
     }
-    if has_state(input) {
+    if can_store_backup_state(input) {
         update_state(input, volume, &job, result.as_ref().err(), &reported.findings);
     } else if job.action.replaces_data() && result.is_ok() {
         // Ends the pause after an empty start: see `schedule::paused_since`.
@@ -52,11 +52,11 @@ fn is_declined(job: &VolumeJob, reported: &JobOutcome) -> bool {
 }
 
 fn update_state(
-    input: Input<'_>,
+    input: VolumeInput<'_>,
     volume: &mut Volume,
     job: &VolumeJob,
     error: Option<&String>,
-    findings: &Findings,
+    findings: &JobFindings,
 ) {
     let target = volume.policy().backup.map(|backup| backup.target).unwrap_or_default();
     let state = &mut volume.backups;
@@ -92,11 +92,11 @@ fn update_state(
 }
 
 fn record_backup(
-    input: Input<'_>,
+    input: VolumeInput<'_>,
     state: &mut BackupState,
     job: &VolumeJob,
     error: Option<&String>,
-    findings: &Findings,
+    findings: &JobFindings,
 ) {
     if findings.data_created.is_some_and(|created| state.is_other_data(created)) {
         let paused = state.empty_start.filter(|start| start.resumed.is_none());
@@ -120,7 +120,7 @@ fn record_backup(
     findings.prune.iter().for_each(|result| record_prune(input, state, result));
 }
 
-fn record_prune(input: Input<'_>, state: &mut BackupState, result: &PruneResult) {
+fn record_prune(input: VolumeInput<'_>, state: &mut BackupState, result: &PruneResult) {
     if *result == PruneResult::Done {
         state.prune_due = None;
         return state.prune.record(input.now, None, true);
@@ -129,7 +129,7 @@ fn record_prune(input: Input<'_>, state: &mut BackupState, result: &PruneResult)
     state.prune.last = input.now;
     state.prune.failures = state.prune.failures.saturating_add(1);
     state.prune.error = match result {
-        PruneResult::Failed(why) => Some(why.clone()),
+        PruneResult::Failed(reason) => Some(reason.clone()),
         PruneResult::Done | PruneResult::Busy => None,
     };
 }

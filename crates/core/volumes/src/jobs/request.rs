@@ -3,9 +3,9 @@
 use types::limits::SUSPICION_PERIOD;
 use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, retained};
 
-use super::{can_wait, fail, has, runs_group_jobs};
-use crate::group::Group;
-use crate::{Input, failover};
+use super::{can_wait, fail, is_in_job, runs_group_jobs};
+use crate::group::VolumeGroup;
+use crate::{VolumeInput, failover};
 
 #[derive(Clone, Debug)]
 pub struct JobRequest {
@@ -36,7 +36,7 @@ impl JobRequest {
 /// # Errors
 /// The job cannot begin now.
 pub fn request_job(
-    input: Input<'_>,
+    input: VolumeInput<'_>,
     volume: &Volume,
     request: &JobRequest,
 ) -> Result<Vec<Volume>, JobRefusal> {
@@ -46,7 +46,7 @@ pub fn request_job(
             "it has no backups: give it the label shoal.backup".into(),
         ));
     }
-    let group = Group::of(input.view, volume);
+    let group = VolumeGroup::of(input.view, volume);
     let node = choose_node(input, volume, &group, action)?;
     let mut job = VolumeJob::new(input.view.index() + 1, node, action.clone());
     let mut members = vec![volume.clone()];
@@ -70,7 +70,7 @@ pub fn request_job(
         let is_stranded = failover::is_stranded(input, member);
         let is_ready = member.target.is_none()
             && member.phase == VolumePhase::Open
-            && input.replica(member, member.home).is_some();
+            && input.replica(member, member.primary).is_some();
         if !is_stranded && !is_ready {
             return Err(JobRefusal::NotReady);
         }
@@ -93,14 +93,14 @@ pub fn request_job(
 /// Ends the volume's backup, verification or prune, and returns the records of all volumes in that
 /// job. The result is empty if no such job is under way.
 #[must_use]
-pub fn cancel_job(input: Input<'_>, volume: &Volume) -> Vec<Volume> {
+pub fn cancel_job(input: VolumeInput<'_>, volume: &Volume) -> Vec<Volume> {
     let can_cancel = |job: &&VolumeJob| {
         matches!(job.action, VolumeAction::Backup | VolumeAction::Verify | VolumeAction::Prune)
     };
     let Some(job) = volume.job.as_ref().filter(can_cancel) else { return Vec::new() };
     let mut members = Vec::new();
     for other in input.view.volumes() {
-        if other.id == volume.id || job.group.contains(&other.id) && has(other, job) {
+        if other.id == volume.id || job.group.contains(&other.id) && is_in_job(other, job) {
             let mut member = Volume::clone(other);
             // A scheduled job that fails is retried within seconds.
             member.job = Some(VolumeJob { is_scheduled: false, ..job.clone() });
@@ -112,13 +112,13 @@ pub fn cancel_job(input: Input<'_>, volume: &Volume) -> Vec<Volume> {
 }
 
 fn choose_node(
-    input: Input<'_>,
+    input: VolumeInput<'_>,
     volume: &Volume,
-    group: &Group,
+    group: &VolumeGroup,
     action: &VolumeAction,
 ) -> Result<NodeId, JobRefusal> {
     if !failover::is_stranded(input, volume) {
-        let primary = volume.home.ok_or(JobRefusal::NotReady)?;
+        let primary = volume.primary.ok_or(JobRefusal::NotReady)?;
         // It will soon be heard again or count as down, and a restore works either way.
         let is_in_doubt = input.silence(primary) >= SUSPICION_PERIOD
             && matches!(action, VolumeAction::Restore { .. });
@@ -128,16 +128,17 @@ fn choose_node(
         return Err(JobRefusal::NotReady);
     }
     let mut available = group.volumes.iter().filter(|other| !failover::is_stranded(input, other));
-    match available.find_map(|other| other.home) {
+    match available.find_map(|other| other.primary) {
         Some(node) => Ok(node),
-        None => failover::refuge(input, group).map_err(|why| JobRefusal::Impossible(why.into())),
+        None => failover::fallback_node(input, group)
+            .map_err(|reason| JobRefusal::Impossible(reason.into())),
     }
 }
 
 /// `true` if `other` belongs in the job that a user asked for on `volume`.
-fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> bool {
+fn joins(input: VolumeInput<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> bool {
     let is_stranded = failover::is_stranded(input, other);
-    let is_here = other.home == Some(job.node);
+    let is_here = other.primary == Some(job.node);
     if let VolumeAction::Use { kept } = &job.action {
         return other.id != volume.id
             && is_here
@@ -148,7 +149,7 @@ fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> 
         && other.policy().backup.is_some()
         && match job.action {
             VolumeAction::Backup => {
-                is_here && !is_stranded && input.local(&other.name, other.home).is_some()
+                is_here && !is_stranded && input.local(&other.name, other.primary).is_some()
             }
             // A record from an old cluster backup may know of no backups of either volume.
             VolumeAction::Restore { name: None, .. } | VolumeAction::Verify => {
@@ -160,11 +161,16 @@ fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> 
 }
 
 /// The retained data of `volume` that the same restore, failover or move put aside as `kept`.
-fn retained_together(input: Input<'_>, volume: &Volume, kept: &str) -> Option<String> {
+fn retained_together(input: VolumeInput<'_>, volume: &Volume, kept: &str) -> Option<String> {
     /// The volumes of a task are renamed one after the other.
     const APART_MS_MAX: u64 = 10_000;
     let wanted = retained::time(kept)?;
-    let locals = input.report(volume.home?)?.volumes.local.iter().filter(|one| one.kept.is_some());
+    let locals = input
+        .report(volume.primary?)?
+        .volumes
+        .local
+        .iter()
+        .filter(|item| item.retained_reason.is_some());
     let versions = locals.filter_map(|local| {
         retained::origin(&local.name).filter(|origin| *origin == volume.name)?;
         Some((retained::time(&local.name)?.0.abs_diff(wanted.0), &local.name))

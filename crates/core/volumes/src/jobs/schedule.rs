@@ -3,13 +3,13 @@
 use base::{Millis, Timestamp};
 use types::volume_policy::{EMPTY_START_PERIOD, RETRY_FIRST, RETRY_LONGEST};
 use types::{
-    ArrivalKind, Attempts, EmptyStart, RepositoryId, Schedule, Volume, VolumeAction, VolumeJob,
-    VolumePhase,
+    AttemptHistory, EmptyStart, HandoverKind, RepositoryId, Schedule, Volume, VolumeAction,
+    VolumeJob, VolumePhase,
 };
 
-use super::{has_state, runs_group_jobs};
-use crate::Input;
-use crate::group::Group;
+use super::{can_store_backup_state, runs_group_jobs};
+use crate::VolumeInput;
+use crate::group::VolumeGroup;
 
 /// A verification downloads the whole backup, so it is retried less eagerly.
 const VERIFY_RETRY_FIRST: Millis = Millis::from_secs(300);
@@ -18,7 +18,7 @@ const VERIFY_RETRY_LONGEST: Millis = Millis::from_secs(24 * 3_600);
 const CLOCK_MARGIN: Millis = Millis::from_secs(600);
 
 /// Brings the state up to date with what has happened to the volume.
-pub(super) fn update_state(input: Input<'_>, volume: &mut Volume) {
+pub(super) fn update_state(input: VolumeInput<'_>, volume: &mut Volume) {
     let Some(policy) = volume.policy().backup else { return };
     let state = &mut volume.backups;
     // Otherwise nothing would be due until the clock had caught up.
@@ -27,14 +27,14 @@ pub(super) fn update_state(input: Input<'_>, volume: &mut Volume) {
             *time = input.now;
         }
     }
-    if !has_state(input) {
+    if !can_store_backup_state(input) {
         return;
     }
     if state.repository.is_none() && volume.backup_done.is_some() {
         state.repository = Some(RepositoryId::new(&policy.target, ""));
     }
-    let arrival = volume.arrival.filter(|_| volume.phase == VolumePhase::Opening);
-    if let Some(arrival) = arrival.filter(|arrival| arrival.kind == ArrivalKind::Empty) {
+    let arrival = volume.handover.filter(|_| volume.phase == VolumePhase::Opening);
+    if let Some(arrival) = arrival.filter(|arrival| arrival.kind == HandoverKind::Empty) {
         state.empty_start = Some(EmptyStart { at: arrival.at, resumed: None });
     }
     state.empty_start.take_if(|start| {
@@ -43,21 +43,21 @@ pub(super) fn update_state(input: Input<'_>, volume: &mut Volume) {
 }
 
 /// The time of the empty start after which no backups are scheduled.
-pub(super) fn paused_since(input: Input<'_>, volume: &Volume) -> Option<Timestamp> {
+pub(super) fn paused_since(input: VolumeInput<'_>, volume: &Volume) -> Option<Timestamp> {
     volume.policy().backup?;
-    if has_state(input) {
+    if can_store_backup_state(input) {
         return volume
             .backups
             .empty_start
             .filter(|start| start.resumed.is_none())
-            .map(|one| one.at);
+            .map(|item| item.at);
     }
-    let arrival = volume.arrival.filter(|arrival| arrival.kind == ArrivalKind::Empty)?;
+    let arrival = volume.handover.filter(|arrival| arrival.kind == HandoverKind::Empty)?;
     (volume.backup_tried <= arrival.at).then_some(arrival.at)
 }
 
 pub(super) fn next_backup(volume: &Volume) -> Option<Timestamp> {
-    let attempts = Attempts { last: volume.backup_tried, ..volume.backups.backup.clone() };
+    let attempts = AttemptHistory { last: volume.backup_tried, ..volume.backups.backup.clone() };
     next(&volume.policy().backup?.schedule, &attempts, RETRY_FIRST, RETRY_LONGEST)
 }
 
@@ -74,19 +74,24 @@ fn next_prune(volume: &Volume) -> Option<Timestamp> {
     volume.backups.prune_due.and(volume.backups.prune.retry_at(RETRY_FIRST, RETRY_LONGEST))
 }
 
-fn next(schedule: &Schedule, past: &Attempts, first: Millis, longest: Millis) -> Option<Timestamp> {
+fn next(
+    schedule: &Schedule,
+    past: &AttemptHistory,
+    first: Millis,
+    longest: Millis,
+) -> Option<Timestamp> {
     schedule.next_after(past.last).into_iter().chain(past.retry_at(first, longest)).min()
 }
 
 /// `true` if the volume is open on its primary, and nothing else is under way.
-pub(super) fn is_idle(input: Input<'_>, volume: &Volume) -> bool {
+pub(super) fn is_idle(input: VolumeInput<'_>, volume: &Volume) -> bool {
     volume.job.is_none()
         && volume.target.is_none()
         && volume.phase == VolumePhase::Open
         && input.is_open(volume)
 }
 
-pub(super) fn begin(input: Input<'_>, group: &mut Group) {
+pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
     if group.volumes.iter().any(|volume| volume.job.is_some()) {
         return;
     }
@@ -97,11 +102,11 @@ pub(super) fn begin(input: Input<'_>, group: &mut Group) {
                 && match action {
                     VolumeAction::Backup => {
                         paused_since(input, volume).is_none()
-                            && input.local(&volume.name, volume.home).is_some()
+                            && input.local(&volume.name, volume.primary).is_some()
                     }
                     _ => {
                         volume.backup_done.is_some()
-                            && volume.home.is_some_and(|node| runs_group_jobs(input, node))
+                            && volume.primary.is_some_and(|node| runs_group_jobs(input, node))
                     }
                 }
         };
@@ -114,24 +119,24 @@ pub(super) fn begin(input: Input<'_>, group: &mut Group) {
             next(volume).is_some_and(|next| next <= input.now) && takes_part(volume)
         };
         let Some(due) = group.volumes.iter().find(is_due) else { continue };
-        let (Some(node), first) = (due.home, due.id) else { continue };
+        let (Some(node), first) = (due.primary, due.id) else { continue };
         let mut job = VolumeJob::new(input.view.index() + 1, node, action.clone());
         if runs_group_jobs(input, node) {
             let joins = |other: &&Volume| {
                 action != VolumeAction::Prune
                     && other.id != first
-                    && other.home == Some(node)
+                    && other.primary == Some(node)
                     && takes_part(other)
             };
             job.group = vec![first];
             job.group.extend(group.volumes.iter().filter(joins).map(|other| other.id));
         }
-        job.is_scheduled = has_state(input);
+        job.is_scheduled = can_store_backup_state(input);
         let is_member = |volume: &&mut Volume| volume.id == first || job.group.contains(&volume.id);
         return group
             .volumes
             .iter_mut()
             .filter(is_member)
-            .for_each(|one| one.job = Some(job.clone()));
+            .for_each(|item| item.job = Some(job.clone()));
     }
 }

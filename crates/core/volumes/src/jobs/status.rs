@@ -4,13 +4,13 @@ use base::Millis;
 use types::{Volume, VolumeAction, VolumeJob, VolumePhase};
 
 use super::{reported, schedule};
-use crate::Input;
+use crate::VolumeInput;
 
 /// Other volumes lock a shared repository while they are backed up, which can take hours.
 const PRUNE_PATIENCE: Millis = Millis::from_secs(6 * 3_600);
 
 /// Empty if all is well.
-pub(crate) fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
+pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let mut lines = Vec::from_iter(volume.job.as_ref().map(|job| of_job(input, volume, job)));
     if volume.policy().backup.is_none() {
         return lines;
@@ -28,7 +28,7 @@ pub(crate) fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(errors.filter(|error| Some(*error) != shown).cloned());
     lines.extend(state.warning.clone());
     lines.extend(state.prune_due.and_then(|since| match &state.prune.error {
-        Some(why) => Some(format!("old backups are not pruned: {why}")),
+        Some(reason) => Some(format!("old backups are not pruned: {reason}")),
         None => (since + PRUNE_PATIENCE <= input.now).then(|| {
             format!("pruning is overdue: the repository has been locked at every try since {since}")
         }),
@@ -36,7 +36,7 @@ pub(crate) fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines
 }
 
-fn of_job(input: Input<'_>, volume: &Volume, job: &VolumeJob) -> String {
+fn of_job(input: VolumeInput<'_>, volume: &Volume, job: &VolumeJob) -> String {
     let node = input.view.node_name(job.node);
     let is_waiting =
         reported(input, volume, job).is_some() && volume.phase != VolumePhase::Replacing;
@@ -52,7 +52,7 @@ fn of_job(input: Input<'_>, volume: &Volume, job: &VolumeJob) -> String {
     }
 }
 
-pub(crate) fn explain(_: Input<'_>, volume: &Volume) -> Vec<String> {
+pub(crate) fn explain(_: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let state = &volume.backups;
     let retry = schedule::next_backup(volume).filter(|_| state.backup.failures > 0);
     let lines = [

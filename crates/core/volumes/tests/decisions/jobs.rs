@@ -1,6 +1,6 @@
 //! Schedules, retries, empty starts, and the steps of a restore.
 
-use types::{Findings, JobOutcome, PruneResult, RepositoryId, VolumeJob};
+use types::{JobFindings, JobOutcome, PruneResult, RepositoryId, VolumeJob};
 use volumes::{JobRefusal, JobRequest, request_job};
 
 use super::*;
@@ -25,50 +25,50 @@ impl Scene {
         let expect = service.meta.spec_version;
         apply(
             &mut scene.view,
-            Author::Api,
+            ChangeAuthor::Api,
             Change::UpdateService { id: service.id, expect, spec: spec.into() },
         );
         for node in ["a", "b", "c"] {
             scene.report(node).volumes.runs_group_jobs = true;
         }
-        scene.holds("a", names);
+        scene.report_open("a", names);
         scene.settle();
-        scene.holds("a", names);
-        scene.ask(VolumeAction::Backup).unwrap();
-        scene.finish("a", Ok(()), Findings { data_created: Some(Timestamp(1)), ..found("one") });
+        scene.report_open("a", names);
+        scene.request(VolumeAction::Backup).unwrap();
+        scene.finish("a", Ok(()), JobFindings { data_created: Some(Timestamp(1)), ..found("one") });
         scene
     }
 
     /// The node reports these volumes as open, in their present generations.
-    fn holds(&mut self, node: &str, names: &[&str]) {
+    fn report_open(&mut self, node: &str, names: &[&str]) {
         let volumes: Vec<_> =
             names.iter().filter_map(|name| self.view.volume(name).cloned()).collect();
         let report = self.report(node);
         let local = |name: &&str| LocalVolume { name: (*name).into(), ..LocalVolume::default() };
         report.volumes.local = names.iter().map(local).collect();
-        report.seen = volumes.iter().map(|one| (one.id, one.version)).collect();
-        let open = |one: &Arc<Volume>| {
-            ReplicaReport::new(one.id, one.name.clone(), one.generation, ReplicaState::Open)
+        report.seen = volumes.iter().map(|item| (item.id, item.version)).collect();
+        let open = |item: &Arc<Volume>| {
+            ReplicaReport::new(item.id, item.name.clone(), item.generation, ReplicaState::Open)
         };
         report.volumes.replicas = volumes.iter().map(open).collect();
     }
 
-    fn ask(&mut self, action: VolumeAction) -> Result<VolumeJob, JobRefusal> {
+    fn request(&mut self, action: VolumeAction) -> Result<VolumeJob, JobRefusal> {
         let volume = self.settle();
         let members = request_job(self.input(), &volume, &JobRequest::new(action))?;
         let job = members[0].job.clone().unwrap();
         for member in members {
-            apply(&mut self.view, Author::Api, Change::SetVolume(Box::new(member)));
+            apply(&mut self.view, ChangeAuthor::Api, Change::SetVolume(Box::new(member)));
         }
         Ok(job)
     }
 
     /// The node reports this for each volume that has a job.
-    fn answer(&mut self, node: &str, outcome: &JobOutcome) -> Volume {
+    fn report_outcome(&mut self, node: &str, outcome: &JobOutcome) -> Volume {
         for volume in self.view.clone().volumes() {
             let Some(job) = &volume.job else { continue };
             let replicas = &mut self.report(node).volumes.replicas;
-            let known = replicas.extract_if(.., |one| one.id == volume.id).next();
+            let known = replicas.extract_if(.., |item| item.id == volume.id).next();
             let none = ReplicaReport::new(volume.id, volume.name.clone(), 0, ReplicaState::Partial);
             let outcome = Some(JobOutcome { number: job.number, ..outcome.clone() });
             replicas.push(ReplicaReport { outcome, ..known.unwrap_or(none) });
@@ -76,13 +76,16 @@ impl Scene {
         self.settle()
     }
 
-    fn finish(&mut self, node: &str, result: Result<(), &str>, findings: Findings) -> Volume {
+    fn finish(&mut self, node: &str, result: Result<(), &str>, findings: JobFindings) -> Volume {
         let result = result.map(|()| "done".to_owned()).map_err(str::to_owned);
-        self.answer(node, &JobOutcome { findings, ..JobOutcome::new(0, result) })
+        self.report_outcome(node, &JobOutcome { findings, ..JobOutcome::new(0, result) })
     }
 
     fn fetch(&mut self, node: &str) -> Volume {
-        self.answer(node, &JobOutcome { is_fetched: true, ..JobOutcome::new(0, Ok(String::new())) })
+        self.report_outcome(
+            node,
+            &JobOutcome { is_fetched: true, ..JobOutcome::new(0, Ok(String::new())) },
+        )
     }
 
     /// The action that is under way so much later.
@@ -97,7 +100,7 @@ impl Scene {
         let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
         apply(
             &mut self.view,
-            Author::Dispatch,
+            ChangeAuthor::Dispatch,
             Change::SetNodeStatus { id: node_id(node), status },
         );
         for other in ["b", "c"] {
@@ -105,7 +108,7 @@ impl Scene {
         }
     }
 
-    fn said(&mut self) -> String {
+    fn status_text(&mut self) -> String {
         let volume = self.settle();
         status(self.input(), &volume).join("; ")
     }
@@ -115,8 +118,8 @@ impl Scene {
     }
 }
 
-fn found(id: &str) -> Findings {
-    Findings { repository: Some(RepositoryId::new("/mnt", id)), ..Findings::default() }
+fn found(id: &str) -> JobFindings {
+    JobFindings { repository: Some(RepositoryId::new("/mnt", id)), ..JobFindings::default() }
 }
 
 #[test]
@@ -125,16 +128,16 @@ fn a_failed_backup_is_retried_with_growing_pauses_and_stays_visible() {
     assert_eq!(scene.settle().backups.repository_at("/mnt/"), Some("one"));
     assert_eq!(scene.after(DAY), Some(VolumeAction::Backup));
     for pause in [10, 20, 40] {
-        scene.finish("a", Err("down"), Findings::default());
+        scene.finish("a", Err("down"), JobFindings::default());
         assert_eq!([scene.after(pause - 1), scene.after(1)], [None, Some(VolumeAction::Backup)]);
     }
-    scene.finish("a", Err("down"), Findings::default());
-    scene.ask(VolumeAction::Verify).unwrap();
-    scene.finish("a", Ok(()), Findings::default());
-    assert_eq!(scene.said(), "not backed up: down");
+    scene.finish("a", Err("down"), JobFindings::default());
+    scene.request(VolumeAction::Verify).unwrap();
+    scene.finish("a", Ok(()), JobFindings::default());
+    assert_eq!(scene.status_text(), "not backed up: down");
     scene.after(80);
     scene.finish("a", Ok(()), found("one"));
-    assert_eq!((scene.said(), scene.after(600)), (String::new(), None));
+    assert_eq!((scene.status_text(), scene.after(600)), (String::new(), None));
 }
 
 #[test]
@@ -143,16 +146,16 @@ fn no_backup_is_scheduled_after_an_empty_start_until_a_user_restores_or_backs_up
         let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
         scene.lose("a", 20_000);
         let accepted = Volume { accepts_loss: true, ..scene.settle() };
-        apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(accepted)));
-        let node = scene.settle().home.map(|node| scene.view.node_name(node)).unwrap();
-        scene.holds(&node, &["data"]);
+        apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(accepted)));
+        let node = scene.settle().primary.map(|node| scene.view.node_name(node)).unwrap();
+        scene.report_open(&node, &["data"]);
         assert_eq!(scene.after(3 * DAY), None);
-        assert!(scene.said().contains("backups are paused"));
-        scene.ask(action.clone()).unwrap();
-        scene.finish(&node, Err("down"), Findings::default());
+        assert!(scene.status_text().contains("backups are paused"));
+        scene.request(action.clone()).unwrap();
+        scene.finish(&node, Err("down"), JobFindings::default());
         assert_eq!(scene.after(DAY), None);
-        scene.ask(action.clone()).unwrap();
-        let volume = scene.finish(&node, Ok(()), Findings::default());
+        scene.request(action.clone()).unwrap();
+        let volume = scene.finish(&node, Ok(()), JobFindings::default());
         assert_eq!(volume.backups.empty_start.is_some(), action == VolumeAction::Backup);
         assert_eq!(scene.after(DAY), Some(VolumeAction::Backup));
         assert_eq!(scene.settle().backups.empty_start, None);
@@ -166,26 +169,26 @@ fn a_volume_that_was_created_again_counts_as_an_empty_start() {
     scene.finish(
         "a",
         Err("new"),
-        Findings { data_created: Some(Timestamp(2)), ..Findings::default() },
+        JobFindings { data_created: Some(Timestamp(2)), ..JobFindings::default() },
     );
     assert_eq!(scene.after(DAY), None);
-    assert!(scene.said().starts_with("backups are paused"));
+    assert!(scene.status_text().starts_with("backups are paused"));
 }
 
 #[test]
 fn the_tasks_of_a_group_stop_only_once_its_backups_are_fetched() {
     use VolumePhase::{Open, Replacing};
     let mut scene = Scene::backed_up(&["data", "log"], "backup=/mnt");
-    assert_eq!(scene.ask(RESTORE).unwrap().group.len(), 2);
-    assert_eq!(scene.ask(RESTORE), Err(JobRefusal::Busy));
-    scene.finish("a", Err("damaged"), Findings::default());
+    assert_eq!(scene.request(RESTORE).unwrap().group.len(), 2);
+    assert_eq!(scene.request(RESTORE), Err(JobRefusal::Busy));
+    scene.finish("a", Err("damaged"), JobFindings::default());
     assert_eq!(scene.phases(), [Open, Open]);
-    scene.ask(RESTORE).unwrap();
+    scene.request(RESTORE).unwrap();
     scene.settle();
     assert_eq!(scene.phases(), [Open, Open]);
     scene.fetch("a");
     assert_eq!(scene.phases(), [Replacing, Replacing]);
-    scene.finish("a", Ok(()), Findings::default());
+    scene.finish("a", Ok(()), JobFindings::default());
     assert_eq!(scene.phases(), [Open, Open]);
 }
 
@@ -193,15 +196,18 @@ fn the_tasks_of_a_group_stop_only_once_its_backups_are_fetched() {
 fn a_lost_volume_changes_its_node_only_with_fetched_data_and_is_never_open_without_it() {
     let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
     scene.lose("a", 5_000);
-    assert_eq!(scene.ask(VolumeAction::Backup), Err(JobRefusal::NotReady));
-    let node = scene.ask(RESTORE).map(|job| scene.view.node_name(job.node)).unwrap();
-    assert_eq!(scene.finish(&node, Err("damaged"), Findings::default()).home, Some(node_id("a")));
-    scene.ask(RESTORE).unwrap();
+    assert_eq!(scene.request(VolumeAction::Backup), Err(JobRefusal::NotReady));
+    let node = scene.request(RESTORE).map(|job| scene.view.node_name(job.node)).unwrap();
+    assert_eq!(
+        scene.finish(&node, Err("damaged"), JobFindings::default()).primary,
+        Some(node_id("a"))
+    );
+    scene.request(RESTORE).unwrap();
     assert_eq!(scene.fetch(&node).generation, 1, "its task may still be running");
     scene.lose("a", 15_000);
     let volume = scene.settle();
-    assert_eq!((volume.home, volume.phase), (Some(node_id(&node)), VolumePhase::Replacing));
-    let volume = scene.finish(&node, Err("cannot rename"), Findings::default());
+    assert_eq!((volume.primary, volume.phase), (Some(node_id(&node)), VolumePhase::Replacing));
+    let volume = scene.finish(&node, Err("cannot rename"), JobFindings::default());
     assert_eq!((volume.phase, volume.backups.empty_start), (VolumePhase::Missing, None));
 }
 
@@ -209,23 +215,26 @@ fn a_lost_volume_changes_its_node_only_with_fetched_data_and_is_never_open_witho
 fn a_node_of_an_earlier_release_gets_only_jobs_that_it_knows() {
     let mut scene = Scene::backed_up(&["data", "log"], "backup=/mnt");
     scene.report("a").volumes.runs_group_jobs = false;
-    assert!(matches!(scene.ask(VolumeAction::Verify), Err(JobRefusal::Impossible(_))));
-    assert_eq!(scene.ask(RESTORE).unwrap().group, []);
+    assert!(matches!(scene.request(VolumeAction::Verify), Err(JobRefusal::Impossible(_))));
+    assert_eq!(scene.request(RESTORE).unwrap().group, []);
     assert_eq!(scene.settle().phase, VolumePhase::Replacing);
 }
 
 #[test]
 fn a_blocked_prune_is_retried_and_shown_once_it_is_overdue() {
     let mut scene = Scene::backed_up(&["data"], "backup=/mnt,backup-schedule=@yearly");
-    let pruned = |result| Findings { prune: Some(result), ..Findings::default() };
-    scene.ask(VolumeAction::Backup).unwrap();
+    let pruned = |result| JobFindings { prune: Some(result), ..JobFindings::default() };
+    scene.request(VolumeAction::Backup).unwrap();
     scene.finish("a", Ok(()), pruned(PruneResult::Busy));
-    assert_eq!((scene.said(), scene.after(7 * 3_600)), (String::new(), Some(VolumeAction::Prune)));
+    assert_eq!(
+        (scene.status_text(), scene.after(7 * 3_600)),
+        (String::new(), Some(VolumeAction::Prune))
+    );
     scene.finish("a", Err("locked"), pruned(PruneResult::Busy));
-    assert!(scene.said().starts_with("pruning is overdue"));
+    assert!(scene.status_text().starts_with("pruning is overdue"));
     assert_eq!(scene.after(20), Some(VolumeAction::Prune));
     scene.finish("a", Ok(()), pruned(PruneResult::Done));
-    assert_eq!((scene.said(), scene.after(DAY)), (String::new(), None));
+    assert_eq!((scene.status_text(), scene.after(DAY)), (String::new(), None));
 }
 
 #[test]
@@ -233,11 +242,14 @@ fn verification_follows_its_schedule_and_a_failure_keeps_the_last_success() {
     let labels = "backup=/mnt,backup-schedule=@yearly,backup-verify-schedule=@daily";
     let mut scene = Scene::backed_up(&["data"], labels);
     assert_eq!(scene.after(0), Some(VolumeAction::Verify));
-    let verified = scene.finish("a", Ok(()), Findings::default()).backups.verified;
+    let verified = scene.finish("a", Ok(()), JobFindings::default()).backups.verified;
     assert_eq!(verified, Some(scene.now));
     assert_eq!([scene.after(60), scene.after(DAY)], [None, Some(VolumeAction::Verify)]);
-    assert_eq!(scene.finish("a", Err("corrupt"), Findings::default()).backups.verified, verified);
-    assert_eq!(scene.said(), "not verified: corrupt");
+    assert_eq!(
+        scene.finish("a", Err("corrupt"), JobFindings::default()).backups.verified,
+        verified
+    );
+    assert_eq!(scene.status_text(), "not verified: corrupt");
 }
 
 #[test]
@@ -246,17 +258,17 @@ fn a_scheduled_verification_gives_way_to_a_move_and_to_a_restore() {
     let mut scene = verifying();
     let moving = Volume { target: Some(node_id("b")), ..scene.settle() };
     assert_eq!(moving.job.as_ref().map(|job| &job.action), Some(&VolumeAction::Verify));
-    apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(moving)));
+    apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(moving)));
     let volume = scene.settle();
     assert_eq!((volume.phase, volume.backups.verify.error), (VolumePhase::CatchingUp, None));
-    assert_eq!(verifying().ask(RESTORE).unwrap().action, RESTORE);
+    assert_eq!(verifying().request(RESTORE).unwrap().action, RESTORE);
 }
 
 #[test]
 fn a_restore_waits_to_see_whether_a_silent_node_is_down() {
     let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
     scene.monotonic.0 += 10_000;
-    assert_eq!(scene.ask(RESTORE), Err(JobRefusal::Busy));
+    assert_eq!(scene.request(RESTORE), Err(JobRefusal::Busy));
 }
 
 #[test]
@@ -265,13 +277,13 @@ fn a_move_waits_a_minute_for_a_backup_and_for_ever_for_a_restore() {
         [(VolumeAction::Backup, VolumePhase::CatchingUp), (RESTORE, VolumePhase::Open)]
     {
         let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
-        scene.ask(action.clone()).unwrap();
+        scene.request(action.clone()).unwrap();
         scene.edit(|volume| volume.target = Some(node_id("b")));
-        let mut memory = Memory::default();
+        let mut memory = VolumeTimers::default();
         assert!(scene.pass(&mut memory, 60, &["a", "b"]).job.is_some());
         let volume = scene.pass(&mut memory, 1, &["a", "b"]);
         assert_eq!(volume.phase, phase);
-        let is_shown = scene.said().contains("not backed up: a move has interrupted it");
+        let is_shown = scene.status_text().contains("not backed up: a move has interrupted it");
         assert_eq!(is_shown, action == VolumeAction::Backup);
     }
 }
@@ -284,11 +296,11 @@ fn a_cancelled_backup_ends_for_its_whole_group_and_waits_for_its_schedule() {
     let members = volumes::cancel_job(scene.input(), &volume);
     assert_eq!(members.len(), 2);
     for member in members {
-        apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(member)));
+        apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(member)));
     }
     assert_eq!(scene.after(600), None);
-    assert_eq!(scene.said(), "not backed up: a user has cancelled it");
-    scene.ask(RESTORE).unwrap();
+    assert_eq!(scene.status_text(), "not backed up: a user has cancelled it");
+    scene.request(RESTORE).unwrap();
     let volume = scene.settle();
     assert_eq!(volumes::cancel_job(scene.input(), &volume), []);
 }

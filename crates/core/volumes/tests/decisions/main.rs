@@ -9,17 +9,19 @@ mod safety;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use state::{Author, Change, ChangeSet, Snapshot, Stamp};
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
 use testkit::{apply, fixture, node_id, service_id};
 use types::{
-    ArrivalKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
+    HandoverKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
     ServiceSpec, Volume, VolumeAction, VolumeOptions, VolumePhase,
 };
-use volumes::{Facts, Input, Memory, NodeReport, concerns, decide, status};
+use volumes::{
+    NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers, decide, should_send_record, status,
+};
 
 struct Scene {
     view: Snapshot,
-    facts: Facts,
+    facts: VolumeReports,
     now: Timestamp,
     monotonic: Millis,
 }
@@ -37,20 +39,20 @@ fn mounting(spec: &ServiceSpec, source: &str, labels: &str) -> ServiceSpec {
 impl Scene {
     /// Node a has the volume `data`, which all services mount; c is in another zone.
     fn new(services: &str, labels: &str) -> Self {
-        let made = fixture(&format!(
+        let created = fixture(&format!(
             "node a ready\nnode b ready\nnode c ready label.zone=far\n{services}"
         ));
         let mut scene = Self {
-            view: made.view,
-            facts: Facts::default(),
-            now: made.now,
+            view: created.view,
+            facts: VolumeReports::default(),
+            now: created.now,
             monotonic: Millis(100_000),
         };
         for service in scene.view.clone().services() {
             let spec = Arc::new(mounting(&service.spec, "data", labels));
             apply(
                 &mut scene.view,
-                Author::Api,
+                ChangeAuthor::Api,
                 Change::UpdateService { id: service.id, expect: service.meta.spec_version, spec },
             );
         }
@@ -65,8 +67,8 @@ impl Scene {
         scene
     }
 
-    fn report(&mut self, node: &str) -> &mut NodeReport {
-        self.facts.heard.insert(node_id(node), self.monotonic);
+    fn report(&mut self, node: &str) -> &mut NodeVolumeReport {
+        self.facts.last_heard.insert(node_id(node), self.monotonic);
         let report = self.facts.reports.entry(node_id(node)).or_default();
         (report.at, report.is_current) = (self.monotonic, true);
         report
@@ -81,18 +83,23 @@ impl Scene {
         &mut report.volumes.replicas[0]
     }
 
-    fn input(&self) -> Input<'_> {
-        Input { view: &self.view, facts: &self.facts, now: self.now, monotonic: self.monotonic }
+    fn input(&self) -> VolumeInput<'_> {
+        VolumeInput {
+            view: &self.view,
+            facts: &self.facts,
+            now: self.now,
+            monotonic: self.monotonic,
+        }
     }
 
     fn settle(&mut self) -> Volume {
         for _ in 0..10 {
-            let Some(atom) = decide(self.input(), &mut Memory::default()).pop() else {
+            let Some(atom) = decide(self.input(), &mut VolumeTimers::default()).pop() else {
                 return Volume::clone(self.view.volume("data").unwrap());
             };
             self.view
                 .apply(
-                    Stamp { index: self.view.index() + 1, time: self.now },
+                    EntryStamp { index: self.view.index() + 1, time: self.now },
                     &atom,
                     &mut Vec::new(),
                 )
@@ -106,11 +113,11 @@ impl Scene {
         let mut scene = Self::new("service db replicas=1", "copies=1");
         scene.settle();
         scene.has("a", ReplicaState::Open);
-        assert_eq!(scene.settle().holder, Some(node_id("c")));
-        scene.has("c", ReplicaState::Whole);
-        assert!(!scene.settle().holder_is_whole, "the home does not know its holder yet");
+        assert_eq!(scene.settle().standby, Some(node_id("c")));
+        scene.has("c", ReplicaState::Complete);
+        assert!(!scene.settle().standby_is_complete, "the home does not know its holder yet");
         scene.has("a", ReplicaState::Open).copy_age = Some(Millis(25_000));
-        assert!(scene.settle().holder_is_whole);
+        assert!(scene.settle().standby_is_complete);
         scene
     }
 
@@ -123,11 +130,11 @@ impl Scene {
         let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
         apply(
             &mut scene.view,
-            Author::Dispatch,
+            ChangeAuthor::Dispatch,
             Change::SetNodeStatus { id: node_id("a"), status },
         );
-        let copy = scene.has("c", ReplicaState::Whole);
-        (copy.copy_age, copy.home_silence) = (Some(Millis(age)), Some(Millis(silence)));
+        let copy = scene.has("c", ReplicaState::Complete);
+        (copy.copy_age, copy.primary_silence) = (Some(Millis(age)), Some(Millis(silence)));
         scene
     }
 }
@@ -140,75 +147,75 @@ fn a_failover_waits_for_the_leases_of_this_leader_and_the_last_one() {
     assert_eq!(scene.settle().generation, 1);
     scene.facts.leads_since = Millis::ZERO;
     let volume = scene.settle();
-    assert_eq!((volume.home, volume.generation), (Some(node_id("c")), 2));
+    assert_eq!((volume.primary, volume.generation), (Some(node_id("c")), 2));
     // Four seconds before the last answer, and the lease after it.
-    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(19_750)));
+    assert_eq!(volume.handover.unwrap().loss, Some(Millis(19_750)));
 }
 
 #[test]
-fn the_whole_age_counts_as_lost_when_the_holder_has_forgotten_the_homes_last_sign() {
+fn the_whole_age_counts_as_lost_if_the_standby_does_not_know_when_it_last_answered() {
     let mut scene = Scene::stranded(60_000, 4_000);
-    scene.report("c").volumes.replicas[0].home_silence = None;
+    scene.report("c").volumes.replicas[0].primary_silence = None;
     // The primary may have been answered just now, and then has a whole lease left.
-    assert_eq!(scene.settle().arrival.unwrap().loss, Some(Millis(19_750)));
+    assert_eq!(scene.settle().handover.unwrap().loss, Some(Millis(19_750)));
 }
 
 #[test]
-fn a_short_silence_at_the_holder_is_no_reason_for_a_failover() {
+fn a_short_silence_at_the_standby_causes_no_failover() {
     let mut scene = Scene::stranded(60_000, 20_000);
     for (silence, generation) in [(15_749, 1), (15_750, 2)] {
-        scene.report("c").volumes.replicas[0].home_silence = Some(Millis(silence));
+        scene.report("c").volumes.replicas[0].primary_silence = Some(Millis(silence));
         assert_eq!(scene.settle().generation, generation);
     }
 }
 
 #[test]
-fn an_old_copy_opens_only_when_a_user_accepts_the_loss() {
+fn an_old_copy_is_promoted_only_if_a_user_accepts_the_loss() {
     let mut scene = Scene::stranded(16_000, 85_000);
     let volume = scene.settle();
     assert!(status(scene.input(), &volume)[0].contains("lacks up to 85 s, 30 s are allowed"));
     apply(
         &mut scene.view,
-        Author::Api,
+        ChangeAuthor::Api,
         Change::SetVolume(Box::new(Volume { accepts_loss: true, ..volume })),
     );
-    assert_eq!(scene.settle().arrival.unwrap().kind, ArrivalKind::Failover);
+    assert_eq!(scene.settle().handover.unwrap().kind, HandoverKind::Failover);
 }
 
 #[test]
-fn a_home_that_its_holder_hears_keeps_its_volume_and_no_copy_is_deleted() {
+fn a_primary_that_reaches_its_standby_keeps_its_volume_and_no_copy_is_deleted() {
     let mut scene = Scene::stranded(60_000, 2_000);
-    scene.report("c").volumes.replicas[0].home_silence = Some(Millis(500));
-    scene.has("b", ReplicaState::Whole);
+    scene.report("c").volumes.replicas[0].primary_silence = Some(Millis(500));
+    scene.has("b", ReplicaState::Complete);
     let volume = scene.settle();
-    assert!(volume.generation == 1 && !concerns(scene.input(), &volume, node_id("b")));
+    assert!(volume.generation == 1 && !should_send_record(scene.input(), &volume, node_id("b")));
 }
 
 #[test]
-fn lost_data_fails_over_once_its_home_knows_that_no_task_may_start() {
+fn lost_data_fails_over_once_its_primary_knows_that_no_task_may_start() {
     let mut scene = Scene::copied();
-    let copy = scene.has("c", ReplicaState::Whole);
-    (copy.copy_age, copy.home_silence) = (Some(Millis(4_000)), Some(Millis::ZERO));
+    let copy = scene.has("c", ReplicaState::Complete);
+    (copy.copy_age, copy.primary_silence) = (Some(Millis(4_000)), Some(Millis::ZERO));
     scene.has("a", ReplicaState::Open);
     scene.report("a").volumes.local.clear();
     let volume = scene.settle();
     assert_eq!((volume.phase, volume.generation), (VolumePhase::Missing, 1));
     scene.has("a", ReplicaState::Open);
     let volume = scene.settle();
-    assert_eq!(volume.home, Some(node_id("c")));
-    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(5_000)));
+    assert_eq!(volume.primary, Some(node_id("c")));
+    assert_eq!(volume.handover.unwrap().loss, Some(Millis(5_000)));
 }
 
 #[test]
 fn lost_data_with_an_old_copy_is_waited_for() {
     let mut scene = Scene::copied();
-    scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(69_000));
+    scene.has("c", ReplicaState::Complete).copy_age = Some(Millis(69_000));
     let disk = std::mem::take(&mut scene.report("a").volumes.local);
     scene.settle();
     scene.has("a", ReplicaState::Open);
     let volume = scene.settle();
-    let said = status(scene.input(), &volume).concat();
-    assert!(said.contains("missing on a and the copy of data lacks up to 70 s"), "{said}");
+    let output = status(scene.input(), &volume).concat();
+    assert!(output.contains("missing on a and the copy of data lacks up to 70 s"), "{output}");
     scene.report("a").volumes.local = disk;
     let volume = scene.settle();
     assert_eq!((volume.phase, volume.generation), (VolumePhase::Open, 1));
@@ -217,22 +224,22 @@ fn lost_data_with_an_old_copy_is_waited_for() {
 #[test]
 fn the_copy_of_an_unused_volume_goes_only_when_a_user_removes_the_data() {
     let mut scene = Scene::copied();
-    apply(&mut scene.view, Author::Api, Change::RemoveService(service_id("db")));
+    apply(&mut scene.view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
     scene.report("a").volumes.local.clear();
     let volume = scene.settle();
-    assert_eq!((volume.holder, volume.services.len()), (Some(node_id("c")), 0));
+    assert_eq!((volume.standby, volume.services.len()), (Some(node_id("c")), 0));
     scene.report("a").volumes.removed.push(volume.id);
-    assert_eq!(scene.settle().holder, None);
+    assert_eq!(scene.settle().standby, None);
 }
 
 #[test]
 fn newer_data_than_a_restored_record_knows_wins() {
     let mut scene = Scene::new("service db replicas=1", "");
-    assert_eq!(scene.settle().home, Some(node_id("a")));
+    assert_eq!(scene.settle().primary, Some(node_id("a")));
     scene.view = scene.view.restored(9, scene.now);
     scene.has("b", ReplicaState::Open).generation = 4;
     let volume = scene.settle();
-    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 4));
+    assert_eq!((volume.primary, volume.generation), (Some(node_id("b")), 4));
 }
 
 #[test]
@@ -241,27 +248,27 @@ fn only_a_host_that_has_joined_again_claims_the_volume_of_a_lost_primary() {
     scene.settle();
     scene.has("a", ReplicaState::Open);
     scene.has("b", ReplicaState::Open).generation = 4;
-    assert_eq!(scene.settle().home, Some(node_id("a")));
+    assert_eq!(scene.settle().primary, Some(node_id("a")));
 
     scene.facts.reports.remove(&node_id("a"));
     let later = scene.now + Millis::from_secs(3_600);
     let change = |scene: &mut Scene, author, change| {
-        let stamp = Stamp { index: scene.view.index() + 1, time: later };
+        let stamp = EntryStamp { index: scene.view.index() + 1, time: later };
         scene.view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new()).unwrap();
     };
     let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
-    change(&mut scene, Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+    change(&mut scene, ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
     scene.now = later;
-    assert_eq!(scene.settle().home, Some(node_id("a")), "b was there all along");
+    assert_eq!(scene.settle().primary, Some(node_id("a")), "b was there all along");
 
-    for (name, like, home) in [("far", "c", "a"), ("again", "b", "again")] {
+    for (name, like, primary) in [("far", "c", "a"), ("again", "b", "again")] {
         let known = scene.view.node(node_id(like)).unwrap();
         let node = types::Node { id: node_id(name), number: 0, ..(**known).clone() };
-        change(&mut scene, Author::Api, Change::CreateNode(Box::new(node)));
+        change(&mut scene, ChangeAuthor::Api, Change::CreateNode(Box::new(node)));
         scene.has(name, ReplicaState::Open);
         let local = LocalVolume { name: "data".into(), ..LocalVolume::default() };
         scene.report(name).volumes.local.push(local);
-        assert_eq!(scene.settle().home, Some(node_id(home)), "{name}");
+        assert_eq!(scene.settle().primary, Some(node_id(primary)), "{name}");
     }
 }
 
@@ -275,8 +282,8 @@ fn a_node_cannot_create_records_without_limit() {
         let local =
             |name| LocalVolume { name, labels: labels.clone().into(), ..Default::default() };
         scene.report("b").volumes.local = names.rev().map(local).collect();
-        for atom in decide(scene.input(), &mut Memory::default()) {
-            let stamp = Stamp { index: scene.view.index() + 1, time: scene.now };
+        for atom in decide(scene.input(), &mut VolumeTimers::default()) {
+            let stamp = EntryStamp { index: scene.view.index() + 1, time: scene.now };
             scene.view.apply(stamp, &atom, &mut Vec::new()).unwrap();
         }
     }
@@ -285,12 +292,12 @@ fn a_node_cannot_create_records_without_limit() {
 }
 
 #[test]
-fn an_accepted_loss_opens_the_standby_whatever_another_node_claims() {
+fn an_accepted_loss_promotes_the_standby_whatever_another_node_claims() {
     let mut scene = Scene::stranded(20_000, 600_000);
-    scene.has("b", ReplicaState::Whole).generation = 99;
+    scene.has("b", ReplicaState::Complete).generation = 99;
     let accepted = Volume { accepts_loss: true, ..scene.settle() };
-    apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(accepted)));
-    assert_eq!(scene.settle().home, Some(node_id("c")));
+    apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(accepted)));
+    assert_eq!(scene.settle().primary, Some(node_id("c")));
 }
 
 #[test]
@@ -298,14 +305,14 @@ fn services_on_different_nodes_keep_their_own_volumes_of_one_name() {
     let services = "service x replicas=1 constraint=node.hostname==a\n\
                     service y replicas=1 constraint=node.hostname==b";
     let volume = Scene::new(services, "").settle();
-    assert_eq!((volume.services.len(), volume.apart.len()), (1, 1));
+    assert_eq!((volume.services.len(), volume.unrelated_services.len()), (1, 1));
 }
 
 #[test]
 fn a_share_is_not_followed() {
     let mut scene = Scene::new("service db replicas=1", "");
     scene.report("a").volumes.local[0].is_external = true;
-    assert_eq!(scene.settle().apart, [service_id("db")]);
+    assert_eq!(scene.settle().unrelated_services, [service_id("db")]);
 }
 
 #[test]
@@ -341,8 +348,8 @@ fn labels_without_an_effect_are_refused() {
     ] {
         let view = fixture(&format!("service db {service}")).view;
         let checked =
-            mounting(&view.services().next().unwrap().spec, source, labels).check_volumes(3);
-        let said = checked.map_or_else(|fault| fault.message, |()| "is taken".into());
-        assert!(said.contains(words), "{labels}: {said}");
+            mounting(&view.services().next().unwrap().spec, source, labels).validate_volumes(3);
+        let output = checked.map_or_else(|fault| fault.message, |()| "is taken".into());
+        assert!(output.contains(words), "{labels}: {output}");
     }
 }

@@ -1,6 +1,6 @@
 //! The loss bound, the choice of standbys, and ways back from a move or a dead disk.
 
-use types::{LossGuard, Scrub};
+use types::{LossGuard, ScrubStatus};
 
 use super::*;
 
@@ -8,14 +8,14 @@ impl Scene {
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Volume)) {
         let mut volume = Volume::clone(self.view.volume("data").unwrap());
         change(&mut volume);
-        apply(&mut self.view, Author::Api, Change::SetVolume(Box::new(volume)));
+        apply(&mut self.view, ChangeAuthor::Api, Change::SetVolume(Box::new(volume)));
     }
 
     fn set_down(&mut self, node: &str) {
         self.facts.reports.remove(&node_id(node));
         let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
         let change = Change::SetNodeStatus { id: node_id(node), status };
-        apply(&mut self.view, Author::Dispatch, change);
+        apply(&mut self.view, ChangeAuthor::Dispatch, change);
     }
 
     /// The primary reports a copy of that age, and that it enforces the default `max-loss`.
@@ -27,13 +27,18 @@ impl Scene {
     }
 
     /// Lets time pass for a leader that keeps its timers, and hears these nodes.
-    pub(super) fn pass(&mut self, memory: &mut Memory, seconds: u64, nodes: &[&str]) -> Volume {
+    pub(super) fn pass(
+        &mut self,
+        memory: &mut VolumeTimers,
+        seconds: u64,
+        nodes: &[&str],
+    ) -> Volume {
         for _ in 0..seconds {
             self.monotonic.0 += 1_000;
             self.now = self.now + Millis(1_000);
             nodes.iter().for_each(|node| _ = self.report(node));
             for atom in decide(self.input(), memory) {
-                let stamp = Stamp { index: self.view.index() + 1, time: self.now };
+                let stamp = EntryStamp { index: self.view.index() + 1, time: self.now };
                 self.view.apply(stamp, &atom, &mut Vec::new()).unwrap();
             }
         }
@@ -56,11 +61,11 @@ fn a_new_leader_fails_over_by_the_standbys_silence_only_if_the_limit_is_enforced
     for (guard, generation) in [(LossGuard::Enforced, 2), (LossGuard::Requested, 1)] {
         let mut scene = Scene::stranded(60_000, 64_000);
         scene.edit(|volume| volume.loss_guard = guard);
-        scene.facts.heard.remove(&node_id("a"));
+        scene.facts.last_heard.remove(&node_id("a"));
         scene.facts.leads_since = Millis(scene.monotonic.0 - 20_000);
         let volume = scene.settle();
         assert_eq!(volume.generation, generation, "{guard:?}");
-        assert!(volume.arrival.is_none_or(|arrival| arrival.loss == Some(Millis(30_000))));
+        assert!(volume.handover.is_none_or(|arrival| arrival.loss == Some(Millis(30_000))));
     }
 }
 
@@ -68,36 +73,38 @@ fn a_new_leader_fails_over_by_the_standbys_silence_only_if_the_limit_is_enforced
 fn a_damaged_copy_is_not_promoted_automatically() {
     let mut scene = Scene::stranded(16_000, 20_000);
     scene.report("c").volumes.replicas[0].scrub =
-        Some(Scrub { verified_age: None, damaged_blocks: 1 });
+        Some(ScrubStatus { verified_age: None, damaged_blocks: 1 });
     let volume = scene.settle();
     assert_eq!(volume.generation, 1);
     assert!(status(scene.input(), &volume)[0].contains("on c is damaged"));
     scene.edit(|volume| volume.accepts_loss = true);
     let volume = scene.settle();
     assert!(status(scene.input(), &volume).concat().contains("a copy with 1 damaged blocks"));
-    assert_eq!(volume.arrival.unwrap().loss, None);
+    assert_eq!(volume.handover.unwrap().loss, None);
 }
 
 #[test]
 fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones_verification() {
     let mut scene = Scene::copied();
-    let mut memory = Memory::default();
+    let mut memory = VolumeTimers::default();
     scene.set_down("c");
-    assert_eq!(scene.pass(&mut memory, 29, &["a", "b"]).holder, Some(node_id("c")));
-    assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).holder, Some(node_id("b")));
+    assert_eq!(scene.pass(&mut memory, 29, &["a", "b"]).standby, Some(node_id("c")));
+    assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).standby, Some(node_id("b")));
     scene.has("a", ReplicaState::Open).copy_age = Some(Millis::ZERO);
-    scene.has("b", ReplicaState::Whole).scrub = Some(Scrub::default());
+    scene.has("b", ReplicaState::Complete).scrub = Some(ScrubStatus::default());
     let volume = scene.settle();
-    scene.has("c", ReplicaState::Whole);
-    assert!(volume.holder_is_whole && !concerns(scene.input(), &volume, node_id("c")));
-    scene.has("b", ReplicaState::Whole).scrub =
-        Some(Scrub { verified_age: Some(Millis::ZERO), damaged_blocks: 0 });
-    assert!(concerns(scene.input(), &volume, node_id("c")));
+    scene.has("c", ReplicaState::Complete);
+    assert!(
+        volume.standby_is_complete && !should_send_record(scene.input(), &volume, node_id("c"))
+    );
+    scene.has("b", ReplicaState::Complete).scrub =
+        Some(ScrubStatus { verified_age: Some(Millis::ZERO), damaged_blocks: 0 });
+    assert!(should_send_record(scene.input(), &volume, node_id("c")));
 }
 
 #[test]
 fn standbys_and_move_targets_pass_the_schedulers_filters() {
-    for (rule, why) in [("reserve.cpu=40", "reservations"), ("port=80", "host port")] {
+    for (rule, reason) in [("reserve.cpu=40", "reservations"), ("port=80", "host port")] {
         let services = format!(
             "service db replicas=1 {rule}\n\
              service other replicas=1 {rule} label.shoal.follow-volume=off\n\
@@ -109,19 +116,19 @@ fn standbys_and_move_targets_pass_the_schedulers_filters() {
         spec.task.container.mounts.clear();
         let expect = other.meta.spec_version;
         let change = Change::UpdateService { id: other.id, expect, spec: Arc::new(spec) };
-        apply(&mut scene.view, Author::Api, change);
+        apply(&mut scene.view, ChangeAuthor::Api, change);
         scene.settle();
         scene.has("a", ReplicaState::Open);
         let volume = scene.settle();
-        assert_eq!(volume.holder, Some(node_id("b")), "{rule}: c would be in another zone");
+        assert_eq!(volume.standby, Some(node_id("b")), "{rule}: c would be in another zone");
         let full = scene.view.node(node_id("c")).unwrap();
-        let refusal = volumes::check_target(scene.input(), &volume, full).unwrap_err();
-        assert!(refusal.contains(why), "{refusal}");
+        let rejection = volumes::check_target(scene.input(), &volume, full).unwrap_err();
+        assert!(rejection.contains(reason), "{rejection}");
 
-        scene.edit(|volume| volume.holder = Some(node_id("c")));
-        let mut memory = Memory::default();
-        assert_eq!(scene.pass(&mut memory, 5, &["a", "b", "c"]).holder, Some(node_id("c")));
-        assert_eq!(scene.pass(&mut memory, 7, &["a", "b", "c"]).holder, Some(node_id("b")));
+        scene.edit(|volume| volume.standby = Some(node_id("c")));
+        let mut memory = VolumeTimers::default();
+        assert_eq!(scene.pass(&mut memory, 5, &["a", "b", "c"]).standby, Some(node_id("c")));
+        assert_eq!(scene.pass(&mut memory, 7, &["a", "b", "c"]).standby, Some(node_id("b")));
     }
 }
 
@@ -132,10 +139,10 @@ fn the_only_manager_is_the_last_choice_as_standby() {
     scene.report("m");
     scene.settle();
     scene.has("a", ReplicaState::Open);
-    assert_eq!(scene.settle().holder, Some(node_id("c")));
+    assert_eq!(scene.settle().standby, Some(node_id("c")));
     scene.edit(|volume| {
-        volume.holder = Some(node_id("m"));
-        volume.holder_is_whole = true;
+        volume.standby = Some(node_id("m"));
+        volume.standby_is_complete = true;
     });
     let volume = scene.settle();
     assert!(status(scene.input(), &volume)[0].contains("add a worker"));
@@ -147,25 +154,25 @@ fn a_volume_that_cannot_open_goes_back_only_to_intact_data() {
     scene.has("a", ReplicaState::Open);
     let now = scene.now;
     scene.edit(|volume| {
-        volume.arrival = Some(types::VolumeArrival::new(node_id("a"), now, ArrivalKind::Move));
-        volume.home = volume.holder.take();
-        volume.holder_is_whole = false;
+        volume.handover = Some(types::VolumeHandover::new(node_id("a"), now, HandoverKind::Move));
+        volume.primary = volume.standby.take();
+        volume.standby_is_complete = false;
         volume.generation += 1;
         volume.phase = VolumePhase::Opening;
     });
-    scene.has("c", ReplicaState::Whole).problem = Some("attribute is too large".into());
+    scene.has("c", ReplicaState::Complete).problem = Some("attribute is too large".into());
     scene.report("a").volumes.replicas[0].failure = Some("its disk fails".into());
     assert_eq!(scene.settle().phase, VolumePhase::Opening);
     scene.report("a").volumes.replicas[0].failure = None;
     let volume = scene.settle();
-    assert_eq!((volume.home, volume.generation), (Some(node_id("a")), 3));
-    assert!(volume.phase.admits_tasks() && volume.arrival.unwrap().is_reverted);
+    assert_eq!((volume.primary, volume.generation), (Some(node_id("a")), 3));
+    assert!(volume.phase.admits_tasks() && volume.handover.unwrap().is_reverted);
 }
 
 #[test]
 fn a_user_can_overrule_a_live_primary_only_if_it_is_impaired() {
     let mut scene = Scene::copied();
-    scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(1_000));
+    scene.has("c", ReplicaState::Complete).copy_age = Some(Millis(1_000));
     let volume = scene.settle();
     assert!(volumes::check_start(scene.input(), &volume).unwrap_err().contains("volume move"));
     scene.has("a", ReplicaState::Open).problem = Some("cannot read".into());
@@ -173,7 +180,7 @@ fn a_user_can_overrule_a_live_primary_only_if_it_is_impaired() {
     scene.edit(|volume| volume.accepts_loss = true);
     assert_eq!(scene.settle().phase, VolumePhase::Missing);
     scene.has("a", ReplicaState::Open);
-    assert_eq!(scene.settle().home, Some(node_id("c")));
+    assert_eq!(scene.settle().primary, Some(node_id("c")));
 }
 
 #[test]
@@ -188,8 +195,8 @@ fn an_empty_start_avoids_a_dead_disk() {
         primary.failure = Some("missing".into());
         primary.problem = problem;
         let volume = scene.settle();
-        assert_eq!(volume.arrival.unwrap().kind, ArrivalKind::Empty);
-        assert_eq!(volume.home == Some(node_id("a")), stays);
+        assert_eq!(volume.handover.unwrap().kind, HandoverKind::Empty);
+        assert_eq!(volume.primary == Some(node_id("a")), stays);
     }
 }
 
@@ -215,16 +222,16 @@ fn a_copy_from_before_a_restore_does_not_count() {
     scene.settle();
     scene.edit(|volume| volume.phase = VolumePhase::Open);
     scene.has("a", ReplicaState::Open);
-    assert!(!scene.settle().holder_is_whole);
+    assert!(!scene.settle().standby_is_complete);
     scene.has("a", ReplicaState::Open).copy_age = Some(Millis::ZERO);
-    assert!(scene.settle().holder_is_whole);
+    assert!(scene.settle().standby_is_complete);
 }
 
 #[test]
 fn a_restored_cluster_does_not_start_on_data_that_a_standby_knows_to_be_old() {
     let mut scene = Scene::copied();
     scene.view = scene.view.restored(9, scene.now);
-    scene.has("b", ReplicaState::Whole).generation = 2;
+    scene.has("b", ReplicaState::Complete).generation = 2;
     assert_eq!(scene.settle().phase, VolumePhase::Missing);
     scene.now = scene.now + Millis::from_secs(7 * 3_600);
     let volume = scene.settle();
@@ -232,7 +239,7 @@ fn a_restored_cluster_does_not_start_on_data_that_a_standby_knows_to_be_old() {
     scene.edit(|volume| volume.accepts_loss = true);
     scene.has("a", ReplicaState::Open);
     let volume = scene.settle();
-    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 3));
+    assert_eq!((volume.primary, volume.generation), (Some(node_id("b")), 3));
 }
 
 #[test]
@@ -242,9 +249,9 @@ fn a_poor_standby_is_chosen_only_if_no_better_node_turns_up_soon() {
         scene.settle();
         scene.monotonic.0 += 10_000;
         scene.has("a", ReplicaState::Open);
-        let mut memory = Memory::default();
-        assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
-        assert_eq!(scene.pass(&mut memory, 2, &later).holder, Some(node_id(standby)));
+        let mut memory = VolumeTimers::default();
+        assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).standby, None);
+        assert_eq!(scene.pass(&mut memory, 2, &later).standby, Some(node_id(standby)));
     }
 }
 
@@ -254,12 +261,12 @@ fn a_wait_for_a_better_standby_starts_over_after_an_interruption() {
     scene.settle();
     scene.monotonic.0 += 10_000;
     scene.has("a", ReplicaState::Open);
-    let mut memory = Memory::default();
-    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
+    let mut memory = VolumeTimers::default();
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).standby, None);
     scene.report("a").is_current = false;
     scene.pass(&mut memory, 60, &["m"]);
-    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
-    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, Some(node_id("m")));
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).standby, None);
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).standby, Some(node_id("m")));
 }
 
 #[test]
@@ -267,7 +274,7 @@ fn a_rollback_of_the_primary_is_shown_until_the_retained_copy_is_gone() {
     let mut scene = Scene::copied();
     let retained = |name: &str, reason: &str| LocalVolume {
         name: format!("{name}.kept-20261224-120312"),
-        kept: Some(reason.into()),
+        retained_reason: Some(reason.into()),
         ..LocalVolume::default()
     };
     let rolled_back = types::retained::ROLLED_BACK;
@@ -288,7 +295,7 @@ fn accepting_the_loss_warns_of_a_copy_that_is_not_verified() {
     let mut scene = Scene::stranded(16_000, 85_000);
     for (verified_age, warnings) in [(None, 1), (Some(Millis(90_000)), 0)] {
         scene.report("c").volumes.replicas[0].scrub =
-            Some(Scrub { verified_age, damaged_blocks: 0 });
+            Some(ScrubStatus { verified_age, damaged_blocks: 0 });
         let volume = scene.settle();
         assert_eq!(volumes::start_warnings(scene.input(), &volume).len(), warnings);
     }

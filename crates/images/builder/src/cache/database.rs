@@ -4,17 +4,17 @@
 
 use std::path::Path;
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use runtime::build::Layer;
+use runtime::build::BuildLayer;
 use serde::{Deserialize, Serialize};
 
-use super::folders::Label;
-use super::{Stamp, Usage};
+use super::directories::Label;
+use super::{LayerStamp, Usage};
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Row {
-    Step { layers: Vec<Layer>, stamps: Vec<Stamp>, usage: Usage },
+    Step { layers: Vec<BuildLayer>, stamps: Vec<LayerStamp>, usage: Usage },
     Mount(Label),
     Pruned { at_ns: u64 },
 }
@@ -44,7 +44,11 @@ fn read_rows(path: &Path) -> AnyResult<Vec<(String, Row)>> {
 
 /// `None` removes the row of its key.
 pub(super) fn write(dir: &Path, rows: &[(Option<Row>, String)]) -> crate::Result<()> {
-    if rows.is_empty() { Ok(()) } else { write_rows(&dir.join(FILE), rows).map_err(Failure::new) }
+    if rows.is_empty() {
+        Ok(())
+    } else {
+        write_rows(&dir.join(FILE), rows).map_err(BuildError::new)
+    }
 }
 
 fn write_rows(path: &Path, rows: &[(Option<Row>, String)]) -> AnyResult<()> {
@@ -72,7 +76,7 @@ mod tests {
     const RECORDED: &str = include_str!("recorded-rows.json");
 
     #[test]
-    fn recorded_rows_come_back_and_a_damaged_file_is_dropped() {
+    fn recorded_rows_are_read_and_a_damaged_file_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
         let rows: Vec<Row> = serde_json::from_str(RECORDED).unwrap();
         write(

@@ -6,15 +6,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dockerfile::plan::Sharing;
+use dockerfile::plan::CacheSharing;
 use serde::{Deserialize, Serialize};
 use tokio::sync::RwLock;
 
-use super::{Cache, Usage};
+use super::{BuildCache, Usage};
 use crate::tree::{Digests, Tree, set_mode};
 use crate::{Result, locked};
 
-pub(super) struct Folder {
+pub(super) struct CacheDir {
     pub(super) label: Label,
     /// Each user, and each who waits, has a clone.
     lock: Arc<RwLock<()>>,
@@ -32,7 +32,7 @@ pub(super) struct Label {
     pub(super) usage: Usage,
 }
 
-impl Folder {
+impl CacheDir {
     pub(super) fn new(label: Label) -> Self {
         Self { label, lock: Arc::default(), digests: Digests::default() }
     }
@@ -42,92 +42,94 @@ impl Folder {
     }
 }
 
-impl Cache {
+impl BuildCache {
     /// The copy of a client's directory, for one build alone.
     pub(crate) fn context(&self, key: &str, name: &str) -> Result<Tree> {
         let usage = Usage::new(&format!("local source for {name}"));
         let (path, lock, digests) = self.take(
             Label { key: key.into(), mount_id: None, bytes: None, usage },
-            Sharing::Private,
+            CacheSharing::Private,
         )?;
         let mut tree = Tree::new(path, lock);
         tree.digests = digests;
         Ok(tree)
     }
 
-    pub(crate) async fn mount(&self, key: &str, id: &str, sharing: Sharing) -> Result<Tree> {
+    pub(crate) async fn mount(&self, key: &str, id: &str, sharing: CacheSharing) -> Result<Tree> {
         let usage = Usage::new(&format!("cached mount {id}"));
         let (path, lock, _) = self.take(
             Label { key: key.into(), mount_id: Some(id.into()), bytes: None, usage },
             sharing,
         )?;
         Ok(match sharing {
-            Sharing::Shared => Tree::new(path, lock.read_owned().await),
-            Sharing::Locked | Sharing::Private => Tree::new(path, lock.write_owned().await),
+            CacheSharing::Shared => Tree::new(path, lock.read_owned().await),
+            CacheSharing::Locked | CacheSharing::Private => {
+                Tree::new(path, lock.write_owned().await)
+            }
         })
     }
 
     /// The next step with this mount begins with an empty one.
     pub(crate) fn forget_mount(&self, id: &str) {
         let index = &mut *locked(&self.index);
-        for (name, folder) in index
-            .folders
-            .iter_mut()
-            .filter(|(_, folder)| folder.label.mount_id.as_deref() == Some(id))
+        for (name, dir) in
+            index.dirs.iter_mut().filter(|(_, dir)| dir.label.mount_id.as_deref() == Some(id))
         {
-            folder.label.key.clear();
+            dir.label.key.clear();
             index.unsaved.insert(name.clone());
         }
     }
 
-    fn take(&self, label: Label, sharing: Sharing) -> Result<(PathBuf, Arc<RwLock<()>>, Digests)> {
+    fn take(
+        &self,
+        label: Label,
+        sharing: CacheSharing,
+    ) -> Result<(PathBuf, Arc<RwLock<()>>, Digests)> {
         let index = &mut *locked(&self.index);
-        let fits = |folder: &Folder| {
-            folder.label.key == label.key && !(sharing == Sharing::Private && folder.is_in_use())
+        let fits = |dir: &CacheDir| {
+            dir.label.key == label.key && !(sharing == CacheSharing::Private && dir.is_in_use())
         };
         let known = index
-            .folders
+            .dirs
             .iter()
-            .filter(|(_, folder)| fits(folder))
-            .min_by_key(|(_, folder)| folder.label.usage.stored_ns);
+            .filter(|(_, dir)| fits(dir))
+            .min_by_key(|(_, dir)| dir.label.usage.stored_ns);
         let name = known.map_or_else(buildkit::random_id, |(name, _)| name.clone());
         let path = self.dir.join(DIR).join(&name);
         std::fs::create_dir_all(&path).and_then(|()| set_mode(&path, 0o755))?;
         index.unsaved.insert(name.clone());
-        let folder = index
-            .folders
+        let dir = index
+            .dirs
             .entry(name)
-            .and_modify(|folder| folder.label.usage.touch())
-            .or_insert(Folder::new(label));
-        folder.label.bytes = None;
-        Ok((path, Arc::clone(&folder.lock), Arc::clone(&folder.digests)))
+            .and_modify(|dir| dir.label.usage.touch())
+            .or_insert(CacheDir::new(label));
+        dir.label.bytes = None;
+        Ok((path, Arc::clone(&dir.lock), Arc::clone(&dir.digests)))
     }
 
     /// Blocks.
-    pub(super) fn measure_folders(&self) {
-        let changed = |(name, folder): (&String, &Folder)| {
-            (folder.label.bytes.is_none() && !folder.is_in_use())
-                .then(|| (name.clone(), folder.label.usage.uses))
+    pub(super) fn measure_dirs(&self) {
+        let changed = |(name, dir): (&String, &CacheDir)| {
+            (dir.label.bytes.is_none() && !dir.is_in_use())
+                .then(|| (name.clone(), dir.label.usage.uses))
         };
-        let all = Vec::from_iter(locked(&self.index).folders.iter().filter_map(changed));
+        let all = Vec::from_iter(locked(&self.index).dirs.iter().filter_map(changed));
         for (name, uses) in all {
             let bytes = safefs::size(&self.dir.join(DIR).join(&name));
-            if let Some(folder) = locked(&self.index)
-                .folders
-                .get_mut(&name)
-                .filter(|folder| folder.label.usage.uses == uses)
+            if let Some(dir) =
+                locked(&self.index).dirs.get_mut(&name).filter(|dir| dir.label.usage.uses == uses)
             {
-                folder.label.bytes = Some(bytes);
+                dir.label.bytes = Some(bytes);
             }
         }
     }
 
     /// Blocks.
-    pub(super) fn sweep_folders(&self) -> Result<()> {
+    pub(super) fn remove_unknown_dirs(&self) -> Result<()> {
         for entry in self.dir.join(DIR).read_dir()? {
             let entry = entry?;
             let is_known =
-                locked(&self.index).folders.contains_key(&*entry.file_name().to_string_lossy());
+                locked(&self.index).dirs.contains_key(&*entry.file_name().to_string_lossy());
             if !is_known {
                 safefs::remove(&entry.path())?;
             }

@@ -6,26 +6,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
-use runtime::build::Layer;
+use runtime::build::BuildLayer;
 
-use super::{Cache, Index, PRUNED_KEY, Usage};
+use super::{BuildCache, CacheIndex, PRUNED_KEY, Usage};
 use crate::{Result, locked};
 
 type Filter = Box<dyn Fn(&UsageRecord) -> bool>;
 
-impl Cache {
+impl BuildCache {
     /// Blocks.
     pub(crate) fn usage(&self, choice: &PruneRequest) -> Result<Vec<UsageRecord>> {
-        let is_chosen = parse_choice(choice)?;
-        self.measure_folders();
+        let is_chosen = parse_filters(choice)?;
+        self.measure_dirs();
         Ok(self.entries(&locked(&self.index)).into_iter().filter(is_chosen).collect())
     }
 
     /// Blocks.
     pub(crate) fn prune(&self, choice: &PruneRequest) -> Result<Vec<UsageRecord>> {
-        let removed = self.remove(choice, &parse_choice(choice)?);
+        let removed = self.remove(choice, &parse_filters(choice)?);
         {
             let mut index = locked(&self.index);
             let since_ns = buildkit::now().ns().saturating_sub(choice.keep_duration as u64);
@@ -54,13 +54,12 @@ impl Cache {
                 .extract_if(.., |_, record| record.usage.used_ns < since_ns)
                 .map(|(key, _)| key),
         );
-        let contexts = index.folders.values().filter(|folder| folder.label.mount_id.is_none());
+        let contexts = index.dirs.values().filter(|dir| dir.label.mount_id.is_none());
         let since_ns =
-            oldest_kept(contexts.map(|folder| folder.label.usage.used_ns).collect(), CONTEXTS_MAX);
-        let gone = index.folders.extract_if(.., |_, folder| {
-            let is_old_context =
-                folder.label.mount_id.is_none() && folder.label.usage.used_ns < since_ns;
-            !folder.is_in_use() && (is_old_context || folder.label.key.is_empty())
+            oldest_kept(contexts.map(|dir| dir.label.usage.used_ns).collect(), CONTEXTS_MAX);
+        let gone = index.dirs.extract_if(.., |_, dir| {
+            let is_old_context = dir.label.mount_id.is_none() && dir.label.usage.used_ns < since_ns;
+            !dir.is_in_use() && (is_old_context || dir.label.key.is_empty())
         });
         index.unsaved.extend(gone.map(|(name, _)| name));
     }
@@ -70,7 +69,7 @@ impl Cache {
         choice: &PruneRequest,
         is_chosen: &dyn Fn(&UsageRecord) -> bool,
     ) -> Vec<UsageRecord> {
-        self.measure_folders();
+        self.measure_dirs();
         let index = &mut *locked(&self.index);
         let mut entries = self.entries(index);
         let own_size = |entry: &UsageRecord| if entry.shared { 0 } else { entry.size };
@@ -86,7 +85,8 @@ impl Cache {
                 gone.insert(entry.id.as_str());
             }
         }
-        let stands_on = |layers: &[Layer]| layers.iter().any(|layer| gone.contains(id_of(layer)));
+        let stands_on =
+            |layers: &[BuildLayer]| layers.iter().any(|layer| gone.contains(id_of(layer)));
         index.unsaved.extend(
             index
                 .records
@@ -94,10 +94,7 @@ impl Cache {
                 .map(|(key, _)| key),
         );
         index.unsaved.extend(
-            index
-                .folders
-                .extract_if(.., |name, _| gone.contains(name.as_str()))
-                .map(|(name, _)| name),
+            index.dirs.extract_if(.., |name, _| gone.contains(name.as_str())).map(|(name, _)| name),
         );
         let left = BTreeSet::from_iter(self.entries(index).into_iter().map(|entry| entry.id));
         entries.retain(|entry| !left.contains(&entry.id));
@@ -105,8 +102,8 @@ impl Cache {
     }
 
     /// In the order of removal.
-    fn entries(&self, index: &Index) -> Vec<UsageRecord> {
-        let mut layers: BTreeMap<&str, (&Layer, usize, Usage)> = BTreeMap::new();
+    fn entries(&self, index: &CacheIndex) -> Vec<UsageRecord> {
+        let mut layers: BTreeMap<&str, (&BuildLayer, usize, Usage)> = BTreeMap::new();
         for record in index.records.values() {
             let all = record.stack.snapshot.layers();
             for (height, layer) in (1..).zip(all) {
@@ -135,11 +132,11 @@ impl Cache {
                 entries.push((height, UsageRecord { in_use, shared, ..entry }));
             }
         }
-        for (name, folder) in &index.folders {
+        for (name, dir) in &index.dirs {
             let kind =
-                if folder.label.mount_id.is_some() { "exec.cachemount" } else { "source.local" };
-            let entry = folder.label.usage.entry(name, kind, folder.label.bytes.unwrap_or(0));
-            entries.push((0, UsageRecord { mutable: true, in_use: folder.is_in_use(), ..entry }));
+                if dir.label.mount_id.is_some() { "exec.cachemount" } else { "source.local" };
+            let entry = dir.label.usage.entry(name, kind, dir.label.bytes.unwrap_or(0));
+            entries.push((0, UsageRecord { mutable: true, in_use: dir.is_in_use(), ..entry }));
         }
         entries.sort_by_key(|(height, entry)| {
             (entry.last_used_at.map(Timestamp::ns), std::cmp::Reverse(*height))
@@ -163,7 +160,7 @@ impl Usage {
     }
 }
 
-fn id_of(layer: &Layer) -> &str {
+fn id_of(layer: &BuildLayer) -> &str {
     &layer.name[layer.name.len().saturating_sub(ID_CHARS)..]
 }
 
@@ -175,7 +172,7 @@ fn bytes_to_keep(choice: &PruneRequest, used: i64, free: i64) -> Option<i64> {
 }
 
 /// An entry is selected if it matches all comma-separated terms of any one filter.
-fn parse_choice(choice: &PruneRequest) -> Result<Filter> {
+fn parse_filters(choice: &PruneRequest) -> Result<Filter> {
     let terms =
         |text: &String| text.split_terminator(',').map(parse_term).collect::<Result<Vec<_>>>();
     let filters = choice.filter.iter().map(terms).collect::<Result<Vec<_>>>()?;
@@ -212,7 +209,7 @@ fn parse_term(text: &str) -> Result<Filter> {
         .to_owned();
     if operator == "~=" {
         let pattern = regex_lite::Regex::new(&value)
-            .map_err(|error| Failure::new(error).during("invalid filter"))?;
+            .map_err(|error| BuildError::new(error).with_step("invalid filter"))?;
         return Ok(Box::new(move |entry| pattern.is_match(&read(entry))));
     }
     Ok(Box::new(move |entry| (read(entry) == value) == (operator == "==")))
@@ -247,7 +244,7 @@ mod tests {
     fn filters_choose_by_field_and_age() {
         let entry = Usage::new("[2/2] RUN make").entry("abc", "regular", 1);
         let holds = |filter: &str, keep_duration| {
-            parse_choice(&PruneRequest {
+            parse_filters(&PruneRequest {
                 filter: vec![filter.into()],
                 keep_duration,
                 ..<_>::default()

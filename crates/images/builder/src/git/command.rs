@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -34,7 +34,7 @@ pub(super) enum GitError {
     Io(#[from] io::Error),
 }
 
-impl From<GitError> for Failure {
+impl From<GitError> for BuildError {
     fn from(error: GitError) -> Self {
         error.to_string().into()
     }

@@ -32,8 +32,8 @@ impl Login {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         Self::with_password(
             remote,
-            &base::percent::decoded(user),
-            &base::percent::decoded(password),
+            &base::percent::percent_decode(user),
+            &base::percent::percent_decode(password),
         )
     }
 

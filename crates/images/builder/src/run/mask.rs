@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 
-pub(super) struct Mask<'a> {
+pub(super) struct SecretMask<'a> {
     /// Longest first.
     secrets: Vec<&'a [u8]>,
     held: Vec<u8>,
 }
 
-impl<'a> Mask<'a> {
+impl<'a> SecretMask<'a> {
     pub(super) fn new(secrets: &'a [Bytes]) -> Self {
         let mut secrets = Vec::from_iter(secrets.iter().map(|secret| secret.trim_ascii()));
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
@@ -56,7 +56,7 @@ mod tests {
         let secrets = ["token\n", "token-two", "a"].map(Bytes::from);
         let output = b"a toktoken, token-two and token-t";
         for size in 1..=output.len() {
-            let mut mask = Mask::new(&secrets);
+            let mut mask = SecretMask::new(&secrets);
             let shown: Vec<u8> = output.chunks(size).flat_map(|piece| mask.push(piece)).collect();
             assert_eq!([shown, mask.finish()].concat(), b"a tok****, **** and ****-t", "{size}");
         }

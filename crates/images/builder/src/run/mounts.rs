@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockerfile::plan::{Mount, MountKind, Ownership, Selection};
-use interfaces::runtime::MountedDataFile;
-use runtime::build::{StepConfig, StepSource};
-use types::{DataContent, FileReference, ImageOptions, TmpfsOptions};
+use interfaces::runtime::MountedSecretOrConfig;
+use runtime::build::{BuildStepConfig, BuildStepSource};
+use types::{FileReference, ImageOptions, SensitiveBytes, TmpfsOptions};
 
 use super::AgentSocket;
 use crate::copy::duplicate;
@@ -21,7 +21,7 @@ use crate::{Result, blocking, key_of};
 
 pub(super) struct Mounts<'a> {
     solver: &'a Solver<'a>,
-    pub(super) config: StepConfig,
+    pub(super) config: BuildStepConfig,
     /// Sources that must outlive the step's processes.
     pub(super) held: Vec<Box<dyn Send + Sync>>,
     pub(super) secrets: Vec<Bytes>,
@@ -30,7 +30,7 @@ pub(super) struct Mounts<'a> {
 impl<'a> Mounts<'a> {
     pub(super) async fn prepare(
         solver: &'a Solver<'a>,
-        config: StepConfig,
+        config: BuildStepConfig,
         all: &[Mount],
     ) -> Result<Self> {
         let (mut mounts, mut caches) =
@@ -83,11 +83,11 @@ impl<'a> Mounts<'a> {
             }
         }
         for (key, (users, id, sharing, ownership, seed)) in caches {
-            let folder = solver.build.cache().mount(&key, id, sharing).await?;
-            mounts.fill_cache(&folder, ownership, seed.as_ref()).await?;
-            users.iter().for_each(|mount| {
-                mounts.push_path(mount, &folder.root.join(CONTENT), folder.clone())
-            });
+            let dir = solver.build.cache().mount(&key, id, sharing).await?;
+            mounts.fill_cache(&dir, ownership, seed.as_ref()).await?;
+            users
+                .iter()
+                .for_each(|mount| mounts.push_path(mount, &dir.root.join(CONTENT), dir.clone()));
         }
         Ok(mounts)
     }
@@ -109,7 +109,7 @@ impl<'a> Mounts<'a> {
     }
 
     async fn bind(&mut self, mount: &Mount, source: &Selection) -> Result<()> {
-        let (tree, snapshot) = (
+        let (tree, layers) = (
             self.solver.tree(source.step).await?,
             self.solver.stack(source.step).await.snapshot.clone(),
         );
@@ -117,13 +117,13 @@ impl<'a> Mounts<'a> {
         if !mount.read_only {
             let copy = self.copy_of(source).await?;
             self.push_path(mount, &copy.root.join(CONTENT), copy);
-        } else if snapshot.layers().is_empty() {
+        } else if layers.layers().is_empty() {
             self.push_path(mount, &path, tree);
         } else {
             let key = self.config.sources.len().to_string();
             self.config
                 .sources
-                .insert(key.clone(), StepSource { snapshot, is_directory: path.is_dir() });
+                .insert(key.clone(), BuildStepSource { layers, is_directory: path.is_dir() });
             self.push(mount, types::MountKind::Image, key).image =
                 Some(ImageOptions { subpath: source.path.clone() });
         }
@@ -140,12 +140,12 @@ impl<'a> Mounts<'a> {
     /// Gives a new cache mount its first content, whole or not at all.
     async fn fill_cache(
         &self,
-        folder: &Tree,
+        dir: &Tree,
         ownership: Ownership,
         seed: Option<&Selection>,
     ) -> Result<()> {
         use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-        let path = folder.root.join(CONTENT);
+        let path = dir.root.join(CONTENT);
         if path.exists() {
             return Ok(());
         }
@@ -154,11 +154,11 @@ impl<'a> Mounts<'a> {
         } else {
             Tree::scratch(self.solver.build.runtime())?
         };
-        let made = draft.root.join(CONTENT);
+        let created = draft.root.join(CONTENT);
         if seed.is_none() {
-            std::fs::create_dir(&made).and_then(|()| set_ownership(&made, ownership))?;
+            std::fs::create_dir(&created).and_then(|()| set_ownership(&created, ownership))?;
         }
-        match renameat2(AT_FDCWD, &made, AT_FDCWD, &path, RenameFlags::RENAME_NOREPLACE) {
+        match renameat2(AT_FDCWD, &created, AT_FDCWD, &path, RenameFlags::RENAME_NOREPLACE) {
             Ok(()) | Err(nix::Error::EEXIST) => Ok(()),
             Err(error) => Err(std::io::Error::from(error).into()),
         }
@@ -177,9 +177,9 @@ impl<'a> Mounts<'a> {
         spec.env.extend(env.map(|name| format!("{name}={}", String::from_utf8_lossy(&value))));
         if let Some(Ownership { uid, gid, mode }) = file {
             let (number, content) =
-                (spec.secrets.len() as u32, Arc::new(DataContent(value.to_vec())));
-            self.config.secrets.push(MountedDataFile { number, uid, gid, mode, content });
-            let (id, (name, uid, gid)) = (types::DataId::MIN, Default::default());
+                (spec.secrets.len() as u32, Arc::new(SensitiveBytes(value.to_vec())));
+            self.config.secrets.push(MountedSecretOrConfig { number, uid, gid, mode, content });
+            let (id, (name, uid, gid)) = (types::SecretOrConfigId::MIN, Default::default());
             spec.secrets.push(FileReference {
                 id,
                 name,

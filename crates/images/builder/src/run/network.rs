@@ -5,29 +5,29 @@
 
 use std::sync::{Arc, Mutex};
 
-use buildkit::Failure;
+use buildkit::BuildError;
 use dockerfile::plan::Run;
 use interfaces::SharedIds;
-use interfaces::network::ContainerSetup;
-use node_network::{Endpoint, NetworkAttacher, StandaloneNetwork};
+use interfaces::network::NetworkSandbox;
+use node_network::{EndpointConfig, NetworkAttacher, StandaloneNetwork};
 use tokio::task::JoinHandle;
 
 use crate::{BuildHost, Result, locked};
 
-pub(crate) struct Networks {
+pub(crate) struct NamespacePool {
     attacher: Arc<NetworkAttacher>,
     ids: SharedIds,
     free: Mutex<Vec<Namespace>>,
 }
 
 pub(super) struct Namespace {
-    pub(super) setup: ContainerSetup,
+    pub(super) setup: NetworkSandbox,
     network: String,
     /// With its id, until it is being removed.
     owner: Option<(Arc<NetworkAttacher>, String)>,
 }
 
-impl Networks {
+impl NamespacePool {
     pub(crate) fn new(host: &BuildHost) -> Self {
         Self { attacher: Arc::clone(&host.networks), ids: host.ids.clone(), free: Mutex::default() }
     }
@@ -39,24 +39,27 @@ impl Networks {
             return Ok(free);
         }
         let attacher = Arc::clone(&self.attacher);
-        let id = self.ids.mint().to_string();
+        let id = self.ids.generate().to_string();
         let wanted = StandaloneNetwork {
             name: format!("build-{id}"),
             hostname: run.hostname.clone(),
-            endpoints: vec![Endpoint { network: network.clone(), ..Endpoint::default() }],
+            endpoints: vec![EndpointConfig {
+                network: network.clone(),
+                ..EndpointConfig::default()
+            }],
             hosts: hosts.to_vec(),
             id,
             ..StandaloneNetwork::default()
         };
         // A task of its own, so that a build that is cancelled leaves no half of it.
-        let made = tokio::spawn(async move {
-            let setup = attacher.attach_standalone(&wanted).await.map_err(Failure::new)?;
+        let created = tokio::spawn(async move {
+            let setup = attacher.attach_standalone(&wanted).await.map_err(BuildError::new)?;
             Ok(Namespace { setup, network, owner: Some((attacher, wanted.id)) })
         });
-        made.await.map_err(Failure::new)?
+        created.await.map_err(BuildError::new)?
     }
 
-    pub(super) fn give_back(&self, namespace: Namespace) {
+    pub(super) fn put_back(&self, namespace: Namespace) {
         locked(&self.free).push(namespace);
     }
 

@@ -8,13 +8,15 @@ use futures::{FutureExt, StreamExt, TryFutureExt};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::Options;
+use super::BuildOptions;
 use crate::files::{self, Destination};
-use crate::grpc::{self, Call, Reply, beside, replies, reply, request, requests, value, values};
+use crate::grpc::{
+    self, Call, Reply, replies, replies_with_work, reply, request, requests, value, values,
+};
 use crate::proto::{Data, Empty, Name};
-use crate::{Failure, FileFilter, method};
+use crate::{BuildError, FileFilter, method};
 
-pub(super) async fn answer(options: Arc<Options>, call: Call) -> Result<Reply, Status> {
+pub(super) async fn serve(options: Arc<BuildOptions>, call: Call) -> Result<Reply, Status> {
     let headers = call.headers().clone();
     Ok(match call.uri().path() {
         method::FILES_IN => {
@@ -26,9 +28,12 @@ pub(super) async fn answer(options: Arc<Options>, call: Call) -> Result<Reply, S
             };
             let (packets, outgoing) = tokio::sync::mpsc::channel(files::PACKETS_MAX);
             let sent = files::send(dir, filter, std::future::ready(Ok(requests(call))), packets);
-            beside(ReceiverStream::new(outgoing).map(Ok).boxed(), sent.map_ok(drop).boxed())
+            replies_with_work(
+                ReceiverStream::new(outgoing).map(Ok).boxed(),
+                sent.map_ok(drop).boxed(),
+            )
         }
-        method::FILES_OUT => take_output(&options, call).await?,
+        method::FILES_OUT => receive_output(&options, call).await?,
         method::UPLOAD => replies(grpc::read_data(
             tokio::fs::File::open(offered(options.upload.as_ref())?).await?,
         )),
@@ -39,7 +44,7 @@ pub(super) async fn answer(options: Arc<Options>, call: Call) -> Result<Reply, S
         method::CREDENTIALS => {
             let Name { name } = request(call).await?;
             let found = tokio::task::spawn_blocking(move || options.logins.as_ref()?(&name));
-            reply(found.await.map_err(Failure::new)?.unwrap_or_default())
+            reply(found.await.map_err(BuildError::new)?.unwrap_or_default())
         }
         method::CHECK_AGENT => {
             let Name { name } = request(call).await?;
@@ -48,13 +53,16 @@ pub(super) async fn answer(options: Arc<Options>, call: Call) -> Result<Reply, S
         method::FORWARD_AGENT => {
             let socket = offered(options.agents.get(&value(&headers, method::AGENT_ID)))?;
             let (reader, writer) = tokio::net::UnixStream::connect(socket).await?.into_split();
-            beside(grpc::read_data(reader), grpc::write_data(requests(call), writer).boxed())
+            replies_with_work(
+                grpc::read_data(reader),
+                grpc::write_data(requests(call), writer).boxed(),
+            )
         }
         other => return Err(Status::unimplemented(other)),
     })
 }
 
-async fn take_output(options: &Options, call: Call) -> Result<Reply, Status> {
+async fn receive_output(options: &BuildOptions, call: Call) -> Result<Reply, Status> {
     let number = value(call.headers(), method::EXPORTER).parse().unwrap_or(0_usize);
     let exporter = offered(options.exporters.get(number))?;
     let path = PathBuf::from(offered(exporter.attrs.get("dest"))?);
@@ -68,7 +76,10 @@ async fn take_output(options: &Options, call: Call) -> Result<Reply, Status> {
     let destination =
         Destination { dir: Box::new(path), is_mirror: false, room_bytes: u64::MAX, progress: None };
     let (queue, outgoing) = files::request_queue();
-    Ok(beside(outgoing.map(Ok).boxed(), files::receive(requests(call), queue, destination).boxed()))
+    Ok(replies_with_work(
+        outgoing.map(Ok).boxed(),
+        files::receive(requests(call), queue, destination).boxed(),
+    ))
 }
 
 fn offered<T>(found: Option<T>) -> Result<T, Status> {

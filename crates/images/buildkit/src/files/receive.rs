@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Packets, about, blocking, broken, modified_ns, next_packet};
+use super::{Packets, blocking, connection_lost, modified_ns, next_packet, path_error};
 use crate::Vertex;
 use crate::proto::{Packet, PacketKind, Stat};
 
@@ -54,7 +54,7 @@ pub(crate) async fn receive(
 ) -> Result<(), Status> {
     blocking(move || {
         let dir = (*destination.dir).as_ref();
-        let root = Root::open(dir).map_err(about(dir))?;
+        let root = Root::open(dir).map_err(path_error(dir))?;
         let (kinds, missing, last) = Default::default();
         Receiver { incoming, destination, root, bytes: 0, kinds, missing, last }.run(&requests)
     })
@@ -78,11 +78,11 @@ impl<P: Packets> Receiver<P> {
     fn run(mut self, requests: &RequestQueue) -> Result<(), Status> {
         let ask = |kind, numbers: Vec<u32>| {
             let packets = futures::stream::iter(numbers).map(move |id| Packet::of(kind, id));
-            requests.blocking_send(packets.boxed()).map_err(|_| broken())
+            requests.blocking_send(packets.boxed()).map_err(|_| connection_lost())
         };
         while let Some(stat) = self.next()?.stat {
             let name = stat.path.clone();
-            self.entry(stat).map_err(about(path_of(&name)))?;
+            self.entry(stat).map_err(path_error(path_of(&name)))?;
         }
         ask(PacketKind::Request, self.missing.keys().copied().collect())?;
         if self.destination.is_mirror {
@@ -176,7 +176,7 @@ impl<P: Packets> Receiver<P> {
         let dirs =
             self.last.iter().filter(|stat| kind(stat) == S_IFDIR).map(|stat| path_of(&stat.path));
         for dir in dirs.chain([Path::new("")]) {
-            let fd = self.root.open_plain(dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+            let fd = self.root.open_no_symlinks(dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
             for name in safefs::names(&fd)? {
                 if !self.kinds.contains_key(dir.join(&name).as_os_str().as_bytes()) {
                     safefs::remove_at(&fd, &name)?;
@@ -191,19 +191,20 @@ impl<P: Packets> Receiver<P> {
         while !self.missing.is_empty() {
             let packet = self.next()?;
             let is_expected = packet.kind() == PacketKind::Data && open.len() <= OPEN_FILES_MAX;
-            let stat = self.missing.get(&packet.id).filter(|_| is_expected).ok_or_else(broken)?;
+            let stat =
+                self.missing.get(&packet.id).filter(|_| is_expected).ok_or_else(connection_lost)?;
             let path = path_of(&stat.path);
             let create = || {
                 let (parent, name) = self.root.open_parent(path)?;
                 safefs::create_file(parent, name)
             };
             let file = open.remove(&packet.id).map_or_else(create, Ok);
-            let mut file = file.map_err(about(path))?;
+            let mut file = file.map_err(path_error(path))?;
             if packet.data.is_empty() {
-                finish(&file, stat).map_err(about(path))?;
+                finish(&file, stat).map_err(path_error(path))?;
                 self.missing.remove(&packet.id);
             } else {
-                file.write_all(&packet.data).map_err(about(path))?;
+                file.write_all(&packet.data).map_err(path_error(path))?;
                 open.insert(packet.id, file);
             }
         }

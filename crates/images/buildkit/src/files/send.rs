@@ -9,15 +9,15 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use dockerfile::{Glob, Patterns};
+use dockerfile::{Glob, IgnorePatterns};
 use nix::fcntl::OFlag;
 use safefs::{Mounts, Root, Walk};
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
 
-use super::{Packets, about, blocking, broken, bytes_of, next_packet};
+use super::{Packets, blocking, bytes_of, connection_lost, next_packet, path_error};
 use crate::FileFilter;
-use crate::grpc::PIECE_BYTES;
+use crate::grpc::CHUNK_BYTES;
 use crate::proto::{Packet, PacketKind, Stat};
 
 type Entry = (PathBuf, fs::Metadata);
@@ -33,7 +33,7 @@ pub(crate) async fn send<P: Packets>(
     let listed = blocking(move || list(root.as_ref(), &filter, &out));
     let (mut incoming, entries) = futures::try_join!(incoming, listed)?;
     blocking(move || {
-        let root = Root::open(dir.as_ref()).map_err(about(dir.as_ref()))?;
+        let root = Root::open(dir.as_ref()).map_err(path_error(dir.as_ref()))?;
         loop {
             let packet = next_packet(&mut incoming)?;
             match (packet.kind(), entries.get(packet.id as usize)) {
@@ -53,19 +53,20 @@ pub(crate) async fn send<P: Packets>(
 }
 
 fn put(outgoing: &Sender<Packet>, packet: Packet) -> Result<(), Status> {
-    outgoing.blocking_send(packet).map_err(|_| broken())
+    outgoing.blocking_send(packet).map_err(|_| connection_lost())
 }
 
 fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Vec<Entry>, Status> {
-    let exclude = Patterns::new(&filter.exclude).map_err(Status::invalid_argument)?;
-    let globs: Result<Vec<Glob>, _> = filter.paths.iter().map(|path| Glob::of_path(path)).collect();
+    let exclude = IgnorePatterns::new(&filter.exclude).map_err(Status::invalid_argument)?;
+    let globs: Result<Vec<Glob>, _> =
+        filter.paths.iter().map(|path| Glob::for_path(path)).collect();
     let globs = globs.map_err(Status::invalid_argument)?;
-    let root = Root::open(dir).map_err(about(dir))?;
+    let root = Root::open(dir).map_err(path_error(dir))?;
     let mut entries = walk(&root, &globs, &exclude)?;
     let is_followed = |(name, meta): &Entry| {
         let name = name.to_string_lossy();
         meta.is_symlink()
-            && globs.iter().any(|glob| glob.matches(&name) || glob.reaches_below(&name))
+            && globs.iter().any(|glob| glob.matches(&name) || glob.may_match_below(&name))
     };
     // A link on a wanted path may lead anywhere in the directory.
     if entries.iter().any(is_followed) {
@@ -73,8 +74,10 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
     }
     let mut first_names = BTreeMap::new();
     for (name, meta) in &entries {
-        let mut stat =
-            root.open_entry(name).and_then(|fd| Stat::of(&fd, name, meta)).map_err(about(name))?;
+        let mut stat = root
+            .open_entry(name)
+            .and_then(|fd| Stat::of(&fd, name, meta))
+            .map_err(path_error(name))?;
         if meta.is_file() && meta.nlink() > 1 {
             let first = *first_names.entry((meta.dev(), meta.ino())).or_insert(name);
             if first != name {
@@ -88,7 +91,7 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
 }
 
 /// Entries in the order of their components.
-fn walk(root: &Root, globs: &[Glob], exclude: &Patterns) -> Result<Vec<Entry>, Status> {
+fn walk(root: &Root, globs: &[Glob], exclude: &IgnorePatterns) -> Result<Vec<Entry>, Status> {
     let mut entries = Vec::new();
     let mut walk = Walk::new(root, Mounts::Enter)?;
     // Excluded directories, which are sent only if an exception applies inside.
@@ -97,17 +100,19 @@ fn walk(root: &Root, globs: &[Glob], exclude: &Patterns) -> Result<Vec<Entry>, S
         let name = walk.path().join(&last);
         let text = name.to_string_lossy().into_owned();
         let is_wanted = globs.is_empty()
-            || globs.iter().any(|glob| glob.covers(&text) || glob.reaches_below(&text));
+            || globs
+                .iter()
+                .any(|glob| glob.matches_path_or_parent(&text) || glob.may_match_below(&text));
         if !is_wanted || exclude.excludes_tree(&text) {
             continue;
         }
         safefs::check_path(&name)?;
-        let Some((fd, _)) = safefs::find(walk.dir(), &last).map_err(about(&name))? else {
+        let Some((fd, _)) = safefs::find(walk.dir(), &last).map_err(path_error(&name))? else {
             continue;
         };
-        let meta = File::from(fd).metadata().map_err(about(&name))?;
+        let meta = File::from(fd).metadata().map_err(path_error(&name))?;
         if meta.is_dir() {
-            walk.enter(&last).map_err(about(&name))?;
+            walk.enter(&last).map_err(path_error(&name))?;
         }
         while undecided.pop_if(|(above, _)| !name.starts_with(above)).is_some() {}
         undecided.push((name, meta));
@@ -125,10 +130,10 @@ fn send_content(
     outgoing: &Sender<Packet>,
 ) -> Result<(), Status> {
     let open = || safefs::open_regular(root.open_entry(name)?, OFlag::empty());
-    let file = meta.is_file().then(open).transpose().map_err(about(name))?;
+    let file = meta.is_file().then(open).transpose().map_err(path_error(name))?;
     while let Some(file) = &file {
-        let mut piece = Vec::with_capacity(PIECE_BYTES.min(meta.len() as usize));
-        if file.take(PIECE_BYTES as u64).read_to_end(&mut piece).map_err(about(name))? == 0 {
+        let mut piece = Vec::with_capacity(CHUNK_BYTES.min(meta.len() as usize));
+        if file.take(CHUNK_BYTES as u64).read_to_end(&mut piece).map_err(path_error(name))? == 0 {
             break;
         }
         put(outgoing, Packet { data: piece.into(), ..Packet::of(PacketKind::Data, id) })?;

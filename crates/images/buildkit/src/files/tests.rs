@@ -34,7 +34,7 @@ async fn transfer(from: &Path, to: &Path, filter: FileFilter) -> Result<usize, S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_changes_travel_and_the_mirror_follows() {
+async fn only_changed_files_are_sent() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to, all) = (from.path(), to.path(), FileFilter::default);
     fs::create_dir(from.join("d")).unwrap();
@@ -55,7 +55,7 @@ async fn only_changes_travel_and_the_mirror_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn entries_that_leave_the_directory_are_refused() {
+async fn entries_outside_the_directory_are_rejected() {
     let entry = |path: &'static str, mode, link: &'static str| Stat {
         path: path.into(),
         mode,
@@ -74,9 +74,9 @@ async fn entries_that_leave_the_directory_are_refused() {
         fs::create_dir(top.path().join("in")).unwrap();
         let packets = futures::stream::iter(entries)
             .map(|stat| Ok(Packet { stat: Some(stat), ..Packet::default() }));
-        let refusal =
+        let rejection =
             receive(packets, request_queue().0, mirror(&top.path().join("in"))).await.unwrap_err();
-        assert!(refusal.message().contains("outside the directory"), "{refusal}");
+        assert!(rejection.message().contains("outside the directory"), "{rejection}");
         assert_eq!(fs::read_dir(top.path()).unwrap().count(), 1);
     }
 }

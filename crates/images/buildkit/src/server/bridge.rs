@@ -11,13 +11,13 @@ use std::sync::Arc;
 use prost::Message;
 use tonic::Status;
 
-use super::{Build, Server};
+use super::{Build, BuildkitServer};
 use crate::grpc::{self, Call, Reply, reply, request};
 use crate::proto::{self, BridgeSolveRequest, Definition, Empty, Op, SourceOp, Stat};
-use crate::{Artifact, Failure, Input, Job, digest, locked, method, random_id};
+use crate::{Artifact, BuildError, BuildInput, BuildJob, digest, locked, method, random_id};
 
-impl Server {
-    pub(super) async fn answer_bridge(&self, call: Call) -> Result<Reply, Status> {
+impl BuildkitServer {
+    pub(super) async fn dispatch_bridge(&self, call: Call) -> Result<Reply, Status> {
         let id = grpc::value(call.headers(), method::BUILD_ID);
         Ok(match call.uri().path() {
             method::PING => reply(proto::Pong {
@@ -63,15 +63,15 @@ impl Server {
         &self,
         build: &Build,
         request: BridgeSolveRequest,
-    ) -> Result<proto::SolveResult, Failure> {
-        let job = Job { attrs: request.frontend_opt, ..self.job(build).await? };
+    ) -> Result<proto::SolveResult, BuildError> {
+        let job = BuildJob { attrs: request.frontend_opt, ..self.job(build).await? };
         let artifact = match request.definition {
             Some(definition) => {
                 let (source, unpacks) = only_source(&definition)?;
                 let name = source.attrs.get("http.filename").map_or("download", String::as_str);
                 match self.input(&source)? {
-                    Input::Artifact(known) => known,
-                    Input::Remote(url) => {
+                    BuildInput::Artifact(known) => known,
+                    BuildInput::Remote(url) => {
                         self.shared.backend.fetch(&job, &url, (!unpacks).then_some(name)).await?
                     }
                 }
@@ -88,10 +88,10 @@ impl Server {
 
     pub(super) async fn run_frontend(
         &self,
-        mut job: Job,
+        mut job: BuildJob,
         frontend: &str,
         inputs: BTreeMap<String, Definition>,
-    ) -> Result<Arc<dyn Artifact>, Failure> {
+    ) -> Result<Arc<dyn Artifact>, BuildError> {
         match frontend {
             "dockerfile.v0" => {}
             // The parser decides whether it stands in for this one.
@@ -106,14 +106,14 @@ impl Server {
         self.shared.backend.solve(&job).await
     }
 
-    fn input(&self, SourceOp { identifier, attrs }: &SourceOp) -> Result<Input, Failure> {
+    fn input(&self, SourceOp { identifier, attrs }: &SourceOp) -> Result<BuildInput, BuildError> {
         if let Some(id) = identifier.strip_prefix(RESULT_SCHEME) {
-            return self.artifact(id).map(Input::Artifact);
+            return self.artifact(id).map(BuildInput::Artifact);
         }
         let Some(remote) = attrs.get("git.fullurl") else {
             let is_url = dockerfile::is_url(identifier);
             return if is_url {
-                Ok(Input::Remote(identifier.clone()))
+                Ok(BuildInput::Remote(identifier.clone()))
             } else {
                 Err(not_a_dockerfile(identifier))
             };
@@ -127,7 +127,7 @@ impl Server {
         );
         query.extend(attrs.get("git.skipsubmodules").map(|_| "submodules=false".to_owned()));
         let fragment = identifier.split_once('#').map_or("", |(_, fragment)| fragment);
-        Ok(Input::Remote(format!("{remote}?{}#{fragment}", query.join("&"))))
+        Ok(BuildInput::Remote(format!("{remote}?{}#{fragment}", query.join("&"))))
     }
 
     async fn read<T: Send + 'static>(
@@ -144,11 +144,11 @@ impl Server {
             }
             other => Ok(other?),
         };
-        tokio::task::spawn_blocking(work).await.map_err(Failure::new)?
+        tokio::task::spawn_blocking(work).await.map_err(BuildError::new)?
     }
 }
 
-pub(super) fn not_a_dockerfile(what: &str) -> Failure {
+pub(super) fn not_a_dockerfile(what: &str) -> BuildError {
     format!("Shoal builds Dockerfiles only; {what} is not supported").into()
 }
 
@@ -172,7 +172,7 @@ fn read_file(path: &Path, range: Option<proto::FileRange>) -> io::Result<Vec<u8>
 }
 
 fn read_dir(path: &Path, pattern: &str) -> io::Result<Vec<Stat>> {
-    let glob = dockerfile::Glob::of_path(pattern).map_err(io::Error::other)?;
+    let glob = dockerfile::Glob::for_path(pattern).map_err(io::Error::other)?;
     let mut all =
         path.read_dir()?.map(|entry| stat(&entry?.path())).collect::<io::Result<Vec<_>>>()?;
     all.retain(|stat| pattern.is_empty() || glob.matches(&String::from_utf8_lossy(&stat.path)));
@@ -182,7 +182,7 @@ fn read_dir(path: &Path, pattern: &str) -> io::Result<Vec<Stat>> {
 
 /// The one source of a definition, with `true` if an operation unpacks it, as buildx does with a
 /// context. The last operation only points at the result.
-fn only_source(definition: &Definition) -> Result<(SourceOp, bool), Failure> {
+fn only_source(definition: &Definition) -> Result<(SourceOp, bool), BuildError> {
     let ops: Result<Vec<Op>, _> = definition.ops.iter().cloned().map(Op::decode).collect();
     let unpack = [proto::FileAction { copy: Some(proto::FileCopy { unpack: true }) }];
     match &ops.unwrap_or_default()[..] {

@@ -13,11 +13,11 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use registry::digest_of;
 
-use crate::settle::settle;
-use crate::tree::write_layer;
+use crate::apply::apply_layer;
+use crate::pack::write_layer;
 use crate::unpack::unpack_layer;
 use case::{EntryView, Line, Listing, archive, list};
-use generate::{Chance, Marks, image};
+use generate::{Rng, WhiteoutOrder, image};
 use model::Tree;
 
 fn archives(layers: &[Vec<Line>]) -> Vec<Vec<u8>> {
@@ -25,14 +25,14 @@ fn archives(layers: &[Vec<Line>]) -> Vec<Vec<u8>> {
 }
 
 /// Unpacks and applies the layers in a new directory, as the store would.
-fn settled(archives: &[Vec<u8>], dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn apply_all(archives: &[Vec<u8>], dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     std::fs::create_dir(dir)?;
     let mut below = Vec::new();
     for (at, archive) in archives.iter().enumerate() {
         let path = dir.join(at.to_string());
         std::fs::create_dir(&path)?;
         let unpacked = unpack_layer(archive.as_slice(), &path)?;
-        settle(&path, unpacked.needs, &below)?;
+        apply_layer(&path, unpacked.needs, &below)?;
         below.push(path);
     }
     Ok(below)
@@ -92,7 +92,7 @@ fn text(layers: &[Vec<Line>]) -> String {
 
 /// More with `SHOAL_CASES`.
 #[test]
-fn generated_images_look_as_the_rules_say() {
+fn generated_images_match_the_model() {
     let count = std::env::var("SHOAL_CASES").ok().and_then(|count| count.parse().ok());
     let seeds: Vec<u64> = (0..count.unwrap_or(200)).collect();
     for seeds in seeds.chunks(100) {
@@ -113,10 +113,10 @@ fn generated_images_look_as_the_rules_say() {
 }
 
 fn check(seed: u64, dir: &Path) {
-    let layers = image(&mut Chance::new(seed), Marks::Anywhere);
+    let layers = image(&mut Rng::new(seed), WhiteoutOrder::Anywhere);
     let failed = |error| panic!("seed {seed}: {error:?}\n{}", text(&layers));
     let dir = dir.join(seed.to_string());
-    let below = settled(&archives(&layers), &dir).unwrap_or_else(failed);
+    let below = apply_all(&archives(&layers), &dir).unwrap_or_else(failed);
     let seen = mounted(&below, &dir);
     let wrong = differences(&modelled(&layers), &seen);
     assert!(wrong.is_empty(), "seed {seed}\n{}{}", text(&layers), wrong.join("\n"));
@@ -127,7 +127,7 @@ fn check(seed: u64, dir: &Path) {
     };
     let saved = below.iter().map(saved).collect::<std::io::Result<Vec<_>>>();
     let again = dir.join("again");
-    let below = saved.and_then(|saved| settled(&saved, &again)).unwrap_or_else(failed);
+    let below = saved.and_then(|saved| apply_all(&saved, &again)).unwrap_or_else(failed);
     let wrong = differences(&seen, &mounted(&below, &again));
     assert!(wrong.is_empty(), "saved, seed {seed}\n{}{}", text(&layers), wrong.join("\n"));
 }
@@ -160,7 +160,7 @@ fn the_model_agrees_with_umoci() {
 
 fn record() -> String {
     let mut all = String::new();
-    let images = (1_000_000..).map(|seed| image(&mut Chance::new(seed), Marks::First));
+    let images = (1_000_000..).map(|seed| image(&mut Rng::new(seed), WhiteoutOrder::First));
     let recorded = images.filter_map(|layers| Some((unpacked_by_umoci(&layers)?, layers)));
     for (listing, layers) in recorded.take(RECORDED) {
         all.push_str(&format!("case\n{}result\n", text(&layers)));

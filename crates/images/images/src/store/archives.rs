@@ -8,9 +8,9 @@ use std::io::{self, Write};
 use serde::{Deserialize, Serialize};
 
 use super::DiskStore;
-use crate::digest::Measure;
-use crate::outline::{OUTLINE, replay};
-use crate::tree::write_layer;
+use crate::digest::HashingSink;
+use crate::outline::{OUTLINE_FILE, replay};
+use crate::pack::write_layer;
 
 /// The digest and size of a layer's uncompressed archive, which is the same every time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct RemoteBlob {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Notes {
+struct LayerNotes {
     archive: Option<LayerArchive>,
     /// The latest first.
     blobs: Vec<RemoteBlob>,
@@ -45,23 +45,23 @@ impl DiskStore {
         if let Some(known) = self.notes(layer).archive {
             return Ok(known);
         }
-        let (files, mut measure) = (self.files_dir(layer), Measure::default());
-        let original = replay(&self.layer_dir(layer).join(OUTLINE), &files, &mut measure);
+        let (files, mut measure) = (self.files_dir(layer), HashingSink::default());
+        let original = replay(&self.layer_dir(layer).join(OUTLINE_FILE), &files, &mut measure);
         let (mut digest, mut bytes) = measure.finish();
         let is_replayed = original.is_ok_and(|original| original == digest);
         if !is_replayed {
-            let mut measure = Measure::default();
+            let mut measure = HashingSink::default();
             write_layer(&files, &mut measure)?;
             (digest, bytes) = measure.finish();
         }
         let archive = LayerArchive { digest, bytes, is_replayed };
-        self.note(layer, |notes| notes.archive = Some(archive.clone()));
+        self.update_notes(layer, |notes| notes.archive = Some(archive.clone()));
         Ok(archive)
     }
 
     /// Like [`Self::archive_of`], but always reads the layer, to notice files that have changed.
     pub(crate) fn measure_again(&self, layer: &str) -> io::Result<LayerArchive> {
-        self.note(layer, |notes| notes.archive = None);
+        self.update_notes(layer, |notes| notes.archive = None);
         self.archive_of(layer)
     }
 
@@ -69,7 +69,7 @@ impl DiskStore {
     pub(crate) fn write_archive(&self, layer: &str, out: &mut dyn Write) -> io::Result<()> {
         let files = self.files_dir(layer);
         match self.archive_of(layer)?.is_replayed {
-            true => replay(&self.layer_dir(layer).join(OUTLINE), &files, out).map(drop),
+            true => replay(&self.layer_dir(layer).join(OUTLINE_FILE), &files, out).map(drop),
             false => write_layer(&files, out),
         }
     }
@@ -79,24 +79,24 @@ impl DiskStore {
     }
 
     /// Call this only for a blob whose content this node has verified, because a push relies on it.
-    pub(crate) fn note_blob(&self, layer: &str, blob: RemoteBlob) {
-        self.note(layer, |notes| {
+    pub(crate) fn remember_blob(&self, layer: &str, blob: RemoteBlob) {
+        self.update_notes(layer, |notes| {
             notes.blobs.retain(|known| *known != blob);
             notes.blobs.insert(0, blob);
             notes.blobs.truncate(BLOBS_MAX);
         });
     }
 
-    fn notes(&self, layer: &str) -> Notes {
-        let bytes = fs::read(self.layer_dir(layer).join(NOTES)).unwrap_or_default();
+    fn notes(&self, layer: &str) -> LayerNotes {
+        let bytes = fs::read(self.layer_dir(layer).join(NOTES_FILE)).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    fn note(&self, layer: &str, change: impl FnOnce(&mut Notes)) {
-        let _change = self.change();
+    fn update_notes(&self, layer: &str, change: impl FnOnce(&mut LayerNotes)) {
+        let _change = self.lock_changes();
         let mut notes = self.notes(layer);
         change(&mut notes);
-        let path = self.layer_dir(layer).join(NOTES);
+        let path = self.layer_dir(layer).join(NOTES_FILE);
         let next = path.with_extension("next");
         let bytes = serde_json::to_vec(&notes).map_err(io::Error::other);
         let written = bytes.and_then(|bytes| fs::write(&next, bytes));
@@ -106,7 +106,7 @@ impl DiskStore {
     }
 }
 
-const NOTES: &str = "notes.json";
+const NOTES_FILE: &str = "notes.json";
 
 /// Each remembered blob may cost a push one request.
 const BLOBS_MAX: usize = 8;

@@ -16,12 +16,12 @@ use interfaces::runtime_errors::{io_failed, refused};
 use registry::digest_of;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{DiskStore, FILES_DIR, make_dir_mode, remove_any};
-use crate::digest::Measure;
-use crate::room::free_bytes;
-use crate::settle::settle;
-use crate::tree::write_layer;
-use crate::unpack::{Needs, unpack_outlined};
+use super::{DiskStore, FILES_DIR, create_dir_with_mode, remove_or_warn};
+use crate::apply::apply_layer;
+use crate::digest::HashingSink;
+use crate::disk_space::free_bytes;
+use crate::pack::write_layer;
+use crate::unpack::{LowerDependencies, unpack_with_outline};
 
 /// A layer at its position in one image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,15 +30,15 @@ pub(crate) struct LayerPosition {
     pub(crate) diff_id: String,
     /// Its name when it needs nothing. None where the image has the same layer further down:
     /// overlayfs takes no directory twice.
-    alone: Option<String>,
+    shared_name: Option<String>,
     /// Its name if it depends on the layers below it.
-    chained: String,
+    chained_name: String,
 }
 
 /// Computes the positions of an image's layers from their digests, lowest first.
-pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
-    let mut chain = String::from(CHAINED_NAMES);
-    let place = |(at, diff_id): (usize, &String)| {
+pub(crate) fn layer_positions(diff_ids: &[String]) -> Vec<LayerPosition> {
+    let mut chain = String::from(CHAINED_NAMING_VERSION);
+    let position = |(at, diff_id): (usize, &String)| {
         // The chained name covers this layer and all below it, like an OCI chain ID.
         chain = digest_of(format!("{chain} {diff_id}").as_bytes());
         // overlayfs rejects the same lower directory twice, so a repeated layer cannot share its
@@ -46,24 +46,25 @@ pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
         let is_new = !diff_ids[..at].contains(diff_id);
         LayerPosition {
             diff_id: diff_id.clone(),
-            alone: is_new.then(|| digest_of(format!("{NAMES} alone {diff_id}").as_bytes())),
-            chained: chain.clone(),
+            shared_name: is_new
+                .then(|| digest_of(format!("{NAMING_VERSION} alone {diff_id}").as_bytes())),
+            chained_name: chain.clone(),
         }
     };
-    diff_ids.iter().enumerate().map(place).collect()
+    diff_ids.iter().enumerate().map(position).collect()
 }
 
 impl LayerPosition {
     /// The names under which a verified layer for this position is stored.
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
-        self.alone.iter().chain([&self.chained])
+        self.shared_name.iter().chain([&self.chained_name])
     }
 
     /// The position of a lowest layer, with the name that format 3 gave to one from another node.
     #[cfg(test)]
     pub(super) fn of_format_3(diff_id: &str) -> Self {
-        let chained = digest_of(format!("{NAMES} {diff_id}").as_bytes());
-        Self { diff_id: diff_id.to_owned(), alone: None, chained }
+        let chained_name = digest_of(format!("{NAMING_VERSION} {diff_id}").as_bytes());
+        Self { diff_id: diff_id.to_owned(), shared_name: None, chained_name }
     }
 }
 
@@ -76,45 +77,45 @@ pub(crate) struct StoredLayer {
 
 /// An unpacked layer that has no name yet. Dropping it discards the layer.
 #[derive(Debug)]
-pub(crate) struct Loose {
+pub(crate) struct StagedLayer {
     ingest: PathBuf,
     trash: PathBuf,
-    needs: Needs,
+    needs: LowerDependencies,
     bytes: u64,
     /// Released once the layer has its name or is in the trash.
-    held: Option<SweepGuard>,
+    gc_guard: Option<SharedGcGuard>,
 }
 
 /// Postpones garbage collection until the last clone is dropped.
-pub(crate) type SweepGuard = Arc<dyn Any + Send + Sync>;
+pub(crate) type SharedGcGuard = Arc<dyn Any + Send + Sync>;
 
-impl Loose {
-    pub(crate) fn hold(mut self, held: SweepGuard) -> Self {
-        self.held = Some(held);
+impl StagedLayer {
+    pub(crate) fn hold(mut self, held: SharedGcGuard) -> Self {
+        self.gc_guard = Some(held);
         self
     }
 }
 
-impl Drop for Loose {
+impl Drop for StagedLayer {
     fn drop(&mut self) {
         let name = self.ingest.file_name().unwrap_or_default();
         match fs::rename(&self.ingest, self.trash.join(name)) {
             Ok(()) => {}
             // It has a name now.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(_) => remove_any(&self.ingest),
+            Err(_) => remove_or_warn(&self.ingest),
         }
     }
 }
 
 impl DiskStore {
     /// Returns the layer for this position, if it is stored.
-    pub(crate) fn find_layer(&self, place: &LayerPosition) -> Option<StoredLayer> {
+    pub(crate) fn find_layer(&self, position: &LayerPosition) -> Option<StoredLayer> {
         let known = self.known();
         let kept = |name: &String| {
             Some(StoredLayer { name: name.clone(), bytes: *known.layers.get(name)? })
         };
-        place.names().find_map(kept)
+        position.names().find_map(kept)
     }
 
     /// Returns the size of all layers that belong to images, counting each once.
@@ -126,7 +127,7 @@ impl DiskStore {
     }
 
     /// Call this before fetching layers that need at least `bytes`.
-    pub(crate) fn check_room(&self, bytes: u64) -> Result<(), RuntimeError> {
+    pub(crate) fn check_disk_space(&self, bytes: u64) -> Result<(), RuntimeError> {
         let free = free_bytes(&self.data_dir).map_err(io_failed("see the room", &self.data_dir))?;
         if bytes > free {
             return Err(RuntimeError::NoSpace { path: self.data_dir.clone() });
@@ -135,11 +136,11 @@ impl DiskStore {
     }
 
     /// Waits until no other task is fetching this layer.
-    pub(crate) async fn layer_turn(&self, place: &LayerPosition) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_layer(&self, position: &LayerPosition) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.layer_turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.layer_locks.lock().unwrap_or_else(PoisonError::into_inner);
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(place.chained.clone()).or_default())
+            Arc::clone(turns.entry(position.chained_name.clone()).or_default())
         };
         turn.lock_owned().await
     }
@@ -148,63 +149,69 @@ impl DiskStore {
     /// after the archive has been read to its end, and may still reject it.
     pub(crate) fn unpack(
         &self,
-        place: &LayerPosition,
+        position: &LayerPosition,
         archive: &mut dyn io::Read,
         check: impl FnOnce() -> Result<(), RuntimeError>,
-    ) -> Result<Loose, RuntimeError> {
-        let (loose, diff_id) = self.unpack_any(archive)?;
+    ) -> Result<StagedLayer, RuntimeError> {
+        let (staged, diff_id) = self.unpack_any(archive)?;
         check()?;
-        if diff_id != place.diff_id {
-            let words = format!("its content is {diff_id}, the image says {}", place.diff_id);
+        if diff_id != position.diff_id {
+            let words = format!("its content is {diff_id}, the image says {}", position.diff_id);
             return Err(refused("unpack a layer", words));
         }
-        Ok(loose)
+        Ok(staged)
     }
 
     /// Unpacks a layer whose digest is not known yet, and also returns that digest.
     pub(crate) fn unpack_any(
         &self,
         archive: &mut dyn io::Read,
-    ) -> Result<(Loose, String), RuntimeError> {
-        let mut loose = Loose {
+    ) -> Result<(StagedLayer, String), RuntimeError> {
+        let mut staged = StagedLayer {
             ingest: self.ingest_path()?,
             trash: self.trash_dir(),
-            needs: Needs::default(),
+            needs: LowerDependencies::default(),
             bytes: 0,
-            held: None,
+            gc_guard: None,
         };
-        let files = loose.ingest.join(FILES_DIR);
-        make_dir_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
-        let unpacked = unpack_outlined(archive, &files)
+        let files = staged.ingest.join(FILES_DIR);
+        create_dir_with_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
+        let unpacked = unpack_with_outline(archive, &files)
             .map_err(io_failed("unpack a layer", &self.data_dir))?;
-        (loose.needs, loose.bytes) = (unpacked.needs, unpacked.bytes);
-        Ok((loose, unpacked.diff_id))
+        (staged.needs, staged.bytes) = (unpacked.needs, unpacked.bytes);
+        Ok((staged, unpacked.diff_id))
     }
 
     /// The digest of a layer's archive as it would be saved.
     pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, RuntimeError> {
-        let (files, mut measure) = (self.files_dir(name), Measure::default());
+        let (files, mut measure) = (self.files_dir(name), HashingSink::default());
         write_layer(&files, &mut measure).map_err(io_failed("read a layer", &files))?;
         Ok(measure.finish().0)
     }
 
     /// Turns an overlay's upper directory into a layer, and also returns its digest.
-    pub(crate) fn adopt(&self, upper: &Path) -> Result<(Loose, String), RuntimeError> {
+    pub(crate) fn adopt(&self, upper: &Path) -> Result<(StagedLayer, String), RuntimeError> {
         let ingest = self.ingest_path()?;
         let trash = self.trash_dir();
         let bytes = safefs::size(upper);
-        let loose = Loose { ingest, trash, needs: Needs::default(), bytes, held: None };
-        let (files, mut measure) = (loose.ingest.join(FILES_DIR), Measure::default());
+        let staged = StagedLayer {
+            ingest,
+            trash,
+            needs: LowerDependencies::default(),
+            bytes,
+            gc_guard: None,
+        };
+        let (files, mut measure) = (staged.ingest.join(FILES_DIR), HashingSink::default());
         fs::rename(upper, &files)
             .and_then(|()| write_layer(&files, &mut measure))
             .map_err(io_failed("keep a layer", &self.data_dir))?;
-        Ok((loose, measure.finish().0))
+        Ok((staged, measure.finish().0))
     }
 
     /// Syncs and records the layers that have a name.
     pub(crate) fn sync_layers(&self) -> Result<(), RuntimeError> {
         self.sync_files()?;
-        let _change = self.change();
+        let _change = self.lock_changes();
         self.write(&[], &[], &self.known().layers)
     }
 
@@ -225,44 +232,44 @@ impl DiskStore {
 
     /// Stores a self-contained layer. Any other layer is handed back, and has to wait for those
     /// below it.
-    pub(crate) fn keep_alone(
+    pub(crate) fn store_if_independent(
         &self,
-        place: &LayerPosition,
-        loose: Loose,
-    ) -> Result<Result<StoredLayer, Loose>, RuntimeError> {
-        match &place.alone {
-            Some(name) if loose.needs.is_empty() => self.name(name, &loose).map(Ok),
-            _ => Ok(Err(loose)),
+        position: &LayerPosition,
+        staged: StagedLayer,
+    ) -> Result<Result<StoredLayer, StagedLayer>, RuntimeError> {
+        match &position.shared_name {
+            Some(name) if staged.needs.is_empty() => self.store_as(name, &staged).map(Ok),
+            _ => Ok(Err(staged)),
         }
     }
 
     /// Applies a layer on top of `below`, the names of the lower layers from the bottom up, and
     /// stores it.
-    pub(crate) fn keep_on(
+    pub(crate) fn store_on(
         &self,
-        place: &LayerPosition,
-        mut loose: Loose,
+        position: &LayerPosition,
+        mut staged: StagedLayer,
         below: &[String],
     ) -> Result<StoredLayer, RuntimeError> {
         let below: Vec<PathBuf> = below.iter().map(|name| self.files_dir(name)).collect();
-        let needs = std::mem::take(&mut loose.needs);
-        settle(&loose.ingest.join(FILES_DIR), needs, &below)
+        let needs = std::mem::take(&mut staged.needs);
+        apply_layer(&staged.ingest.join(FILES_DIR), needs, &below)
             .map_err(io_failed("settle a layer", &self.data_dir))?;
-        self.name(&place.chained, &loose)
+        self.store_as(&position.chained_name, &staged)
     }
 
-    fn name(&self, name: &str, loose: &Loose) -> Result<StoredLayer, RuntimeError> {
+    fn store_as(&self, name: &str, staged: &StagedLayer) -> Result<StoredLayer, RuntimeError> {
         let target = self.layer_dir(name);
         let step = io_failed("keep a layer", &target);
-        self.make_link(name).map_err(&step)?;
+        self.create_link(name).map_err(&step)?;
         // Somebody else may have been faster.
-        if let Err(error) = fs::rename(&loose.ingest, &target)
+        if let Err(error) = fs::rename(&staged.ingest, &target)
             && !target.exists()
         {
             return Err(step(error));
         }
-        self.known().layers.insert(name.to_owned(), loose.bytes);
-        Ok(StoredLayer { name: name.to_owned(), bytes: loose.bytes })
+        self.known().layers.insert(name.to_owned(), staged.bytes);
+        Ok(StoredLayer { name: name.to_owned(), bytes: staged.bytes })
     }
 
     fn trash_dir(&self) -> PathBuf {
@@ -272,25 +279,25 @@ impl DiskStore {
 
 /// The version of the unpacking rules. It is hashed into each layer's name, so that a layer that
 /// was unpacked by other rules has another name.
-const NAMES: &str = "settled-1";
+const NAMING_VERSION: &str = "settled-1";
 /// The version for layers that are named after those below them. Format 3 stored unverified content
 /// from other nodes under such names, so none of its names may satisfy a pull. Self-contained
 /// layers have always been verified.
-const CHAINED_NAMES: &str = "settled-2";
+const CHAINED_NAMING_VERSION: &str = "settled-2";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_has_a_name_of_its_own_only_once() {
+    fn a_repeated_layer_gets_its_shared_name_only_once() {
         let ids = ["a", "b", "a", "a"].map(str::to_owned);
-        let all = places(&ids);
-        assert_eq!(all[0].alone, places(&ids[..1])[0].alone);
-        assert_eq!(all.iter().filter(|place| place.alone.is_some()).count(), 2);
-        let mut chained: Vec<&String> = all.iter().map(|place| &place.chained).collect();
+        let all = layer_positions(&ids);
+        assert_eq!(all[0].shared_name, layer_positions(&ids[..1])[0].shared_name);
+        assert_eq!(all.iter().filter(|position| position.shared_name.is_some()).count(), 2);
+        let mut chained: Vec<&String> = all.iter().map(|position| &position.chained_name).collect();
         chained.dedup();
         assert_eq!(chained.len(), 4);
-        assert_eq!(all[..2], places(&ids[..2]), "what is above does not count");
+        assert_eq!(all[..2], layer_positions(&ids[..2]), "what is above does not count");
     }
 }

@@ -19,7 +19,7 @@ impl DiskStore {
     pub(crate) fn save_manifests(&self, chain: &ManifestChain) {
         let Some(digest) = chain.digest() else { return };
         let dir = self.data_dir.join(MANIFESTS_DIR);
-        let saved = super::make_dir(&dir)
+        let saved = super::create_dir(&dir)
             .and_then(|()| fs::write(dir.join(&digest), serde_json::to_vec(chain)?));
         if let Err(error) = saved {
             tracing::warn!(digest, %error, "cannot save the manifest; other nodes cannot fetch \
@@ -35,7 +35,10 @@ impl DiskStore {
     }
 
     /// Deletes the manifests that none of `images` refers to.
-    pub(super) fn sweep_manifests<'a>(&self, images: impl Iterator<Item = &'a StoredImage>) {
+    pub(super) fn remove_unused_manifests<'a>(
+        &self,
+        images: impl Iterator<Item = &'a StoredImage>,
+    ) {
         let Ok(entries) = fs::read_dir(self.data_dir.join(MANIFESTS_DIR)) else { return };
         let live: BTreeSet<&str> =
             images.flat_map(|image| &image.digests).filter_map(|name| digest_in(name)).collect();

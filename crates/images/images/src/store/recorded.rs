@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use registry::digest_of;
 
-use super::layers::places;
+use super::layers::layer_positions;
 use super::{DiskStore, LAYERS_DIR, StoredImage};
 
 /// Returns a layer with one file, so that it cannot be mistaken for an empty directory.
@@ -40,16 +40,16 @@ fn image_v1() -> StoredImage {
 }
 
 /// Stores the layer and returns its name.
-fn place_layer(store: &DiskStore) -> String {
+fn store_layer(store: &DiskStore) -> String {
     let layer = layer();
-    let place = places(&[digest_of(&layer)]).remove(0);
+    let place = layer_positions(&[digest_of(&layer)]).remove(0);
     let loose = store.unpack(&place, &mut layer.as_slice(), || Ok(())).unwrap();
-    store.keep_alone(&place, loose).unwrap().unwrap().name
+    store.store_if_independent(&place, loose).unwrap().unwrap().name
 }
 
 fn record(dir: &Path) {
     let store = DiskStore::open(dir).unwrap();
-    let layers = vec![place_layer(&store)];
+    let layers = vec![store_layer(&store)];
     store.add_image(StoredImage { layers, ..image_v1() }).unwrap();
     let mut database = store.database.into_inner().unwrap().unwrap();
     while database.compact().unwrap() {}
@@ -75,12 +75,12 @@ fn a_recorded_store_of_format_1_is_opened() {
     let file = dir.path().join(LAYERS_DIR).join(link).join("recorded");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "format 1\n");
     // Loaded again, the image gets layers that are settled; the old ones serve their containers.
-    let again = place_layer(&store);
+    let again = store_layer(&store);
     let image = store.add_image(StoredImage { layers: vec![again.clone()], ..expected.clone() });
     assert_eq!(image.unwrap().layers, [again]);
-    store.sweep(&expected.layers.iter().cloned().collect()).unwrap();
+    store.trash_unused(&expected.layers.iter().cloned().collect()).unwrap();
     assert!(store.layer_links(&expected.layers).is_ok());
-    store.sweep(&BTreeSet::new()).unwrap();
+    store.trash_unused(&BTreeSet::new()).unwrap();
     assert!(store.layer_links(&expected.layers).is_err());
     // It can be changed.
     store.remove("shoal/recorded:1", false, |_| None).unwrap();
@@ -110,13 +110,13 @@ fn copy(from: &Path, to: &Path) {
 fn a_layer_that_is_gone_is_fetched_again() {
     let dir = tempfile::tempdir().unwrap();
     record(dir.path());
-    let place = places(&[digest_of(&layer())]).remove(0);
+    let place = layer_positions(&[digest_of(&layer())]).remove(0);
     let store = DiskStore::open(dir.path()).unwrap();
     let name = store.find_layer(&place).unwrap().name;
     safefs::remove(&store.layer_dir(&name)).unwrap();
     drop(store);
     let store = DiskStore::open(dir.path()).unwrap();
     assert_eq!(store.find_layer(&place), None);
-    place_layer(&store);
+    store_layer(&store);
     assert!(store.find_layer(&place).is_some());
 }

@@ -6,19 +6,19 @@
 use registry::ImageConfig;
 
 use super::DiskStore;
-use super::layers::places;
+use super::layers::layer_positions;
 use crate::StoredImage;
-use crate::outline::{OUTLINE, recorded_digest};
+use crate::outline::{OUTLINE_FILE, recorded_digest};
 
 impl DiskStore {
     /// `true` if one of the image's layers was unpacked from an archive with another digest than
     /// its `diff_id`. Reads only the outlines of layers that an earlier release named.
     pub(crate) fn has_unverified_layer(&self, image: &StoredImage) -> bool {
         let Ok(config) = ImageConfig::parse(image.config_json.as_bytes()) else { return false };
-        places(&config.rootfs.diff_ids).iter().zip(&image.layers).any(|(place, layer)| {
+        layer_positions(&config.rootfs.diff_ids).iter().zip(&image.layers).any(|(place, layer)| {
             // Every layer that came from another node has an outline.
             place.names().all(|name| name != layer)
-                && recorded_digest(&self.layer_dir(layer).join(OUTLINE))
+                && recorded_digest(&self.layer_dir(layer).join(OUTLINE_FILE))
                     .is_ok_and(|digest| digest != place.diff_id)
         })
     }
@@ -49,7 +49,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let store = DiskStore::open(dir.path()).unwrap();
             let (loose, _) = store.unpack_any(&mut layer(content).as_slice()).unwrap();
-            let old = store.keep_on(&LayerPosition::of_format_3(&diff_id), loose, &[]).unwrap();
+            let old = store.store_on(&LayerPosition::of_format_3(&diff_id), loose, &[]).unwrap();
             let image = StoredImage {
                 id: digest_of(b"image"),
                 references: Vec::new(),
@@ -62,7 +62,7 @@ mod tests {
                 layers: vec![old.name],
             };
             assert_eq!(store.has_unverified_layer(&image), is_unverified, "{content}");
-            assert_eq!(store.find_layer(&places(std::slice::from_ref(&diff_id))[0]), None);
+            assert_eq!(store.find_layer(&layer_positions(std::slice::from_ref(&diff_id))[0]), None);
         }
     }
 }

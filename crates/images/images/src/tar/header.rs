@@ -5,7 +5,7 @@
 use std::io;
 
 use super::sparse::{self, Segment};
-use super::{BLOCK_BYTES, Block, Time, bad};
+use super::{BLOCK_BYTES, Block, Time, invalid_data};
 
 pub(super) struct Header(Block);
 
@@ -17,17 +17,17 @@ impl Header {
             let counted = block.iter().enumerate().filter(|(at, _)| !CHECKSUM.contains(at));
             blanks + counted.map(|(_, value)| byte(*value)).sum::<i64>()
         };
-        let said = header.number(CHECKSUM).ok().and_then(|sum| i64::try_from(sum).ok());
+        let output = header.number(CHECKSUM).ok().and_then(|sum| i64::try_from(sum).ok());
         // Some old programs added signed bytes.
         let sums = [sums(i64::from), sums(|value| i64::from(value.cast_signed()))];
-        if !said.is_some_and(|said| sums.contains(&said)) {
-            return Err(bad("a header whose checksum is wrong; this is no tar archive"));
+        if !output.is_some_and(|output| sums.contains(&output)) {
+            return Err(invalid_data("a header whose checksum is wrong; this is no tar archive"));
         }
         Ok(header)
     }
 
     /// Returns the byte that gives the entry's type.
-    pub(super) fn kind(&self) -> u8 {
+    pub(super) fn type_flag(&self) -> u8 {
         self.0[156]
     }
 
@@ -74,22 +74,22 @@ impl Header {
     pub(super) fn device(&self) -> io::Result<(u32, u32)> {
         let number = |field| -> io::Result<u32> {
             let number = self.number(field)?;
-            u32::try_from(number).map_err(|_| bad(format!("the device number {number}")))
+            u32::try_from(number).map_err(|_| invalid_data(format!("the device number {number}")))
         };
         Ok((number(329..337)?, number(337..345)?))
     }
 
     /// Returns the first part of a sparse map in the old GNU format.
-    pub(super) fn sparse_map(&self) -> io::Result<sparse::Map> {
+    pub(super) fn sparse_map(&self) -> io::Result<sparse::SparseMap> {
         if !self.0[257..].starts_with(b"ustar ") {
-            return Err(bad("a sparse file in a form that is not GNU's"));
+            return Err(invalid_data("a sparse file in a form that is not GNU's"));
         }
-        let mut map = sparse::Map { length: self.number(483..495)?, segments: Vec::new() };
+        let mut map = sparse::SparseMap { length: self.number(483..495)?, segments: Vec::new() };
         map.add(&self.0[386..482])?;
         Ok(map)
     }
 
-    pub(super) fn sparse_goes_on(&self) -> bool {
+    pub(super) fn is_sparse_extended(&self) -> bool {
         self.0[482] != 0
     }
 
@@ -98,7 +98,7 @@ impl Header {
     }
 }
 
-impl sparse::Map {
+impl sparse::SparseMap {
     /// Adds a block of 21 segments, and returns whether another block follows.
     pub(super) fn add_block(&mut self, block: &Block) -> io::Result<bool> {
         self.add(&block[..504])?;
@@ -106,8 +106,8 @@ impl sparse::Map {
     }
 
     /// Adds segments of a 12-byte offset and a 12-byte length each, up to the first empty one.
-    fn add(&mut self, pieces: &[u8]) -> io::Result<()> {
-        for piece in pieces.chunks_exact(24) {
+    fn add(&mut self, segments: &[u8]) -> io::Result<()> {
+        for piece in segments.chunks_exact(24) {
             if piece[0] == 0 {
                 break;
             }
@@ -115,7 +115,7 @@ impl sparse::Map {
             self.segments.push(Segment { offset, length });
         }
         if self.segments.len() > sparse::SEGMENTS_MAX {
-            return Err(bad("a sparse file of too many pieces"));
+            return Err(invalid_data("a sparse file of too many pieces"));
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl sparse::Map {
 
 /// Parses octal digits, or a binary number if the first bit is set.
 fn parse_number(field: &[u8]) -> io::Result<u64> {
-    let wrong = || bad(format!("the number {:?}", String::from_utf8_lossy(field)));
+    let wrong = || invalid_data(format!("the number {:?}", String::from_utf8_lossy(field)));
     if field[0] & 0x80 != 0 {
         if field[0] != 0x80 {
             return Err(wrong());

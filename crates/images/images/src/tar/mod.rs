@@ -12,28 +12,28 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use header::Header;
-use pax::Records;
+use pax::PaxRecords;
 use sparse::Segment;
 
 /// The input of a [`TarReader`].
-pub(crate) trait Source: Read + Sized {
+pub(crate) trait TarSource: Read + Sized {
     /// Skips the next `count` bytes.
-    fn pass(&mut self, count: u64) -> io::Result<()> {
+    fn skip_bytes(&mut self, count: u64) -> io::Result<()> {
         let passed = io::copy(&mut self.by_ref().take(count), &mut io::sink())?;
         if passed == count { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 }
 
-impl Source for &[u8] {}
-impl Source for Box<dyn Read> {}
+impl TarSource for &[u8] {}
+impl TarSource for Box<dyn Read> {}
 
 /// File type of an archive entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum EntryKind {
     File,
     Directory,
     /// A hard link to an earlier entry.
-    Link,
+    HardLink,
     Symlink,
     Char,
     Block,
@@ -42,11 +42,11 @@ pub(crate) enum Kind {
 
 /// An entry, with its extended headers applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct TarEntry {
     pub(crate) path: Vec<u8>,
     /// The target of a link.
     pub(crate) target: Vec<u8>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: EntryKind,
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -69,61 +69,65 @@ pub(crate) struct Time {
 }
 
 /// Reads an archive once, from start to end.
-pub(crate) struct Tape<R> {
+pub(crate) struct TarReader<R> {
     source: R,
     position: u64,
     /// The bytes of the current entry's content and padding that have not been read.
     unread: u64,
     padding: u64,
     /// The global pax records, which apply to every entry that does not override them.
-    global: Records,
+    global: PaxRecords,
     buffer: Box<[u8]>,
 }
 
-impl<R: Source> Tape<R> {
+impl<R: TarSource> TarReader<R> {
     pub(crate) fn new(source: R) -> Self {
         let buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
-        Self { source, position: 0, unread: 0, padding: 0, global: Records::default(), buffer }
+        Self { source, position: 0, unread: 0, padding: 0, global: PaxRecords::default(), buffer }
     }
 
     /// Returns the next entry, or `None` at the end of the archive.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Entry>> {
-        let mut records = Records::default();
+    pub(crate) fn next(&mut self) -> io::Result<Option<TarEntry>> {
+        let mut records = PaxRecords::default();
         let (mut long_path, mut long_target) = (None, None);
-        let mut begun = false;
+        let mut started = false;
         loop {
-            self.pass_rest()?;
+            self.skip_rest()?;
             let Some(header) = self.header()? else {
-                return if begun { Err(bad("it ends within an entry")) } else { Ok(None) };
+                return if started {
+                    Err(invalid_data("it ends within an entry"))
+                } else {
+                    Ok(None)
+                };
             };
             self.expect_content(header.size()?);
-            match header.kind() {
-                b'x' | b'X' => records.read(&self.text()?)?,
+            match header.type_flag() {
+                b'x' | b'X' => records.read(&self.read_extension()?)?,
                 b'g' => {
-                    let text = self.text()?;
+                    let text = self.read_extension()?;
                     self.global.read(&text)?;
                     continue;
                 }
-                b'L' => long_path = Some(header::until_zero(&self.text()?).to_vec()),
-                b'K' => long_target = Some(header::until_zero(&self.text()?).to_vec()),
+                b'L' => long_path = Some(header::until_zero(&self.read_extension()?).to_vec()),
+                b'K' => long_target = Some(header::until_zero(&self.read_extension()?).to_vec()),
                 // The name of the whole archive.
                 b'V' => continue,
                 _ => {
-                    let records = records.over(&self.global);
+                    let records = records.with_defaults(&self.global);
                     return self.entry(&header, &records, long_path, long_target).map(Some);
                 }
             }
-            begun = true;
+            started = true;
         }
     }
 
     /// Returns the offset of the current entry's content, if it is stored contiguously.
-    pub(crate) fn content_position(&self, entry: &Entry) -> Option<u64> {
+    pub(crate) fn content_position(&self, entry: &TarEntry) -> Option<u64> {
         (entry.stored == entry.length).then_some(self.position)
     }
 
     /// Writes the current entry's content to `file`, which must be empty.
-    pub(crate) fn write_content(&mut self, entry: &Entry, file: &mut File) -> io::Result<()> {
+    pub(crate) fn write_content(&mut self, entry: &TarEntry, file: &mut File) -> io::Result<()> {
         for segment in &entry.segments {
             if segment.offset > 0 {
                 file.seek(SeekFrom::Start(segment.offset))?;
@@ -147,47 +151,47 @@ impl<R: Source> Tape<R> {
     fn entry(
         &mut self,
         header: &Header,
-        records: &Records,
+        records: &PaxRecords,
         long_path: Option<Vec<u8>>,
         long_target: Option<Vec<u8>>,
-    ) -> io::Result<Entry> {
+    ) -> io::Result<TarEntry> {
         let path = records.text(b"path").or(long_path).unwrap_or_else(|| header.path());
-        let kind = match header.kind() {
+        let kind = match header.type_flag() {
             // Before directories had a type of their own.
-            0 if path.ends_with(b"/") => Kind::Directory,
-            0 | b'0' | b'7' | b'S' => Kind::File,
-            b'1' => Kind::Link,
-            b'2' => Kind::Symlink,
-            b'3' => Kind::Char,
-            b'4' => Kind::Block,
-            b'5' => Kind::Directory,
-            b'6' => Kind::Fifo,
-            other => return Err(bad(format!("an entry of type {:?}", char::from(other)))),
+            0 if path.ends_with(b"/") => EntryKind::Directory,
+            0 | b'0' | b'7' | b'S' => EntryKind::File,
+            b'1' => EntryKind::HardLink,
+            b'2' => EntryKind::Symlink,
+            b'3' => EntryKind::Char,
+            b'4' => EntryKind::Block,
+            b'5' => EntryKind::Directory,
+            b'6' => EntryKind::Fifo,
+            other => return Err(invalid_data(format!("an entry of type {:?}", char::from(other)))),
         };
         let size = match kind {
-            Kind::File => records.number(b"size")?.map_or_else(|| header.size(), Ok)?,
+            EntryKind::File => records.number(b"size")?.map_or_else(|| header.size(), Ok)?,
             // Whatever their size says, nothing follows them.
             _ => 0,
         };
         self.expect_content(size);
         let sparse = match kind {
-            Kind::File => self.sparse_map(header, records)?,
+            EntryKind::File => self.sparse_map(header, records)?,
             _ => None,
         };
         let stored = self.unread;
         let (length, segments) = match sparse {
-            Some(map) => (map.length, map.checked(stored)?),
+            Some(map) => (map.length, map.validate(stored)?),
             None => (stored, vec![Segment { offset: 0, length: stored }]),
         };
         let owner = |key, number: io::Result<u64>| -> io::Result<u32> {
             let number = records.number(key)?.map_or(number, Ok)?;
-            u32::try_from(number).map_err(|_| bad(format!("the owner {number}")))
+            u32::try_from(number).map_err(|_| invalid_data(format!("the owner {number}")))
         };
         let device = match kind {
-            Kind::Char | Kind::Block => header.device()?,
+            EntryKind::Char | EntryKind::Block => header.device()?,
             _ => (0, 0),
         };
-        Ok(Entry {
+        Ok(TarEntry {
             path: records.text(b"GNU.sparse.name").unwrap_or(path),
             target: records.text(b"linkpath").or(long_target).unwrap_or_else(|| header.target()),
             kind,
@@ -206,11 +210,11 @@ impl<R: Source> Tape<R> {
     fn sparse_map(
         &mut self,
         header: &Header,
-        records: &Records,
-    ) -> io::Result<Option<sparse::Map>> {
-        if header.kind() == b'S' {
+        records: &PaxRecords,
+    ) -> io::Result<Option<sparse::SparseMap>> {
+        if header.type_flag() == b'S' {
             let mut map = header.sparse_map()?;
-            let mut goes_on = header.sparse_goes_on();
+            let mut goes_on = header.is_sparse_extended();
             while goes_on {
                 // These blocks are not part of the entry's size.
                 let block = self.block()?.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -222,23 +226,23 @@ impl<R: Source> Tape<R> {
             return records.sparse_map();
         }
         let length = records.number(b"GNU.sparse.realsize")?;
-        let length = length.ok_or_else(|| bad("a sparse file without its size"))?;
-        let mut numbers = sparse::Numbers::default();
-        while !numbers.are_complete()? {
+        let length = length.ok_or_else(|| invalid_data("a sparse file without its size"))?;
+        let mut numbers = sparse::MapParser::default();
+        while !numbers.is_complete()? {
             let Some(rest) = self.unread.checked_sub(BLOCK_BYTES as u64) else {
-                return Err(bad("a sparse file without its map"));
+                return Err(invalid_data("a sparse file without its map"));
             };
             let block = self.block()?.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.unread = rest;
             numbers.read(&block)?;
         }
-        Ok(Some(sparse::Map { length, segments: numbers.segments() }))
+        Ok(Some(sparse::SparseMap { length, segments: numbers.segments() }))
     }
 
     /// Reads the content of an extended header, which describes the next entry.
-    fn text(&mut self) -> io::Result<Vec<u8>> {
-        if self.unread > TEXT_BYTES_MAX {
-            return Err(bad(format!("a header of more than {TEXT_BYTES_MAX} bytes")));
+    fn read_extension(&mut self) -> io::Result<Vec<u8>> {
+        if self.unread > EXTENSION_BYTES_MAX {
+            return Err(invalid_data(format!("a header of more than {EXTENSION_BYTES_MAX} bytes")));
         }
         let mut text = Vec::new();
         let count = self.source.by_ref().take(self.unread).read_to_end(&mut text)? as u64;
@@ -259,11 +263,11 @@ impl<R: Source> Tape<R> {
         self.position += count;
     }
 
-    fn pass_rest(&mut self) -> io::Result<()> {
+    fn skip_rest(&mut self) -> io::Result<()> {
         let rest = self.unread.checked_add(self.padding);
-        let rest = rest.ok_or_else(|| bad("an entry that never ends"))?;
+        let rest = rest.ok_or_else(|| invalid_data("an entry that never ends"))?;
         if rest > 0 {
-            self.source.pass(rest)?;
+            self.source.skip_bytes(rest)?;
             self.position = self.position.saturating_add(rest);
         }
         (self.unread, self.padding) = (0, 0);
@@ -278,7 +282,7 @@ impl<R: Source> Tape<R> {
         }
         match self.block()? {
             Some(block) if block.iter().any(|byte| *byte != 0) => {
-                Err(bad("a block of zeros between entries"))
+                Err(invalid_data("a block of zeros between entries"))
             }
             _ => Ok(None),
         }
@@ -304,7 +308,7 @@ impl<R: Source> Tape<R> {
 
 type Block = [u8; BLOCK_BYTES];
 
-fn bad(problem: impl Into<String>) -> io::Error {
+fn invalid_data(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("archive: {}", problem.into()))
 }
 
@@ -312,7 +316,7 @@ const BLOCK_BYTES: usize = 512;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The size limit for an extended header. It holds a few paths, and attributes of up to 64 kB each.
-const TEXT_BYTES_MAX: u64 = 1024 * 1024;
+const EXTENSION_BYTES_MAX: u64 = 1024 * 1024;
 
 #[cfg(test)]
 mod tests;

@@ -7,27 +7,30 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::sparse::{self, Segment};
-use super::{TEXT_BYTES_MAX, Time, bad};
+use super::{EXTENSION_BYTES_MAX, Time, invalid_data};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Records {
+pub(super) struct PaxRecords {
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Offsets and lengths: in the oldest form these keys stand there again and again.
     sparse_numbers: Vec<u64>,
     bytes: u64,
 }
 
-impl Records {
+impl PaxRecords {
     /// Adds the records of one header.
     pub(super) fn read(&mut self, mut text: &[u8]) -> io::Result<()> {
         self.bytes += text.len() as u64;
-        if self.bytes > TEXT_BYTES_MAX {
-            return Err(bad(format!("headers of more than {TEXT_BYTES_MAX} bytes for one entry")));
+        if self.bytes > EXTENSION_BYTES_MAX {
+            return Err(invalid_data(format!(
+                "headers of more than {EXTENSION_BYTES_MAX} bytes for one entry"
+            )));
         }
         while !text.is_empty() && text[0] != 0 {
-            let record = split_record(&mut text).ok_or_else(|| bad("a pax record cut short"))?;
+            let record =
+                split_record(&mut text).ok_or_else(|| invalid_data("a pax record cut short"))?;
             let split = record.iter().position(|byte| *byte == b'=');
-            let split = split.ok_or_else(|| bad("a pax record without a value"))?;
+            let split = split.ok_or_else(|| invalid_data("a pax record without a value"))?;
             let (key, value) = (&record[..split], &record[split + 1..]);
             if matches!(key, b"GNU.sparse.offset" | b"GNU.sparse.numbytes") {
                 self.sparse_numbers.push(parse_decimal(value)?);
@@ -39,7 +42,7 @@ impl Records {
     }
 
     /// Fills in missing keys from `global`.
-    pub(super) fn over(mut self, global: &Self) -> Self {
+    pub(super) fn with_defaults(mut self, global: &Self) -> Self {
         for (key, value) in &global.values {
             self.values.entry(key.clone()).or_insert_with(|| value.clone());
         }
@@ -63,7 +66,7 @@ impl Records {
         };
         let point = digits.iter().position(|byte| *byte == b'.').unwrap_or(digits.len());
         let seconds = i64::try_from(parse_decimal(&digits[..point])?)
-            .map_err(|_| bad("a time that is too far away"))?;
+            .map_err(|_| invalid_data("a time that is too far away"))?;
         let mut fraction = digits.get(point + 1..).unwrap_or_default().to_vec();
         fraction.resize(9, b'0');
         let nanoseconds = parse_decimal(&fraction)? as u32;
@@ -88,7 +91,7 @@ impl Records {
         match version {
             (Some(1), Some(0)) => Ok(true),
             (None | Some(0), _) => Ok(false),
-            (major, minor) => Err(bad(format!(
+            (major, minor) => Err(invalid_data(format!(
                 "a sparse file of form {}.{}",
                 major.unwrap_or(0),
                 minor.unwrap_or(0)
@@ -97,7 +100,7 @@ impl Records {
     }
 
     /// Returns the sparse map of formats 0.0 and 0.1.
-    pub(super) fn sparse_map(&self) -> io::Result<Option<sparse::Map>> {
+    pub(super) fn sparse_map(&self) -> io::Result<Option<sparse::SparseMap>> {
         let numbers = match self.text(b"GNU.sparse.map") {
             Some(map) => {
                 map.split(|byte| *byte == b',').map(parse_decimal).collect::<Result<_, _>>()?
@@ -106,10 +109,13 @@ impl Records {
         };
         let Some(length) = self.number(b"GNU.sparse.size")? else { return Ok(None) };
         if numbers.len() % 2 != 0 {
-            return Err(bad("a sparse file's map with an odd count"));
+            return Err(invalid_data("a sparse file's map with an odd count"));
         }
         let segment = |pair: &[u64]| Segment { offset: pair[0], length: pair[1] };
-        Ok(Some(sparse::Map { length, segments: numbers.chunks_exact(2).map(segment).collect() }))
+        Ok(Some(sparse::SparseMap {
+            length,
+            segments: numbers.chunks_exact(2).map(segment).collect(),
+        }))
     }
 }
 
@@ -125,7 +131,7 @@ fn split_record<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
 pub(super) fn parse_decimal(digits: &[u8]) -> io::Result<u64> {
     let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'));
     text.and_then(|text| text.parse().ok())
-        .ok_or_else(|| bad(format!("the number {:?}", String::from_utf8_lossy(digits))))
+        .ok_or_else(|| invalid_data(format!("the number {:?}", String::from_utf8_lossy(digits))))
 }
 
 const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";

@@ -5,7 +5,7 @@
 use std::io;
 
 use super::pax::parse_decimal;
-use super::{Block, bad};
+use super::{Block, invalid_data};
 
 /// A range of stored bytes. The gaps between segments are zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,27 +15,27 @@ pub(super) struct Segment {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Map {
+pub(super) struct SparseMap {
     /// The length of the file, including holes.
     pub(super) length: u64,
     pub(super) segments: Vec<Segment>,
 }
 
-impl Map {
+impl SparseMap {
     /// Returns the segments if they fit into the file and add up to `stored` bytes.
-    pub(super) fn checked(&self, stored: u64) -> io::Result<Vec<Segment>> {
+    pub(super) fn validate(&self, stored: u64) -> io::Result<Vec<Segment>> {
         let (mut end, mut sum) = (0, 0u64);
         for segment in &self.segments {
             let next = segment.offset.checked_add(segment.length);
             match next {
                 Some(next) if segment.offset >= end && next <= self.length => end = next,
-                _ => return Err(bad("a sparse file whose pieces overlap")),
+                _ => return Err(invalid_data("a sparse file whose pieces overlap")),
             }
             // No overflow: they lie side by side within the file.
             sum += segment.length;
         }
         if sum != stored {
-            return Err(bad("a sparse file whose map does not fit its content"));
+            return Err(invalid_data("a sparse file whose map does not fit its content"));
         }
         Ok(self.segments.clone())
     }
@@ -44,31 +44,31 @@ impl Map {
 /// Parses a map of format 1.0: a line with the segment count, then an offset and a length for each
 /// segment.
 #[derive(Default)]
-pub(super) struct Numbers {
+pub(super) struct MapParser {
     read: Vec<u64>,
     line: Vec<u8>,
 }
 
-impl Numbers {
+impl MapParser {
     pub(super) fn read(&mut self, block: &Block) -> io::Result<()> {
         for byte in block {
-            if self.are_complete()? {
+            if self.is_complete()? {
                 break;
             }
             match byte {
                 b'\n' => self.read.push(parse_decimal(&std::mem::take(&mut self.line))?),
-                _ if self.line.len() >= 20 => return Err(bad("a sparse file's map")),
+                _ if self.line.len() >= 20 => return Err(invalid_data("a sparse file's map")),
                 byte => self.line.push(*byte),
             }
         }
         Ok(())
     }
 
-    pub(super) fn are_complete(&self) -> io::Result<bool> {
+    pub(super) fn is_complete(&self) -> io::Result<bool> {
         match self.read.first() {
             None => Ok(false),
             Some(count) if *count > SEGMENTS_MAX as u64 => {
-                Err(bad("a sparse file of too many pieces"))
+                Err(invalid_data("a sparse file of too many pieces"))
             }
             Some(count) => Ok(self.read.len() as u64 > 2 * count),
         }

@@ -7,11 +7,11 @@ use std::process::Command;
 use super::*;
 
 /// Returns the path, type and content of each entry.
-fn read(archive: &[u8]) -> io::Result<Vec<(String, Kind, Vec<u8>)>> {
-    let (mut tape, mut all) = (Tape::new(archive), Vec::new());
-    while let Some(entry) = tape.next()? {
+fn read(archive: &[u8]) -> io::Result<Vec<(String, EntryKind, Vec<u8>)>> {
+    let (mut reader, mut all) = (TarReader::new(archive), Vec::new());
+    while let Some(entry) = reader.next()? {
         let mut file = tempfile::tempfile()?;
-        tape.write_content(&entry, &mut file)?;
+        reader.write_content(&entry, &mut file)?;
         let mut content = vec![0; usize::try_from(file.metadata()?.len()).unwrap()];
         file.read_exact_at(&mut content, 0)?;
         all.push((String::from_utf8_lossy(&entry.path).into_owned(), entry.kind, content));
@@ -27,7 +27,7 @@ fn gnu_tar(dir: &Path, options: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn every_form_of_gnu_tar_is_read() {
+fn every_gnu_tar_format_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let long = format!("{}/{}", "d".repeat(120), "f".repeat(130));
     std::fs::create_dir(dir.path().join("d".repeat(120))).unwrap();
@@ -44,21 +44,22 @@ fn every_form_of_gnu_tar_is_read() {
         assert_eq!(entries.len(), 5, "{format}");
         assert_eq!(content(&long), Some(&b"long"[..]), "{format}");
         assert_eq!(content("short").unwrap().len(), 513, "{format}");
-        let mut tape = Tape::new(archive.as_slice());
-        let link = std::iter::from_fn(|| tape.next().unwrap()).find(|e| e.kind == Kind::Symlink);
+        let mut reader = TarReader::new(archive.as_slice());
+        let link =
+            std::iter::from_fn(|| reader.next().unwrap()).find(|e| e.kind == EntryKind::Symlink);
         assert_eq!(link.unwrap().target, "t".repeat(150).as_bytes(), "{format}");
     }
     safefs::remove(&dir.path().join("d".repeat(120))).unwrap();
     std::fs::remove_file(dir.path().join("link")).unwrap();
     for format in ["v7", "ustar"] {
         let entries = read(&gnu_tar(dir.path(), &["--format", format])).unwrap();
-        assert_eq!(entries[0].1, Kind::Directory, "{format}");
+        assert_eq!(entries[0].1, EntryKind::Directory, "{format}");
         assert_eq!((entries.len(), entries[1].2.len()), (2, 513), "{format}");
     }
 }
 
 #[test]
-fn holes_stay_holes_in_every_form() {
+fn sparse_files_stay_sparse_in_every_format() {
     let dir = tempfile::tempdir().unwrap();
     let file = File::create(dir.path().join("sparse")).unwrap();
     file.set_len(30_000_000).unwrap();
@@ -77,12 +78,12 @@ fn holes_stay_holes_in_every_form() {
         let entries = read(&archive).unwrap();
         assert_eq!(entries[1].0, "./sparse", "{form}");
         assert!(entries[1].2 == original, "{form}");
-        let mut tape = Tape::new(archive.as_slice());
-        let entry = std::iter::from_fn(|| tape.next().unwrap()).last().unwrap();
+        let mut reader = TarReader::new(archive.as_slice());
+        let entry = std::iter::from_fn(|| reader.next().unwrap()).last().unwrap();
         let mut written = tempfile::tempfile().unwrap();
-        let mut tape = Tape::new(archive.as_slice());
-        while tape.next().unwrap().is_some_and(|next| next != entry) {}
-        tape.write_content(&entry, &mut written).unwrap();
+        let mut reader = TarReader::new(archive.as_slice());
+        while reader.next().unwrap().is_some_and(|next| next != entry) {}
+        reader.write_content(&entry, &mut written).unwrap();
         assert!(written.metadata().unwrap().blocks() * 512 < 2_000_000, "{form}");
     }
 }
@@ -95,10 +96,10 @@ fn block(kind: u8, path: &str, size: &[u8]) -> Block {
     block[124..124 + size.len()].copy_from_slice(size);
     block[156] = kind;
     block[257..265].copy_from_slice(b"ustar\x0000");
-    sum(block)
+    with_checksum(block)
 }
 
-fn sum(mut block: Block) -> Block {
+fn with_checksum(mut block: Block) -> Block {
     block[148..156].fill(b' ');
     let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
     block[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
@@ -134,8 +135,8 @@ fn records_may_hold_any_byte() {
     ];
     let file = [&block(b'0', "f", b"00000000001")[..], &padded(b"abc")].concat();
     let archive = [with_records(&records, &file), block(b'5', "d", b"0").to_vec()].concat();
-    let mut tape = Tape::new(archive.as_slice());
-    let entry = tape.next().unwrap().unwrap();
+    let mut reader = TarReader::new(archive.as_slice());
+    let entry = reader.next().unwrap().unwrap();
     let attributes = [
         (b"user.empty".to_vec(), b"".to_vec()),
         (b"user.text".to_vec(), b"two\nlines\n7 a=b\n".to_vec()),
@@ -143,35 +144,35 @@ fn records_may_hold_any_byte() {
     assert_eq!(entry.attributes, attributes);
     assert_eq!(entry.modified, Time { seconds: -2, nanoseconds: 750_000_000 });
     assert_eq!(entry.stored, 3);
-    assert_eq!(tape.next().unwrap().unwrap().path, b"d");
-    assert_eq!(tape.next().unwrap(), None);
+    assert_eq!(reader.next().unwrap().unwrap().path, b"d");
+    assert_eq!(reader.next().unwrap(), None);
 }
 
 #[test]
-fn what_holds_for_all_gives_way_to_what_holds_for_one() {
+fn entry_records_override_global_records() {
     let mut global = with_records(&[record("uid", b"7"), record("gid", b"8")], b"");
     let mut header: Block = global[..BLOCK_BYTES].try_into().unwrap();
     header[156] = b'g';
-    global[..BLOCK_BYTES].copy_from_slice(&sum(header));
-    let one = with_records(&[record("uid", b"9")], &block(b'0', "a", b"0"));
-    let archive = [global, one, block(b'0', "b", b"0").to_vec()].concat();
-    let mut tape = Tape::new(archive.as_slice());
+    global[..BLOCK_BYTES].copy_from_slice(&with_checksum(header));
+    let item = with_records(&[record("uid", b"9")], &block(b'0', "a", b"0"));
+    let archive = [global, item, block(b'0', "b", b"0").to_vec()].concat();
+    let mut reader = TarReader::new(archive.as_slice());
     let owners: Vec<(u32, u32)> =
-        std::iter::from_fn(|| tape.next().unwrap()).map(|entry| (entry.uid, entry.gid)).collect();
+        std::iter::from_fn(|| reader.next().unwrap()).map(|entry| (entry.uid, entry.gid)).collect();
     assert_eq!(owners, [(9, 8), (7, 8)]);
 }
 
 #[test]
-fn large_numbers_are_bytes() {
+fn large_numbers_are_read_as_binary() {
     let size = [&[0x80u8; 1][..], &[0; 7], &[1, 0, 0, 0]].concat();
     let archive = block(b'0', "large", &size);
-    let mut tape = Tape::new(&archive[..]);
-    assert_eq!(tape.next().unwrap().unwrap().stored, 1 << 24);
-    assert!(tape.next().is_err(), "its content is missing");
+    let mut reader = TarReader::new(&archive[..]);
+    assert_eq!(reader.next().unwrap().unwrap().stored, 1 << 24);
+    assert!(reader.next().is_err(), "its content is missing");
 }
 
 #[test]
-fn nonsense_is_refused_in_words() {
+fn malformed_headers_are_rejected_with_a_message() {
     let sparse = |map: &str, size: &str| {
         let records =
             [record("GNU.sparse.size", size.as_bytes()), record("GNU.sparse.map", map.as_bytes())];

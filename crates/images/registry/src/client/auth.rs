@@ -10,18 +10,18 @@ use std::time::Instant;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 
-use super::Session;
-use super::upload::PUSH;
-use crate::auth::{AuthDemand, ClientAuth, Registry, log_in, open};
-use crate::redirect::{self, Follow};
-use crate::retry::AskError;
-use crate::transport::Line;
+use super::RegistrySession;
+use super::upload::PUSH_STEP;
+use crate::auth::{AuthScheme, ClientAuth, LoginTarget, connect, log_in};
+use crate::redirect::{self, RedirectPolicy};
+use crate::retry::RequestError;
+use crate::transport::Connection;
 
 /// A connection to the registry and the current login, shared by parallel requests.
-pub(super) struct Pass {
-    pub(super) line: Arc<Line>,
+pub(super) struct ActiveLogin {
+    pub(super) connection: Arc<Connection>,
     /// The challenge that `auth` answers.
-    demand: AuthDemand,
+    scheme: AuthScheme,
     /// The scopes requested beyond the session's own, separated by spaces.
     more_scopes: String,
     auth: ClientAuth,
@@ -30,14 +30,14 @@ pub(super) struct Pass {
 
 /// An anonymous token for a server that the registry redirects to.
 #[derive(Clone)]
-pub(super) struct ForeignToken {
+pub(super) struct RedirectToken {
     server: Url,
     auth: ClientAuth,
 }
 
 /// The purpose of a request, which decides how redirects and refusals are handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum RequestPurpose {
     /// Downloads content that the caller verifies by its digest.
     Blob,
     /// Only saves work, so a refusal is not worth many logins.
@@ -45,18 +45,18 @@ pub(super) enum Purpose {
     Other,
 }
 
-impl Session {
+impl RegistrySession {
     /// Returns the current login, and renews it first if it is about to expire.
-    pub(super) async fn pass(&self) -> Result<Arc<Pass>, RuntimeError> {
+    pub(super) async fn current_login(&self) -> Result<Arc<ActiveLogin>, RuntimeError> {
         let mut current = self.pass.lock().await;
         let pass = match current.as_ref() {
             Some(pass) if pass.renew_at.is_none_or(|at| Instant::now() < at) => Arc::clone(pass),
             // The connection is kept, so a server that once had TLS is never tried without it.
-            Some(old) => self.log_in(&old.line, old.demand.clone(), &old.more_scopes).await?,
+            Some(old) => self.log_in(&old.connection, old.scheme.clone(), &old.more_scopes).await?,
             None => {
-                let ways = self.ways().await;
-                let (line, demand) = self.insist(|| open(&self.host, &ways)).await?;
-                self.log_in(&Arc::new(line), demand, &self.source_scopes).await?
+                let ways = self.transports().await;
+                let (connection, scheme) = self.retry_login(|| connect(&self.host, &ways)).await?;
+                self.log_in(&Arc::new(connection), scheme, &self.source_scopes).await?
             }
         };
         *current = Some(Arc::clone(&pass));
@@ -67,19 +67,19 @@ impl Session {
     pub(super) async fn send(
         &self,
         url: &Url,
-        purpose: Purpose,
-        build: impl Fn(&Line, Url) -> RequestBuilder,
-    ) -> Result<Response, AskError> {
-        let mut pass = self.pass().await.map_err(AskError::Login)?;
+        purpose: RequestPurpose,
+        build: impl Fn(&Connection, Url) -> RequestBuilder,
+    ) -> Result<Response, RequestError> {
+        let mut pass = self.current_login().await.map_err(RequestError::Login)?;
         let mut served = self.served.load(Ordering::Relaxed);
         let mut renewals = 0;
         loop {
-            let answer = self.send_once(&pass, url, purpose, &build).await?;
-            let server = answer.url().clone();
-            let demand = AuthDemand::of(answer.headers());
-            let result = AskError::check(answer).await;
+            let response = self.send_once(&pass, url, purpose, &build).await?;
+            let server = response.url().clone();
+            let scheme = AuthScheme::from_headers(response.headers());
+            let result = RequestError::check(response).await;
             let error = match result {
-                Err(error) if error.may_be_about_the_login() => error,
+                Err(error) if error.may_need_login() => error,
                 result => {
                     self.served.fetch_add(1, Ordering::Relaxed);
                     return result;
@@ -92,125 +92,144 @@ impl Session {
                 renewals = 0;
             }
             renewals += 1;
-            let limit = renewals_max(&error, &demand, purpose, served);
-            if !pass.line.is_own(&server) {
+            let limit = renewals_max(&error, &scheme, purpose, served);
+            if !pass.connection.is_same_origin(&server) {
                 // The registry itself may have needed a login on the way there.
                 let may_renew = renewals <= limit + 1;
-                if may_renew && self.fetch_foreign_token(&pass.line, &server, demand).await? {
+                if may_renew && self.fetch_redirect_token(&pass.connection, &server, scheme).await?
+                {
                     continue;
                 }
                 let server = redirect::origin_of(&server);
-                return Err(AskError::Redirected { server, error: Box::new(error) });
+                return Err(RequestError::Redirected { server, error: Box::new(error) });
             }
-            let demand = self.next_demand(&pass, demand, served).filter(|_| renewals <= limit);
-            let Some(demand) = demand else { return Err(error) };
-            pass = self.renew(&pass, demand).await.map_err(AskError::Login)?;
+            let scheme = self.next_scheme(&pass, scheme, served).filter(|_| renewals <= limit);
+            let Some(scheme) = scheme else { return Err(error) };
+            pass = self.renew(&pass, scheme).await.map_err(RequestError::Login)?;
         }
     }
 
     async fn send_once(
         &self,
-        pass: &Pass,
+        pass: &ActiveLogin,
         url: &Url,
-        purpose: Purpose,
-        build: &impl Fn(&Line, Url) -> RequestBuilder,
-    ) -> Result<Response, AskError> {
-        let foreign = self.foreign_token.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let follow = if purpose == Purpose::Blob { Follow::Anywhere } else { pass.line.follow() };
+        purpose: RequestPurpose,
+        build: &impl Fn(&Connection, Url) -> RequestBuilder,
+    ) -> Result<Response, RequestError> {
+        let foreign = self.redirect_token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let follow = if purpose == RequestPurpose::Blob {
+            RedirectPolicy::Anywhere
+        } else {
+            pass.connection.redirect_policy()
+        };
         let signed = |hop: Url| {
             let auth = match &foreign {
-                _ if pass.line.is_own(&hop) => &pass.auth,
+                _ if pass.connection.is_same_origin(&hop) => &pass.auth,
                 Some(token) if token.server.origin() == hop.origin() => &token.auth,
                 _ => &ClientAuth::Anonymous,
             };
-            auth.sign(build(&pass.line, hop))
+            auth.apply(build(&pass.connection, hop))
         };
         Ok(redirect::send(url.clone(), follow, signed).await?)
     }
 
     /// The challenge to answer after a refusal, or `None` if another login would be no different.
-    fn next_demand(&self, pass: &Pass, demand: AuthDemand, served: u64) -> Option<AuthDemand> {
+    fn next_scheme(
+        &self,
+        pass: &ActiveLogin,
+        scheme: AuthScheme,
+        served: u64,
+    ) -> Option<AuthScheme> {
         let has_password = matches!(self.credentials, Some(RegistryAuth::Password { .. }));
-        match (demand, &pass.demand) {
+        match (scheme, &pass.scheme) {
             _ if matches!(self.credentials, Some(RegistryAuth::RegistryToken(_))) => None,
-            (demand @ AuthDemand::Token(_), _) => Some(demand),
-            (AuthDemand::Password, AuthDemand::Token(_)) if has_password && served == 0 => {
-                Some(AuthDemand::Password)
+            (scheme @ AuthScheme::Token(_), _) => Some(scheme),
+            (AuthScheme::Password, AuthScheme::Token(_)) if has_password && served == 0 => {
+                Some(AuthScheme::Password)
             }
             // Harbor rejects an expired token with a Basic challenge, and ECR Public with none.
-            (_, known @ AuthDemand::Token(_)) => Some(known.clone()),
-            (AuthDemand::Password, AuthDemand::Nothing) => Some(AuthDemand::Password),
+            (_, known @ AuthScheme::Token(_)) => Some(known.clone()),
+            (AuthScheme::Password, AuthScheme::Anonymous) => Some(AuthScheme::Password),
             _ => None,
         }
     }
 
     /// Replaces a rejected login, unless a parallel request has already done so.
-    async fn renew(&self, old: &Arc<Pass>, demand: AuthDemand) -> Result<Arc<Pass>, RuntimeError> {
+    async fn renew(
+        &self,
+        old: &Arc<ActiveLogin>,
+        scheme: AuthScheme,
+    ) -> Result<Arc<ActiveLogin>, RuntimeError> {
         let mut current = self.pass.lock().await;
         if let Some(newer) = current.as_ref().filter(|newer| !Arc::ptr_eq(newer, old)) {
             return Ok(Arc::clone(newer));
         }
-        let more_scopes = format!("{} {}", self.source_scopes, demand.missing_scopes());
-        let pass = self.log_in(&old.line, demand, more_scopes.trim()).await?;
+        let more_scopes = format!("{} {}", self.source_scopes, scheme.missing_scopes());
+        let pass = self.log_in(&old.connection, scheme, more_scopes.trim()).await?;
         *current = Some(Arc::clone(&pass));
         Ok(pass)
     }
 
     async fn log_in(
         &self,
-        line: &Arc<Line>,
-        demand: AuthDemand,
+        connection: &Arc<Connection>,
+        scheme: AuthScheme,
         mut more_scopes: &str,
-    ) -> Result<Arc<Pass>, RuntimeError> {
+    ) -> Result<Arc<ActiveLogin>, RuntimeError> {
         let login = loop {
             let scopes = format!("{} {more_scopes}", self.scopes);
-            let registry = Registry { line, scopes: scopes.trim() };
-            let attempt = || log_in(&registry, demand.clone(), self.credentials.as_ref());
-            match self.insist(attempt).await {
+            let registry = LoginTarget { connection, scopes: scopes.trim() };
+            let attempt = || log_in(&registry, scheme.clone(), self.credentials.as_ref());
+            match self.retry_login(attempt).await {
                 // Quay and GHCR reject the whole request if they dislike one of its scopes.
                 Err(_) if !more_scopes.is_empty() => more_scopes = "",
                 login => break login?,
             }
         };
-        Ok(Arc::new(Pass {
-            line: Arc::clone(line),
-            demand,
+        Ok(Arc::new(ActiveLogin {
+            connection: Arc::clone(connection),
+            scheme,
             more_scopes: more_scopes.to_owned(),
             auth: login.auth,
-            renew_at: login.lasts.map(|lasts| Instant::now() + lasts.mul_f64(RENEW_AFTER_SHARE)),
+            renew_at: login.lifetime.map(|lasts| Instant::now() + lasts.mul_f64(RENEW_AFTER_SHARE)),
         }))
     }
 
     /// Returns `false` if the server does not offer tokens, or an anonymous one is of no use.
-    async fn fetch_foreign_token(
+    async fn fetch_redirect_token(
         &self,
-        line: &Line,
+        connection: &Connection,
         server: &Url,
-        demand: AuthDemand,
-    ) -> Result<bool, AskError> {
-        let AuthDemand::Token(challenge) = &demand else { return Ok(false) };
-        if self.step == PUSH {
+        scheme: AuthScheme,
+    ) -> Result<bool, RequestError> {
+        let AuthScheme::Token(challenge) = &scheme else { return Ok(false) };
+        if self.step == PUSH_STEP {
             return Ok(false);
         }
         // The repository may have another name on that server.
         let scopes = if challenge.scope.is_empty() { &self.scopes } else { &challenge.scope };
-        let registry = Registry { line, scopes };
-        let login = self.insist(|| log_in(&registry, demand.clone(), None)).await;
-        let auth = login.map_err(AskError::Login)?.auth;
-        let token = ForeignToken { server: server.clone(), auth };
-        *self.foreign_token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        let registry = LoginTarget { connection, scopes };
+        let login = self.retry_login(|| log_in(&registry, scheme.clone(), None)).await;
+        let auth = login.map_err(RequestError::Login)?.auth;
+        let token = RedirectToken { server: server.clone(), auth };
+        *self.redirect_token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
         Ok(true)
     }
 }
 
 /// How many logins in a row a request may use while no request of the session succeeds. `served`
 /// counts the requests that have succeeded so far.
-fn renewals_max(error: &AskError, demand: &AuthDemand, purpose: Purpose, served: u64) -> u32 {
+fn renewals_max(
+    error: &RequestError,
+    scheme: &AuthScheme,
+    purpose: RequestPurpose,
+    served: u64,
+) -> u32 {
     let is_challenge = error.status() == Some(StatusCode::UNAUTHORIZED);
     if served == 0 {
         return u32::from(is_challenge);
     }
-    if purpose == Purpose::Shortcut || !demand.missing_scopes().is_empty() {
+    if purpose == RequestPurpose::Shortcut || !scheme.missing_scopes().is_empty() {
         return 1;
     }
     if is_challenge { RENEWALS_MAX } else { RENEWALS_UNASKED_MAX }
@@ -229,7 +248,7 @@ const RENEW_AFTER_SHARE: f64 = 0.8;
 mod tests {
     use super::*;
     use crate::auth::tests::{CHALLENGE, http, serve};
-    use crate::parse_name;
+    use crate::parse_image_name;
 
     #[tokio::test]
     async fn a_token_that_has_expired_is_replaced_in_the_middle_of_a_pull() {
@@ -239,16 +258,24 @@ mod tests {
         let (address, server) =
             serve(vec![greeting, token("one"), manifest(), token("two"), manifest()]);
         let text = format!("{address}/team/app:1");
-        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
+        let session = RegistrySession::new(&parse_image_name(&text).unwrap(), &text, None, &[]);
         for _ in 0..2 {
             session.manifest_bytes(&session.reference).await.unwrap();
             let mut pass = session.pass.lock().await;
             Arc::get_mut(pass.as_mut().unwrap()).unwrap().renew_at = Some(Instant::now());
         }
-        let asked = server.join().unwrap();
+        let requested = server.join().unwrap();
         for (at, name) in [(2, "one"), (4, "two")] {
-            assert!(asked[at].starts_with("GET /v2/team/app/manifests/1 "), "{}", asked[at]);
-            assert!(asked[at].contains(&format!("authorization: Bearer {name}")), "{}", asked[at]);
+            assert!(
+                requested[at].starts_with("GET /v2/team/app/manifests/1 "),
+                "{}",
+                requested[at]
+            );
+            assert!(
+                requested[at].contains(&format!("authorization: Bearer {name}")),
+                "{}",
+                requested[at]
+            );
         }
     }
 }

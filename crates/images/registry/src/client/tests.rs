@@ -4,12 +4,12 @@ mod mock;
 
 use futures::future::try_join_all;
 
-use self::mock::{BASIC, Registry, Server, redirect, refusal, unauthorized};
-use super::upload::Content;
+use self::mock::{BASIC, MockRegistry, Server, redirect, refusal, unauthorized};
+use super::upload::BlobContent;
 use super::*;
-use crate::auth::check;
+use crate::auth::check_credentials;
 use crate::auth::tests::{CHALLENGE, http, serve};
-use crate::parse_name;
+use crate::parse_image_name;
 
 const BLOBS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
 
@@ -17,9 +17,9 @@ fn password() -> RegistryAuth {
     RegistryAuth::Password { username: "me".into(), password: "hush".into() }
 }
 
-fn session(server: &Server, credentials: Option<RegistryAuth>) -> Session {
+fn session(server: &Server, credentials: Option<RegistryAuth>) -> RegistrySession {
     let text = format!("{}/team/app:1", server.address);
-    Session::new(&parse_name(&text).unwrap(), &text, credentials, &[])
+    RegistrySession::new(&parse_image_name(&text).unwrap(), &text, credentials, &[])
 }
 
 fn descriptor(content: &str) -> Descriptor {
@@ -34,7 +34,7 @@ async fn push(server: &Server) -> Result<(), RuntimeError> {
     let upload = async |blob: &'static str| {
         let digest = digest_of(blob.as_bytes());
         assert!(!session.has_blob(&digest).await?);
-        session.put_blob(&digest, &Content::Memory(blob.into()), &|_| ()).await
+        session.put_blob(&digest, &BlobContent::Memory(blob.into()), &|_| ()).await
     };
     try_join_all(BLOBS.map(upload)).await?;
     session.put_manifest("application/json", "{}").await
@@ -45,21 +45,21 @@ async fn pull(server: &Server, credentials: Option<RegistryAuth>) -> Result<(), 
     let session = session(server, credentials);
     assert_eq!(session.manifest_bytes("1").await?.0, "{}");
     let descriptors = BLOBS.map(descriptor);
-    try_join_all(descriptors.iter().map(|blob| session.document(blob))).await.map(drop)
+    try_join_all(descriptors.iter().map(|blob| session.fetch_document(blob))).await.map(drop)
 }
 
-fn filled() -> Registry {
-    let registry = Registry::default();
+fn registry_with_image() -> MockRegistry {
+    let registry = MockRegistry::default();
     let blobs = BLOBS.map(|blob| (digest_of(blob.as_bytes()), blob.to_owned()));
     registry.contents.lock().unwrap().extend(blobs.into_iter().chain([("1".into(), "{}".into())]));
     registry
 }
 
 /// Logs in, pushes and pulls, while the registry revokes the token after every other request.
-async fn check_habits(registry: Registry) -> Server {
+async fn check_push_and_pull(registry: MockRegistry) -> Server {
     let is_basic = registry.token.is_empty();
-    let server = Registry { token_uses: 2, ..registry }.start();
-    check(&server.address, &[Way::Plain], &password()).await.unwrap();
+    let server = MockRegistry { token_uses: 2, ..registry }.start();
+    check_credentials(&server.address, &[Transport::Plain], &password()).await.unwrap();
     push(&server).await.unwrap();
     pull(&server, Some(password())).await.unwrap();
     if !is_basic {
@@ -73,7 +73,7 @@ async fn check_habits(registry: Registry) -> Server {
 async fn harbor_sends_an_empty_access_token_and_a_basic_challenge_for_an_expired_one() {
     let token = r#"{"token": "TOKEN", "access_token": "", "expires_in": 1800, "issued_at": ""}"#;
     let expired = unauthorized(r#"Basic realm="harbor""#);
-    check_habits(Registry { token, expired, ..Registry::default() }).await;
+    check_push_and_pull(MockRegistry { token, expired, ..MockRegistry::default() }).await;
 }
 
 #[tokio::test]
@@ -83,16 +83,16 @@ async fn ghcr_names_a_placeholder_scope_and_denies_tokens_for_it() {
     );
     let other_scope = Some(refusal("403 Forbidden", "DENIED", "denied"));
     let expired = challenge.clone();
-    let registry = Registry { challenge, expired, other_scope, ..Registry::default() };
-    check_habits(registry.with_storage()).await;
+    let registry = MockRegistry { challenge, expired, other_scope, ..MockRegistry::default() };
+    check_push_and_pull(registry.with_storage()).await;
 }
 
 #[tokio::test]
 async fn ecr_takes_the_password_itself_and_says_when_it_has_expired() {
     let challenge = unauthorized(r#"Basic realm="http://ADDRESS/",service="ecr""#);
     let expired = refusal("403 Forbidden", "DENIED", "Your authorization token has expired.");
-    let registry = Registry { challenge, expired, token: "", ..Registry::default() };
-    let server = check_habits(registry.with_storage()).await;
+    let registry = MockRegistry { challenge, expired, token: "", ..MockRegistry::default() };
+    let server = check_push_and_pull(registry.with_storage()).await;
     let old = RegistryAuth::Password { username: "me".into(), password: "old".into() };
     let error = pull(&server, Some(old)).await.unwrap_err().to_string();
     assert!(error.contains("token has expired") && error.contains("log in"), "{error}");
@@ -101,29 +101,31 @@ async fn ecr_takes_the_password_itself_and_says_when_it_has_expired() {
 #[tokio::test]
 async fn ecr_public_rejects_an_expired_token_with_400_and_no_challenge() {
     let expired = refusal("400 Bad Request", "DENIED", "invalid token");
-    let server = Registry { expired, token_uses: 2, ..filled().with_storage() }.start();
+    let server =
+        MockRegistry { expired, token_uses: 2, ..registry_with_image().with_storage() }.start();
     pull(&server, None).await.unwrap();
 }
 
 #[tokio::test]
 async fn quay_gives_no_lifetime_and_rejects_a_token_request_with_one_bad_scope() {
     let other_scope = Some(refusal("400 Bad Request", "NAME_INVALID", "invalid name"));
-    check_habits(Registry { other_scope, ..Registry::default() }.with_storage()).await;
+    check_push_and_pull(MockRegistry { other_scope, ..MockRegistry::default() }.with_storage())
+        .await;
 }
 
 #[tokio::test]
 async fn gitlab_has_its_token_server_on_another_host_and_explains_a_refusal() {
     let registry =
-        Arc::new(std::sync::Mutex::new(Registry { token_uses: 2, ..Registry::default() }));
+        Arc::new(std::sync::Mutex::new(MockRegistry { token_uses: 2, ..MockRegistry::default() }));
     let shared = Arc::clone(&registry);
     let gitlab = Server::start(move |request| match request.authorization.as_str() {
-        BASIC => shared.lock().unwrap().answer(request),
+        BASIC => shared.lock().unwrap().respond(request),
         _ => refusal("401 Unauthorized", "UNAUTHORIZED", "use an access token"),
     });
     let realm = format!(r#"Bearer realm="http://{}/token",service="registry""#, gitlab.address);
     registry.lock().unwrap().challenge = unauthorized(&realm);
     registry.lock().unwrap().expired = unauthorized(&format!(r#"{realm},error="invalid_token""#));
-    let server = Server::start(move |request| registry.lock().unwrap().answer(request));
+    let server = Server::start(move |request| registry.lock().unwrap().respond(request));
     push(&server).await.unwrap();
     pull(&server, Some(password())).await.unwrap();
     assert!(server.requests().iter().all(|request| request.authorization != BASIC));
@@ -136,23 +138,23 @@ async fn gitlab_has_its_token_server_on_another_host_and_explains_a_refusal() {
 #[tokio::test]
 async fn docker_hub_sends_both_token_fields_and_limits_the_rate() {
     let token = r#"{"token": "TOKEN", "access_token": "TOKEN", "expires_in": 300}"#;
-    check_habits(Registry { token, ..Registry::default() }.with_storage()).await;
-    let mut registry = filled();
+    check_push_and_pull(MockRegistry { token, ..MockRegistry::default() }.with_storage()).await;
+    let mut registry = registry_with_image();
     let server = Server::start(move |request| match request.target.contains("/manifests/") {
         true => refusal("429 Too Many Requests", "TOOMANYREQUESTS", "pull rate limit"),
-        false => registry.answer(request),
+        false => registry.respond(request),
     });
-    let session = Session { retries: 0, ..session(&server, None) };
+    let session = RegistrySession { retries: 0, ..session(&server, None) };
     let error = session.manifest_bytes("1").await.unwrap_err().to_string();
     assert!(error.contains("pull rate limit") && !error.contains("log in first"), "{error}");
 }
 
 #[tokio::test]
 async fn a_pull_survives_tokens_that_serve_one_request_or_none() {
-    let mut registry = Registry { token_uses: 1, ..filled() };
+    let mut registry = MockRegistry { token_uses: 1, ..registry_with_image() };
     let mut tokens = 0;
     let server = Server::start(move |request| {
-        let response = registry.answer(request);
+        let response = registry.respond(request);
         if request.target.starts_with("/token") {
             tokens += 1;
             // Three of four tokens are revoked before their first use.
@@ -165,10 +167,10 @@ async fn a_pull_survives_tokens_that_serve_one_request_or_none() {
 
 #[tokio::test]
 async fn a_permission_that_is_withdrawn_ends_the_pull_after_a_few_logins() {
-    let mut registry = filled();
+    let mut registry = registry_with_image();
     let server = Server::start(move |request| match request.target.contains("/blobs/") {
         true => registry.challenge.clone(),
-        false => registry.answer(request),
+        false => registry.respond(request),
     });
     let error = pull(&server, Some(password())).await.unwrap_err().to_string();
     assert!(error.contains("access denied"), "{error}");
@@ -177,14 +179,16 @@ async fn a_permission_that_is_withdrawn_ends_the_pull_after_a_few_logins() {
 
 #[tokio::test]
 async fn a_lifetime_of_zero_costs_one_login() {
-    let server = Registry { token: r#"{"token": "TOKEN", "expires_in": 0}"#, ..filled() }.start();
+    let server =
+        MockRegistry { token: r#"{"token": "TOKEN", "expires_in": 0}"#, ..registry_with_image() }
+            .start();
     pull(&server, None).await.unwrap();
     assert_eq!(server.count("/token"), 1);
 }
 
 #[tokio::test]
 async fn a_missing_scope_is_requested_when_the_registry_names_it() {
-    let mut registry = filled();
+    let mut registry = registry_with_image();
     let mut has_scope = false;
     let server = Server::start(move |request| {
         has_scope |= request.target.contains("scope=extra");
@@ -192,7 +196,7 @@ async fn a_missing_scope_is_requested_when_the_registry_names_it() {
             true => {
                 unauthorized(r#"Bearer realm="/token",scope="extra",error="insufficient_scope""#)
             }
-            false => registry.answer(request),
+            false => registry.respond(request),
         }
     });
     pull(&server, None).await.unwrap();
@@ -200,17 +204,17 @@ async fn a_missing_scope_is_requested_when_the_registry_names_it() {
 
 #[tokio::test]
 async fn every_request_follows_a_redirect_within_the_registry() {
-    let mut registry = Registry::default();
+    let mut registry = MockRegistry::default();
     let server = Server::start(move |request| match request.target.strip_prefix("/moved") {
         Some(target) if target.starts_with("/token") && request.authorization != BASIC => {
             http("401 Unauthorized", "", "")
         }
         Some(target) => {
-            registry.answer(&mock::Request { target: target.to_owned(), ..request.clone() })
+            registry.respond(&mock::Request { target: target.to_owned(), ..request.clone() })
         }
         None => redirect(&format!("/moved{}", request.target)),
     });
-    check(&server.address, &[Way::Plain], &password()).await.unwrap();
+    check_credentials(&server.address, &[Transport::Plain], &password()).await.unwrap();
     push(&server).await.unwrap();
     pull(&server, Some(password())).await.unwrap();
 }
@@ -219,20 +223,25 @@ async fn every_request_follows_a_redirect_within_the_registry() {
 async fn a_server_that_the_registry_redirects_to_never_gets_the_login() {
     // The other server demands a token, and names itself as the token server.
     for redirected in ["/blobs/", "/manifests/", "/v2/"] {
-        let other = Registry { token: r#"{"token": "TOKEN"}"#, uses: 7, token_uses: 7, ..filled() };
+        let other = MockRegistry {
+            token: r#"{"token": "TOKEN"}"#,
+            uses: 7,
+            token_uses: 7,
+            ..registry_with_image()
+        };
         let other = other.start();
         let address = other.address.clone();
-        let mut registry = filled();
+        let mut registry = registry_with_image();
         let server = Server::start(move |request| match request.target.contains(redirected) {
             true => redirect(&format!("http://{address}{}", request.target)),
-            false => registry.answer(request),
+            false => registry.respond(request),
         });
         pull(&server, Some(password())).await.unwrap();
         pull(&server, Some(RegistryAuth::RegistryToken("t0".into()))).await.unwrap();
         let pushing = session(&server, Some(password())).for_pushing([].into_iter());
-        let blob = pushing.put_blob("sha256:1", &Content::Memory("a".into()), &|_| ()).await;
+        let blob = pushing.put_blob("sha256:1", &BlobContent::Memory("a".into()), &|_| ()).await;
         assert!(blob.and(pushing.put_manifest("application/json", "{}").await).is_err());
-        let login = check(&server.address, &[Way::Plain], &password()).await;
+        let login = check_credentials(&server.address, &[Transport::Plain], &password()).await;
         assert_eq!(login.is_err(), redirected == "/v2/");
         for request in other.requests() {
             assert!(![BASIC, "Bearer t0"].contains(&request.authorization.as_str()), "{request:?}");
@@ -242,25 +251,28 @@ async fn a_server_that_the_registry_redirects_to_never_gets_the_login() {
 
 #[tokio::test]
 async fn a_token_server_cannot_pass_the_login_on() {
-    let other = Registry::default().start();
+    let other = MockRegistry::default().start();
     let address = other.address.clone();
-    let mut registry = filled();
+    let mut registry = registry_with_image();
     let server = Server::start(move |request| match request.target.starts_with("/token") {
         true => redirect(&format!("http://{address}{}", request.target)),
-        false => registry.answer(request),
+        false => registry.respond(request),
     });
     pull(&server, Some(password())).await.unwrap();
     pull(&server, Some(RegistryAuth::IdentityToken("hush".into()))).await.unwrap_err();
     let seen = other.requests();
-    assert!(seen.iter().all(|one| one.authorization.is_empty() && one.body.is_empty()), "{seen:?}");
+    assert!(
+        seen.iter().all(|item| item.authorization.is_empty() && item.body.is_empty()),
+        "{seen:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_expired_storage_url_is_requested_again_and_a_redirect_loop_ends() {
     let mut expired = Some(http("403 Forbidden", "", "<Error/>"));
     let storage = Server::start(move |_| expired.take().unwrap_or(http("200 OK", "", "one")));
-    let server = Registry { storage: Some(storage.address), ..filled() }.start();
-    session(&server, None).document(&descriptor("one")).await.unwrap();
+    let server = MockRegistry { storage: Some(storage.address), ..registry_with_image() }.start();
+    session(&server, None).fetch_document(&descriptor("one")).await.unwrap();
     let endless = Server::start(|request| redirect(&request.target));
     let error = pull(&endless, None).await.unwrap_err().to_string();
     assert!(error.contains("more than 10 times"), "{error}");
@@ -268,49 +280,49 @@ async fn an_expired_storage_url_is_requested_again_and_a_redirect_loop_ends() {
 
 #[tokio::test]
 async fn content_that_differs_from_its_digest_is_refused() {
-    let registry = filled();
+    let registry = registry_with_image();
     let wanted = descriptor("one");
     let contents = Arc::clone(&registry.contents);
     let server = registry.start();
     for content in ["eno".to_owned(), "x".repeat(4 * DOCUMENT_BYTES_MAX as usize)] {
         contents.lock().unwrap().insert(wanted.digest.clone(), content);
-        session(&server, None).document(&wanted).await.unwrap_err();
+        session(&server, None).fetch_document(&wanted).await.unwrap_err();
     }
     contents.lock().unwrap().insert(wanted.digest.clone(), "{}".into());
-    let pinned = Session { reference: wanted.digest, ..session(&server, None) };
+    let pinned = RegistrySession { reference: wanted.digest, ..session(&server, None) };
     let error = pinned.manifest().await.err().unwrap().to_string();
     assert!(error.contains("has content"), "{error}");
 }
 
 #[tokio::test]
 async fn a_refusal_is_answered_with_what_it_asks_for() {
-    let refusal = || http("401 Unauthorized", CHALLENGE, "");
+    let rejection = || http("401 Unauthorized", CHALLENGE, "");
     let token = |name| http("200 OK", "", &format!("{{\"token\": \"{name}\"}}"));
     let (open, good) = (http("200 OK", "", "{}"), http("200 OK", "", "{}"));
-    let ends = |asked: &[String]| -> Vec<String> {
+    let ends = |requested: &[String]| -> Vec<String> {
         let words = |text: &String| text.split("authorization: ").nth(1).map(str::to_owned);
         let line = |text: String| text.lines().next().unwrap_or_default().to_owned();
-        asked.iter().map(|text| words(text).map_or_else(String::new, line)).collect()
+        requested.iter().map(|text| words(text).map_or_else(String::new, line)).collect()
     };
     for (answers, is_taken, shown) in [
         // The door is open, the repository is not.
-        (vec![open, refusal(), token("a"), good], true, vec!["", "", "", "Bearer a"]),
+        (vec![open, rejection(), token("a"), good], true, vec!["", "", "", "Bearer a"]),
         // Taken back before its end.
         (
-            vec![refusal(), token("a"), refusal(), token("b"), http("200 OK", "", "{}")],
+            vec![rejection(), token("a"), rejection(), token("b"), http("200 OK", "", "{}")],
             true,
             vec!["", "", "Bearer a", "", "Bearer b"],
         ),
         // Never taken.
         (
-            vec![refusal(), token("a"), refusal(), token("b"), refusal()],
+            vec![rejection(), token("a"), rejection(), token("b"), rejection()],
             false,
             vec!["", "", "Bearer a", "", "Bearer b"],
         ),
     ] {
         let (address, server) = serve(answers);
         let text = format!("{address}/team/app:1");
-        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
+        let session = RegistrySession::new(&parse_image_name(&text).unwrap(), &text, None, &[]);
         let result = session.manifest_bytes("1").await;
         assert_eq!(result.is_ok(), is_taken, "{result:?}");
         assert_eq!(ends(&server.join().unwrap()), shown);

@@ -16,19 +16,19 @@ use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Response, StatusCode, Url};
 use tokio::sync::watch;
 
-use super::Session;
-use super::auth::Purpose;
+use super::RegistrySession;
+use super::auth::RequestPurpose;
 use crate::redirect::{SendError, location};
-use crate::retry::AskError;
-use crate::transport::{Line, STALL_LIMIT, Way};
+use crate::retry::RequestError;
+use crate::transport::{Connection, STALL_TIMEOUT, Transport};
 
 /// The bytes of a blob, in a form that can be sent more than once.
-pub enum Content {
+pub enum BlobContent {
     Memory(Bytes),
     File(Arc<File>, u64),
 }
 
-impl Content {
+impl BlobContent {
     pub fn size(&self) -> u64 {
         match self {
             Self::Memory(bytes) => bytes.len() as u64,
@@ -43,7 +43,7 @@ impl Content {
         };
         Body::wrap_stream(futures::stream::try_unfold(0, move |at: u64| {
             sent.send_replace(at);
-            let (file, length) = (Arc::clone(&file), (size - at).min(PIECE_BYTES));
+            let (file, length) = (Arc::clone(&file), (size - at).min(CHUNK_BYTES));
             let read = move || -> io::Result<_> {
                 let mut piece = vec![0; length as usize];
                 file.read_exact_at(&mut piece, at)?;
@@ -54,11 +54,11 @@ impl Content {
     }
 }
 
-impl Session {
+impl RegistrySession {
     /// Requests write access to the repository, and read access to `sources`, other repositories of
     /// the same registry.
     pub fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
-        self.step = PUSH;
+        self.step = PUSH_STEP;
         self.scopes.push_str(",push");
         let scopes = sources.map(|source| format!("repository:{source}:pull"));
         self.source_scopes = Vec::from_iter(scopes).join(" ");
@@ -68,14 +68,14 @@ impl Session {
     pub fn has_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<bool, RuntimeError>> {
         Box::pin(async move {
             let path = format!("blobs/{digest}");
-            let head = |line: &Line, url: Url| line.client.head(url);
-            self.repeat(|| async {
-                match self.send(&self.url(&path).await?, Purpose::Shortcut, head).await {
+            let head = |connection: &Connection, url: Url| connection.client.head(url);
+            self.retry(|| async {
+                match self.send(&self.url(&path).await?, RequestPurpose::Shortcut, head).await {
                     // The storage behind the registry cannot be asked safely, so upload the blob.
-                    Err(AskError::Broken(SendError::Downgrade(_))) => Ok(false),
+                    Err(RequestError::Transport(SendError::Downgrade(_))) => Ok(false),
                     // Some deny a repository that the first upload will make.
                     Err(error) if error.is_missing() || error.is_denied() => Ok(false),
-                    answer => answer.map(|_| true),
+                    response => response.map(|_| true),
                 }
             })
             .await
@@ -85,19 +85,24 @@ impl Session {
     /// Returns `true` if the registry mounted the blob from another of its repositories.
     pub fn mount_blob<'a>(&'a self, digest: &'a str, from: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let Ok(answer) =
-                self.begin(Purpose::Shortcut, &[("mount", digest), ("from", from)]).await
+            let Ok(response) = self
+                .start_upload(RequestPurpose::Shortcut, &[("mount", digest), ("from", from)])
+                .await
             else {
                 return false;
             };
-            if answer.status() == StatusCode::CREATED {
+            if response.status() == StatusCode::CREATED {
                 return true;
             }
             // It has begun an upload instead.
-            if let Some(url) = location(&answer).filter(|url| url.origin() == answer.url().origin())
+            if let Some(url) =
+                location(&response).filter(|url| url.origin() == response.url().origin())
             {
-                let _ =
-                    self.send(&url, Purpose::Shortcut, |line, url| line.client.delete(url)).await;
+                let _ = self
+                    .send(&url, RequestPurpose::Shortcut, |connection, url| {
+                        connection.client.delete(url)
+                    })
+                    .await;
             }
             false
         })
@@ -106,10 +111,10 @@ impl Session {
     pub fn put_blob<'a>(
         &'a self,
         digest: &'a str,
-        content: &'a Content,
+        content: &'a BlobContent,
         progress: &'a (dyn Fn(u64) + Sync),
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
-        Box::pin(async move { self.repeat(|| self.put_once(digest, content, progress)).await })
+        Box::pin(async move { self.retry(|| self.put_once(digest, content, progress)).await })
     }
 
     pub fn put_manifest<'a>(
@@ -119,49 +124,62 @@ impl Session {
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             let path = format!("manifests/{}", self.reference);
-            let put = |line: &Line, url: Url| {
-                line.client.put(url).header(CONTENT_TYPE, media_type).body(manifest.to_owned())
+            let put = |connection: &Connection, url: Url| {
+                connection
+                    .client
+                    .put(url)
+                    .header(CONTENT_TYPE, media_type)
+                    .body(manifest.to_owned())
             };
             let attempt =
-                || async { self.send(&self.url(&path).await?, Purpose::Other, put).await };
-            self.repeat(attempt).await.map(drop)
+                || async { self.send(&self.url(&path).await?, RequestPurpose::Other, put).await };
+            self.retry(attempt).await.map(drop)
         })
     }
 
-    async fn begin(&self, purpose: Purpose, query: &[(&str, &str)]) -> Result<Response, AskError> {
+    async fn start_upload(
+        &self,
+        purpose: RequestPurpose,
+        query: &[(&str, &str)],
+    ) -> Result<Response, RequestError> {
         let mut url = self.url("blobs/uploads/").await?;
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
-        self.send(&url, purpose, |line, url| line.client.post(url).header(CONTENT_LENGTH, 0)).await
+        self.send(&url, purpose, |connection, url| {
+            connection.client.post(url).header(CONTENT_LENGTH, 0)
+        })
+        .await
     }
 
     async fn put_once(
         &self,
         digest: &str,
-        content: &Content,
+        content: &BlobContent,
         progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), AskError> {
-        let begun = self.begin(Purpose::Other, &[]).await?;
-        let is_strict = self.pass().await.map_err(AskError::Login)?.line.way == Way::Checked;
-        let Some(mut url) = location(&begun).filter(|url| !is_strict || url.scheme() == "https")
+    ) -> Result<(), RequestError> {
+        let started = self.start_upload(RequestPurpose::Other, &[]).await?;
+        let is_strict =
+            self.current_login().await.map_err(RequestError::Login)?.connection.transport
+                == Transport::VerifiedTls;
+        let Some(mut url) = location(&started).filter(|url| !is_strict || url.scheme() == "https")
         else {
             let words = "names no place for the upload, or one without TLS; a proxy before it \
                          has to set X-Forwarded-Proto";
-            return Err(AskError::Login(refused(PUSH, format!("{} {words}", self.host))));
+            return Err(RequestError::Login(refused(PUSH_STEP, format!("{} {words}", self.host))));
         };
         url.query_pairs_mut().append_pair("digest", digest);
         let (sent, mut seen) = watch::channel(0);
-        let mut put = std::pin::pin!(self.send(&url, Purpose::Other, |line, url| {
-            let request = line.patient.put(url).header(CONTENT_LENGTH, content.size());
+        let mut put = std::pin::pin!(self.send(&url, RequestPurpose::Other, |connection, url| {
+            let request = connection.upload_client.put(url).header(CONTENT_LENGTH, content.size());
             request.header(CONTENT_TYPE, "application/octet-stream").body(content.body(&sent))
         }));
         loop {
             tokio::select! {
                 biased;
-                answer = &mut put => return answer.map(drop),
+                response = &mut put => return response.map(drop),
                 // After the last byte a registry moves the whole blob to its storage.
-                moved = tokio::time::timeout(5 * STALL_LIMIT, seen.changed()) => {
+                moved = tokio::time::timeout(5 * STALL_TIMEOUT, seen.changed()) => {
                     drop(moved.map_err(io::Error::from)?);
                     progress(*seen.borrow_and_update());
                 }
@@ -169,9 +187,9 @@ impl Session {
         }
     }
 
-    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
     where
-        F: Future<Output = Result<T, AskError>>,
+        F: Future<Output = Result<T, RequestError>>,
     {
         let mut failures = 0;
         loop {
@@ -179,44 +197,44 @@ impl Session {
             match attempt().await {
                 Ok(done) => return Ok(done),
                 Err(error) if failures > self.retries || error.is_final() => {
-                    return Err(self.explain(error));
+                    return Err(self.to_runtime_error(error));
                 }
-                Err(error) => tokio::time::sleep(error.pause(failures)).await,
+                Err(error) => tokio::time::sleep(error.retry_delay(failures)).await,
             }
         }
     }
 }
 
 /// The name of a push in error messages.
-pub const PUSH: &str = "push the image";
+pub const PUSH_STEP: &str = "push the image";
 
-const PIECE_BYTES: u64 = 512 * 1024;
+const CHUNK_BYTES: u64 = 512 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::auth::tests::{CHALLENGE, http, serve};
-    use crate::parse_name;
+    use crate::parse_image_name;
 
     #[tokio::test]
-    async fn a_token_for_pushing_is_shown_to_the_registry_only() {
+    async fn a_push_token_is_sent_only_to_the_registry() {
         let (storage, stored) =
             serve(vec![http("503 Service Unavailable", "", ""), http("201 Created", "", "")]);
-        let begun = http("202 Accepted", &format!("Location: http://{storage}/up?a=b\r\n"), "");
+        let started = http("202 Accepted", &format!("Location: http://{storage}/up?a=b\r\n"), "");
         let (address, registry) = serve(vec![
             http("401 Unauthorized", CHALLENGE, ""),
             http("200 OK", "", r#"{"token": "both"}"#),
-            begun.clone(),
-            begun,
+            started.clone(),
+            started,
         ]);
         let text = format!("{address}/team/app:1");
-        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
+        let session = RegistrySession::new(&parse_image_name(&text).unwrap(), &text, None, &[]);
         let session = session.for_pushing(["base"].into_iter());
-        session.put_blob("sha256:1", &Content::Memory("blob".into()), &|_| ()).await.unwrap();
-        let asked = registry.join().unwrap();
+        session.put_blob("sha256:1", &BlobContent::Memory("blob".into()), &|_| ()).await.unwrap();
+        let requested = registry.join().unwrap();
         let scopes = "scope=repository%3Ateam%2Fapp%3Apull%2Cpush&scope=repository%3Abase%3Apull ";
-        assert!(asked[1].contains(scopes), "{}", asked[1]);
-        assert!(asked[3].contains("authorization: Bearer both"), "{}", asked[3]);
+        assert!(requested[1].contains(scopes), "{}", requested[1]);
+        assert!(requested[3].contains("authorization: Bearer both"), "{}", requested[3]);
         let put = stored.join().unwrap().remove(1);
         assert!(put.starts_with("PUT /up?a=b&digest=sha256%3A1 "), "{put}");
         assert!(put.ends_with("blob") && !put.contains("authorization"), "{put}");

@@ -7,14 +7,14 @@ use std::io;
 
 use interfaces::runtime::RuntimeError;
 
-use super::foreign::tables_of;
-use super::legacy::{Chain, Legacy};
+use super::host_firewall::tables_of;
+use super::iptables_legacy::{Chain, LegacyTable};
+use crate::kernel::nft::evaluate::Packet;
 use crate::kernel::nft::expression::{Family, NEW};
-use crate::kernel::nft::packet::Packet;
-use crate::kernel::nft::walk::{Fate, Walker};
+use crate::kernel::nft::trace::{TraceResult, Tracer};
 use crate::kernel::nft::{INET, hook};
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 use crate::{DataPath, PortRequest};
 
 /// How many ports get a warning. For a range of thousands, the first few say enough.
@@ -33,33 +33,34 @@ impl DataPath {
         if ports.is_empty() {
             return Ok(Vec::new());
         }
-        self.with("read the firewall", move |node| node.firewall_warnings(&ports)).await
+        self.with_node("read the firewall", move |node| node.firewall_warnings(&ports)).await
     }
 }
 
-impl Node {
+impl DataPathState {
     fn firewall_warnings(&mut self, ports: &[PortRequest]) -> io::Result<Vec<String>> {
-        let uplink = self.around.uplink.clone().map(|uplink| uplink.link);
-        let legacy = enter(&self.namespace, || Legacy::read(Family::V4))?;
+        let uplink = self.host_info.uplink.clone().map(|uplink| uplink.link);
+        let legacy = enter(&self.namespace, || LegacyTable::read(Family::V4))?;
         let legacy = legacy.filter(|table| table.drops(Chain::Input));
         let Some(socket) = self.host.filter() else { return Ok(Vec::new()) };
         let mut chains = tables_of(&socket.base_chains()?).concat();
         chains.retain(|chain| chain.hook == hook::INPUT);
-        let (mut walker, mut warnings) = (Walker::new(socket, &self.names.table), Vec::new());
+        let (mut walker, mut warnings) = (Tracer::new(socket, &self.names.table), Vec::new());
         for port in ports {
             let is_v6 = port.host.is_some_and(|host| host.is_ipv6());
             let family = if is_v6 { Family::V6 } else { Family::V4 };
             let protocol = port.protocol as u8;
             let number = if port.first == 0 { ANY_PORT } else { port.first };
-            let (into, service) = (uplink.clone(), Some((protocol, number)));
-            let packet = Packet { family, into, out: None, service, state: NEW, translated: false };
+            let (input, service) = (uplink.clone(), Some((protocol, number)));
+            let packet =
+                Packet { family, input, output: None, service, state: NEW, translated: false };
             let closed =
-                legacy.as_ref().filter(|table| !is_v6 && !table.passes_service(protocol, number));
+                legacy.as_ref().filter(|table| !is_v6 && !table.allows_port(protocol, number));
             let mut closer = closed.map(|_| "chain INPUT of iptables-legacy".to_owned());
             for chain in
                 chains.iter().filter(|chain| [INET, family.number()].contains(&chain.family))
             {
-                if walker.fate(chain, &packet)? != Fate::Passes {
+                if walker.trace(chain, &packet)? != TraceResult::Passes {
                     closer = Some(format!("chain {} of table {}", chain.name, chain.table));
                 }
             }

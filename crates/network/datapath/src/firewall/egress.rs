@@ -13,8 +13,8 @@ use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
 use crate::kernel::nft::table::{Chain, Hook, NftSocket, Table};
 use crate::kernel::nft::{NETDEV, hook};
 use crate::kernel::route;
+use crate::namespace::handle::NamespaceHandle;
 use crate::namespace::persistent::in_new;
-use crate::namespace::space::Space;
 
 /// Returns `true` if nftables has the egress hook. This is tested in a temporary namespace.
 pub(crate) fn has_hook() -> bool {
@@ -32,7 +32,7 @@ pub(crate) fn has_hook() -> bool {
 }
 
 /// Attaches the program to a device, unless it is already there.
-pub(crate) fn ensure(space: &mut Space, device: u32) -> io::Result<()> {
+pub(crate) fn ensure(space: &mut NamespaceHandle, device: u32) -> io::Result<()> {
     let filters = Message::new(libc::RTM_GETTFILTER, 0, &header(device, 0, EGRESS, 0));
     match space.route.0.dump(filters) {
         Ok(filters) if !filters.is_empty() => return Ok(()),
@@ -65,22 +65,22 @@ fn header(device: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
 }
 
 /// One instruction: opcode, registers (the source in the upper half), offset and immediate.
-type Step = (u8, u8, i16, i32);
+type Instruction = (u8, u8, i16, i32);
 
 /// Copies the mesh's mark into the last four bytes of the destination MAC address, and clears the
 /// mark.
-const PROGRAM: [Step; 18] = [
+const PROGRAM: [Instruction; 18] = [
     (0xbf, 0x16, 0, 0),                // r6 = the packet
-    (0x61, 0x67, MARK_AT, 0),          // r7 = its mark
+    (0x61, 0x67, MARK_OFFSET, 0),      // r7 = its mark
     (0xbc, 0x78, 0, 0),                // r8 = r7
     (0x54, 0x08, 0, MARK_MASK as i32), // r8 &= the mask
     (0x56, 0x08, 11, MARK as i32),     // it is none of ours: to the end
     (0xb7, 0x01, 0, 0),                // r1 = 0
-    (0x63, 0x16, MARK_AT, 0),          // the mark = r1
+    (0x63, 0x16, MARK_OFFSET, 0),      // the mark = r1
     (0xdc, 0x07, 0, 32),               // r7 in network order
     (0x63, 0x7a, -4, 0),               // onto the stack
     (0xbf, 0x61, 0, 0),                // r1 = the packet
-    (0xb7, 0x02, 0, HARDWARE_AT),      // r2 = where to
+    (0xb7, 0x02, 0, MAC_OFFSET),       // r2 = where to
     (0xbf, 0xa3, 0, 0),                // r3 = from the stack
     (0x07, 0x03, 0, -4),               //
     (0xb7, 0x04, 0, 4),                // r4 = so many bytes
@@ -93,7 +93,7 @@ const PROGRAM: [Step; 18] = [
 /// The used part of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
 #[derive(Default)]
-struct Load {
+struct ProgramLoadAttr {
     kind: u32,
     steps: u32,
     program: u64,
@@ -111,16 +111,21 @@ fn load() -> io::Result<OwnedFd> {
         program.extend(offset.to_ne_bytes());
         program.extend(number.to_ne_bytes());
     }
-    let load = Load {
+    let load = ProgramLoadAttr {
         kind: CLASSIFIER,
         steps: PROGRAM.len() as u32,
         program: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
-        ..Load::default()
+        ..ProgramLoadAttr::default()
     };
     // SAFETY: the structure, and the program and text that it points to, are live during the call.
     let fd = unsafe {
-        libc::syscall(libc::SYS_bpf, PROGRAM_LOAD, &raw const load, size_of::<Load>() as u32)
+        libc::syscall(
+            libc::SYS_bpf,
+            PROGRAM_LOAD,
+            &raw const load,
+            size_of::<ProgramLoadAttr>() as u32,
+        )
     };
     if fd < 0 {
         return Err(io::Error::last_os_error());
@@ -130,9 +135,9 @@ fn load() -> io::Result<OwnedFd> {
 }
 
 /// The offset in `struct __sk_buff`.
-const MARK_AT: i16 = 8;
+const MARK_OFFSET: i16 = 8;
 /// The offset of the last four bytes of a frame's destination.
-const HARDWARE_AT: i32 = 2;
+const MAC_OFFSET: i32 = 2;
 const STORE_BYTES: i32 = 9;
 const PROGRAM_LOAD: libc::c_int = 5;
 const CLASSIFIER: u32 = 3;

@@ -9,28 +9,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::firewall::legacy::{Chain, Legacy};
+use crate::firewall::iptables_legacy::{Chain, LegacyTable};
 use crate::firewall::tables::UDP;
-use crate::kernel::nft::expression::{Base, ESTABLISHED, Family, NEW, Rule, UNTRACKED};
-use crate::kernel::nft::foreign::{ChainName, Foreign, ForeignRule};
-use crate::kernel::nft::packet::{About, Link, Packet, Verdict, judge};
+use crate::kernel::nft::evaluate::{Link, Packet, RuleMatch, Verdict, evaluate};
+use crate::kernel::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule, UNTRACKED};
+use crate::kernel::nft::foreign::{ChainName, ForeignRule, RulePlacement};
 use crate::kernel::nft::table::{BaseChain, NftSocket};
-use crate::kernel::nft::walk::{Fate, RulePosition, Walker};
+use crate::kernel::nft::trace::{RulePosition, TraceResult, Tracer};
 use crate::kernel::nft::{INET, V4_ONLY, V6_ONLY, hook};
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// A packet that has to pass, and the rule that allows it.
 #[derive(Clone, Debug)]
-struct Errand {
+struct RequiredTraffic {
     hook: u32,
     packet: Packet,
-    passes: Passes,
+    allowance: Allowance,
 }
 
 /// The traffic that one of Shoal's rules allows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Passes {
+enum Allowance {
     From(String),
     To(String),
     /// Frames that the kernel shows to the filters of routers (`br_netfilter`).
@@ -39,25 +39,25 @@ enum Passes {
 }
 
 /// The rules that Shoal wants at each position before another firewall's final drop.
-type DesiredRules = BTreeMap<RulePosition, BTreeMap<Passes, Packet>>;
+type DesiredRules = BTreeMap<RulePosition, BTreeMap<Allowance, Packet>>;
 
-impl Node {
+impl DataPathState {
     /// Allows Shoal's traffic in chains that drop by default, and returns how many rules were
     /// added.
-    pub(crate) fn pass_firewalls(&mut self) -> io::Result<usize> {
-        let (comment, errands) = (self.names.table.clone(), self.errands());
+    pub(crate) fn open_firewalls(&mut self) -> io::Result<usize> {
+        let (comment, required) = (self.names.table.clone(), self.required_traffic());
         let Some(socket) = self.host.filter() else { return Ok(0) };
         let chains = socket.base_chains()?;
         let mut count = 0;
         let mut refusals = BTreeMap::new();
         if !chains.iter().any(|chain| chain.name == USER_CHAIN) {
-            match socket.make_user_chain(USER_CHAIN) {
+            match socket.create_user_chain(USER_CHAIN) {
                 Ok(()) => count += 1,
                 Err(error) => drop(refusals.insert(USER_CHAIN.to_owned(), error)),
             }
         }
         for table in tables_of(&chains) {
-            match pass_table(socket, &table, &errands, &comment) {
+            match open_table(socket, &table, &required, &comment) {
                 Ok(set) => count += set,
                 // A chain that vanishes meanwhile needs nothing.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -65,31 +65,33 @@ impl Node {
             }
         }
         for (table, error) in &refusals {
-            if !self.around.closed_tables.contains(table) {
+            if !self.host_info.closed_tables.contains(table) {
                 tracing::warn!(table, %error, "a table of somebody else takes no rules of ours");
             }
         }
-        self.around.closed_tables = refusals.into_keys().collect();
+        self.host_info.closed_tables = refusals.into_keys().collect();
         if count > 0 {
-            self.host.doubt();
+            self.host.invalidate();
         }
         Ok(count)
     }
 
     /// Returns a sample packet for each kind of traffic that other firewalls must not drop.
-    fn errands(&self) -> Vec<Errand> {
+    fn required_traffic(&self) -> Vec<RequiredTraffic> {
         let mut all = Vec::new();
-        let uplink = || self.around.uplink.clone().map(|uplink| uplink.link);
+        let uplink = || self.host_info.uplink.clone().map(|uplink| uplink.link);
         for family in Family::ALL {
-            let packet = |into: Option<Link>, out: Option<Link>, state| Packet {
+            let packet = |input: Option<Link>, output: Option<Link>, state| Packet {
                 family,
-                into,
-                out,
+                input,
+                output,
                 service: None,
                 state,
                 translated: false,
             };
-            let mut add = |passes, packet| all.push(Errand { hook: hook::FORWARD, packet, passes });
+            let mut add = |allowance, packet| {
+                all.push(RequiredTraffic { hook: hook::FORWARD, packet, allowance })
+            };
             let bridges = self.planner.bridges().iter();
             let links = std::iter::once((&self.names.gateway, false))
                 .chain(bridges.map(|(name, bridge)| (name, bridge.internal)));
@@ -97,15 +99,15 @@ impl Node {
                 let index = self.host.links().get(name).copied().unwrap_or_default();
                 let link = || Some(Link { name: name.clone(), index });
                 if is_internal {
-                    add(Passes::Within(name.clone()), packet(link(), link(), NEW));
+                    add(Allowance::Within(name.clone()), packet(link(), link(), NEW));
                     continue;
                 }
-                add(Passes::From(name.clone()), packet(link(), uplink(), NEW));
-                add(Passes::To(name.clone()), packet(uplink(), link(), ESTABLISHED));
+                add(Allowance::From(name.clone()), packet(link(), uplink(), NEW));
+                add(Allowance::To(name.clone()), packet(uplink(), link(), ESTABLISHED));
                 if *name == self.names.gateway {
                     // To a published port.
                     let new = packet(uplink(), link(), NEW);
-                    add(Passes::To(name.clone()), Packet { translated: true, ..new });
+                    add(Allowance::To(name.clone()), Packet { translated: true, ..new });
                 }
             }
         }
@@ -114,15 +116,15 @@ impl Node {
         all.extend(self.open_ports().into_iter().map(|port| {
             let state = if Some(port) == vxlan { UNTRACKED } else { NEW };
             let service = Some((UDP, port));
-            let into = self.around.holder.clone();
-            let packet = Packet { family, into, out: None, service, state, translated: false };
-            Errand { hook: hook::INPUT, packet, passes: Passes::Port(port) }
+            let input = self.host_info.address_link.clone();
+            let packet = Packet { family, input, output: None, service, state, translated: false };
+            RequiredTraffic { hook: hook::INPUT, packet, allowance: Allowance::Port(port) }
         }));
         all
     }
 
     fn is_over_v6(&self) -> bool {
-        self.around.address.is_some_and(|address| address.is_ipv6())
+        self.host_info.address.is_some_and(|address| address.is_ipv6())
     }
 
     /// Returns the UDP ports that other nodes must reach: VXLAN's, and WireGuard's while there is
@@ -135,7 +137,7 @@ impl Node {
 
     /// Removes Shoal's rules from other firewalls. A rule that cannot be removed is harmless,
     /// because the traffic that it allows no longer exists.
-    pub(crate) fn leave_firewalls(&mut self) -> io::Result<()> {
+    pub(crate) fn remove_firewall_rules(&mut self) -> io::Result<()> {
         let comment = self.names.table.clone();
         let Some(socket) = self.host.filter() else { return Ok(()) };
         for (chain, handle) in socket.commented_rules(&comment)? {
@@ -145,7 +147,7 @@ impl Node {
             }
         }
         let chains = socket.base_chains()?;
-        if !chains.iter().any(|chain| is_daemons(&chain.table) && chain.table != comment)
+        if !chains.iter().any(|chain| is_shoal_table(&chain.table) && chain.table != comment)
             && let Err(error) = socket.remove(INET, USER_CHAIN)
         {
             tracing::warn!(table = USER_CHAIN, %error, "the administrator's table stays");
@@ -156,52 +158,54 @@ impl Node {
     /// Describes the traffic of Shoal that other firewalls drop, or would drop.
     pub(crate) fn foreign_drops(&mut self) -> io::Result<Vec<String>> {
         let mut all = self.legacy_drops()?;
-        let (comment, errands) = (self.names.table.clone(), self.errands());
+        let (comment, required) = (self.names.table.clone(), self.required_traffic());
         let Some(socket) = self.host.filter() else { return Ok(all) };
         let chains = socket.base_chains()?;
         for table in tables_of(&chains) {
             let (mut dropped, mut left) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
-            let mut without_ours = Walker::new(socket, &comment);
+            let mut without_ours = Tracer::new(socket, &comment);
             let mut passed = Vec::new();
-            for (chain, errand) in errands_of(&table, &errands) {
-                match without_ours.fate(chain, &errand.packet)? {
-                    Fate::Passes => {}
-                    Fate::Refused { chain } => {
-                        dropped.entry(chain).or_default().insert(errand.passes.clone());
+            for (chain, traffic) in traffic_for(&table, &required) {
+                match without_ours.trace(chain, &traffic.packet)? {
+                    TraceResult::Passes => {}
+                    TraceResult::DroppedByRule { chain } => {
+                        dropped.entry(chain).or_default().insert(traffic.allowance.clone());
                     }
-                    Fate::Left(place) => passed.push((chain, errand, place.chain.name)),
+                    TraceResult::DroppedByDefault(place) => {
+                        passed.push((chain, traffic, place.chain.name))
+                    }
                 }
             }
-            let mut with_ours = Walker::new(socket, "\0");
-            for (chain, errand, name) in passed {
-                match with_ours.fate(chain, &errand.packet)? {
-                    Fate::Passes => drop(left.insert((name, errand.hook))),
-                    Fate::Left(_) | Fate::Refused { .. } => {
-                        dropped.entry(name).or_default().insert(errand.passes.clone());
+            let mut with_ours = Tracer::new(socket, "\0");
+            for (chain, traffic, name) in passed {
+                match with_ours.trace(chain, &traffic.packet)? {
+                    TraceResult::Passes => drop(left.insert((name, traffic.hook))),
+                    TraceResult::DroppedByDefault(_) | TraceResult::DroppedByRule { .. } => {
+                        dropped.entry(name).or_default().insert(traffic.allowance.clone());
                     }
                 }
             }
             let table = &table[0].table;
-            all.extend(left.into_iter().map(|(chain, hook)| passed_words(table, &chain, hook)));
-            all.extend(dropped.iter().map(|(chain, what)| dropped_words(table, chain, what)));
+            all.extend(left.into_iter().map(|(chain, hook)| allowed_message(table, &chain, hook)));
+            all.extend(dropped.iter().map(|(chain, what)| dropped_message(table, chain, what)));
         }
         Ok(all)
     }
 }
 
-impl Node {
+impl DataPathState {
     /// The same for iptables-legacy, whose chains Shoal never changes.
     fn legacy_drops(&mut self) -> io::Result<Vec<String>> {
         let (gateway, ports) = (self.names.gateway.clone(), self.open_ports());
         let over_v6 = self.is_over_v6();
         let mut all = Vec::new();
         for (family, tool) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {
-            let Some(table) = enter(&self.namespace, move || Legacy::read(family))? else {
+            let Some(table) = enter(&self.namespace, move || LegacyTable::read(family))? else {
                 continue;
             };
             let head =
                 |chain: Chain| format!("the chain {} of {tool} drops by default", chain.name());
-            if table.drops(Chain::Forward) && !table.passes_link(&gateway) {
+            if table.drops(Chain::Forward) && !table.allows_link(&gateway) {
                 all.push(format!(
                     "{}: published ports and the way out of containers do not pass; \
                      `{tool} -I FORWARD -i {gateway} -j ACCEPT` and the same with -o lets them",
@@ -211,7 +215,7 @@ impl Node {
             if over_v6 != (family == Family::V6) || !table.drops(Chain::Input) {
                 continue;
             }
-            let closed = ports.iter().filter(|port| !table.passes_port(**port));
+            let closed = ports.iter().filter(|port| !table.allows_udp_port(**port));
             all.extend(closed.map(|port| {
                 format!(
                     "{}: the data path does not pass; \
@@ -224,7 +228,7 @@ impl Node {
     }
 }
 
-impl Passes {
+impl Allowance {
     /// In a table that iptables manages, the rule has the form that iptables would write.
     fn rule(&self, family: u8) -> Rule {
         match self {
@@ -232,16 +236,17 @@ impl Passes {
             Self::To(link) => Rule::new().out_link(link),
             Self::Within(link) => Rule::new().in_link(link).out_link(link),
             Self::Port(port) if family != INET => Rule::new().legacy_udp_port(*port),
-            Self::Port(port) => {
-                Rule::new().protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
-            }
+            Self::Port(port) => Rule::new()
+                .protocol(UDP)
+                .load(PayloadBase::Transport, 2, 2, 0)
+                .equals(0, &port.to_be_bytes()),
         }
         .accept()
     }
 
     /// Describes the traffic that is dropped without this rule, and returns the options to give to
     /// firewalld.
-    fn words(&self) -> (String, String) {
+    fn describe(&self) -> (String, String) {
         let trust = |link| format!("--zone=trusted --add-interface={link}");
         match self {
             Self::From(link) => (format!("what containers send out by {link}"), trust(link)),
@@ -257,7 +262,7 @@ impl Passes {
     }
 }
 
-fn passed_words(table: &str, chain: &str, hook: u32) -> String {
+fn allowed_message(table: &str, chain: &str, hook: u32) -> String {
     let what = match hook {
         hook::FORWARD => "published ports and the way out of containers pass",
         _ => "of this node's own ports only the data path's passes",
@@ -268,13 +273,16 @@ fn passed_words(table: &str, chain: &str, hook: u32) -> String {
     )
 }
 
-fn dropped_words(table: &str, chain: &str, what: &BTreeSet<Passes>) -> String {
-    let (dropped, told): (Vec<String>, BTreeSet<String>) = what.iter().map(Passes::words).unzip();
+fn dropped_message(table: &str, chain: &str, what: &BTreeSet<Allowance>) -> String {
+    let (dropped, reported): (Vec<String>, BTreeSet<String>) =
+        what.iter().map(Allowance::describe).unzip();
     let remedy = match table {
         FIREWALLD => {
-            let told: Vec<String> =
-                told.iter().map(|words| format!("`firewall-cmd --permanent {words}`")).collect();
-            format!("{}, then `firewall-cmd --reload`, lets it pass", told.join(", "))
+            let reported: Vec<String> = reported
+                .iter()
+                .map(|words| format!("`firewall-cmd --permanent {words}`"))
+                .collect();
+            format!("{}, then `firewall-cmd --reload`, lets it pass", reported.join(", "))
         }
         _ => "let it pass there".to_owned(),
     };
@@ -289,7 +297,7 @@ pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
         [V4_ONLY, V6_ONLY, INET].contains(&chain.family)
             && [hook::FORWARD, hook::INPUT].contains(&chain.hook)
     };
-    let foreign = |chain: &&BaseChain| !is_daemons(&chain.table) && chain.table != USER_CHAIN;
+    let foreign = |chain: &&BaseChain| !is_shoal_table(&chain.table) && chain.table != USER_CHAIN;
     for chain in chains.iter().filter(is_filter).filter(foreign) {
         tables.entry((chain.family, chain.table.clone())).or_default().push(chain.clone());
     }
@@ -297,50 +305,53 @@ pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
 }
 
 /// Returns the traffic that a table's chains see.
-fn errands_of<'a>(
+fn traffic_for<'a>(
     table: &'a [BaseChain],
-    errands: &'a [Errand],
-) -> impl Iterator<Item = (&'a BaseChain, &'a Errand)> {
-    let shown = |chain: &BaseChain, errand: &Errand| {
-        let family = errand.packet.family.number();
-        chain.hook == errand.hook && (chain.family == INET || chain.family == family)
+    required: &'a [RequiredTraffic],
+) -> impl Iterator<Item = (&'a BaseChain, &'a RequiredTraffic)> {
+    let shown = |chain: &BaseChain, traffic: &RequiredTraffic| {
+        let family = traffic.packet.family.number();
+        chain.hook == traffic.hook && (chain.family == INET || chain.family == family)
     };
     table.iter().flat_map(move |chain| {
-        errands.iter().filter(move |errand| shown(chain, errand)).map(move |errand| (chain, errand))
+        required
+            .iter()
+            .filter(move |traffic| shown(chain, traffic))
+            .map(move |traffic| (chain, traffic))
     })
 }
 
 /// Adds Shoal's rules to one table, and removes those that are no longer needed.
-fn pass_table(
+fn open_table(
     socket: &mut NftSocket,
     table: &[BaseChain],
-    errands: &[Errand],
+    required: &[RequiredTraffic],
     comment: &str,
 ) -> io::Result<usize> {
-    let mut walker = Walker::new(socket, comment);
+    let mut walker = Tracer::new(socket, comment);
     let mut wanted = DesiredRules::new();
-    for (chain, errand) in errands_of(table, errands) {
-        if let Fate::Left(place) = walker.fate(chain, &errand.packet)? {
+    for (chain, traffic) in traffic_for(table, required) {
+        if let TraceResult::DroppedByDefault(place) = walker.trace(chain, &traffic.packet)? {
             let rules = wanted.entry(place).or_default();
-            rules.entry(errand.passes.clone()).or_insert_with(|| errand.packet.clone());
+            rules.entry(traffic.allowance.clone()).or_insert_with(|| traffic.packet.clone());
         }
     }
     let mut count = 0;
-    for (chain, rules) in walker.seen() {
+    for (chain, rules) in walker.visited() {
         let mut places = wanted.iter().filter(|(place, _)| place.chain == chain);
-        count += place(socket, &chain, &rules, comment, places.next())?;
+        count += insert_rules(socket, &chain, &rules, comment, places.next())?;
     }
     Ok(count)
 }
 
 /// Puts Shoal's rules after all of a chain's own rules, but before a final one that drops
 /// everything.
-fn place(
+fn insert_rules(
     socket: &mut NftSocket,
     chain: &ChainName,
     rules: &[ForeignRule],
     comment: &str,
-    wanted: Option<(&RulePosition, &BTreeMap<Passes, Packet>)>,
+    wanted: Option<(&RulePosition, &BTreeMap<Allowance, Packet>)>,
 ) -> io::Result<usize> {
     let ours: Vec<&ForeignRule> = rules.iter().filter(|rule| rule.comment == comment).collect();
     let remove = |socket: &mut NftSocket| {
@@ -354,8 +365,8 @@ fn place(
     let end = end.unwrap_or(rules.len());
     let there = &rules[end.saturating_sub(wanted.len())..end];
     let accepts = |(rule, packet): (&ForeignRule, &Packet)| {
-        let said = judge(&rule.expressions, packet, &mut |_| None);
-        rule.comment == comment && matches!(said, (About::Yes(_), Verdict::Accept))
+        let output = evaluate(&rule.expressions, packet, &mut |_| None);
+        rule.comment == comment && matches!(output, (RuleMatch::Yes(_), Verdict::Accept))
     };
     if ours.len() == wanted.len()
         && there.len() == wanted.len()
@@ -364,7 +375,7 @@ fn place(
         return Ok(0);
     }
     remove(socket)?;
-    let foreign = Foreign { chain, comment, before: *before };
+    let foreign = RulePlacement { chain, comment, before: *before };
     for passes in wanted.keys() {
         socket.add_foreign(&foreign, &passes.rule(chain.family))?;
     }
@@ -372,7 +383,7 @@ fn place(
 }
 
 /// Returns `true` for a table of any Shoal daemon.
-fn is_daemons(table: &str) -> bool {
+fn is_shoal_table(table: &str) -> bool {
     table.starts_with("shoal-")
 }
 

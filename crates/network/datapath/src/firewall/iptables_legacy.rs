@@ -17,7 +17,7 @@ pub(crate) enum Chain {
 
 /// The filter table of one family, as the kernel returns it.
 #[derive(Clone, Debug)]
-pub(crate) struct Legacy {
+pub(crate) struct LegacyTable {
     family: Family,
     entries: Vec<u8>,
     hooks: [usize; HOOKS],
@@ -36,13 +36,13 @@ struct Layout {
     out_link: usize,
     protocol: usize,
     /// Of all that is asked without a match.
-    asked: usize,
+    selector: usize,
     target: usize,
     /// The offset of the rule's match extensions.
     matches: usize,
 }
 
-impl Legacy {
+impl LegacyTable {
     /// Reads the table of the calling thread's namespace. Returns `None` if there is none.
     pub(crate) fn read(family: Family) -> io::Result<Option<Self>> {
         let file = match family {
@@ -57,13 +57,13 @@ impl Legacy {
         let socket = raw_socket(family)?;
         let mut info = [0; INFO_BYTES];
         info[..FILTER.len()].copy_from_slice(FILTER);
-        ask(&socket, family, GET_INFO, &mut info)?;
+        get_option(&socket, family, GET_INFO, &mut info)?;
         let number = |at: usize| read_u32(&info, at) as usize;
         let size = number(INFO_SIZE).min(ENTRIES_BYTES_MAX);
         let mut answer = vec![0; ENTRIES_AT + size];
         answer[..FILTER.len()].copy_from_slice(FILTER);
         answer[NAME_BYTES..NAME_BYTES + 4].copy_from_slice(&(size as u32).to_ne_bytes());
-        ask(&socket, family, GET_ENTRIES, &mut answer)?;
+        get_option(&socket, family, GET_ENTRIES, &mut answer)?;
         let at = |first: usize| std::array::from_fn(|hook| number(first + 4 * hook));
         Ok(Some(Self {
             family,
@@ -77,25 +77,25 @@ impl Legacy {
     pub(crate) fn drops(&self, chain: Chain) -> bool {
         let policy = self.entry(self.underflows[chain.hook()]);
         policy.is_some_and(|policy| policy.verdict() == Some(DROP))
-            || self.rules(chain).any(|rule| rule.refuses_all())
+            || self.rules(chain).any(|rule| rule.rejects_all())
     }
 
     /// Returns `true` if the chain's own rules accept everything from and to an interface.
-    pub(crate) fn passes_link(&self, link: &str) -> bool {
+    pub(crate) fn allows_link(&self, link: &str) -> bool {
         let named = |name: Option<&[u8]>| name.is_some_and(|name| is_name(name, link));
-        let accepts = |entry: &Entry<'_>| entry.verdict() == Some(ACCEPT) && entry.asks_no_more();
+        let accepts = |entry: &Entry<'_>| entry.verdict() == Some(ACCEPT) && entry.has_no_matches();
         let into = self.rules(Chain::Forward).any(|rule| accepts(&rule) && named(rule.in_link()));
         let out = self.rules(Chain::Forward).any(|rule| accepts(&rule) && named(rule.out_link()));
         into && out
     }
 
     /// Returns `true` if one of the chain's own rules accepts UDP on a port.
-    pub(crate) fn passes_port(&self, port: u16) -> bool {
-        self.passes_service(libc::IPPROTO_UDP as u8, port)
+    pub(crate) fn allows_udp_port(&self, port: u16) -> bool {
+        self.allows_port(libc::IPPROTO_UDP as u8, port)
     }
 
     /// The same for any protocol.
-    pub(crate) fn passes_service(&self, protocol: u8, port: u16) -> bool {
+    pub(crate) fn allows_port(&self, protocol: u8, port: u16) -> bool {
         let accepts = |rule: Entry<'_>| {
             rule.verdict() == Some(ACCEPT)
                 && rule.protocol() == Some(protocol.into())
@@ -139,17 +139,17 @@ impl Chain {
 }
 
 impl Entry<'_> {
-    fn short(&self, at: usize) -> Option<usize> {
+    fn read_u16(&self, at: usize) -> Option<usize> {
         self.bytes.get(at..)?.first_chunk().map(|bytes| usize::from(u16::from_ne_bytes(*bytes)))
     }
 
     /// Returns `None` for an invalid length, with which the walk would never end.
     fn length(&self) -> Option<usize> {
-        self.short(self.layout.target + 2).filter(|length| *length > self.layout.matches)
+        self.read_u16(self.layout.target + 2).filter(|length| *length > self.layout.matches)
     }
 
     fn target(&self) -> Option<usize> {
-        self.short(self.layout.target)
+        self.read_u16(self.layout.target)
     }
 
     /// Returns the verdict of the standard target, whose name is empty.
@@ -159,15 +159,18 @@ impl Entry<'_> {
         (*target.get(2)? == 0).then(|| i32::from_ne_bytes(*verdict))
     }
 
-    fn refuses_all(&self) -> bool {
+    fn rejects_all(&self) -> bool {
         let asks_nothing = self.target() == Some(self.layout.matches)
-            && self.bytes.get(..self.layout.asked).is_some_and(|all| all.iter().all(|b| *b == 0));
+            && self
+                .bytes
+                .get(..self.layout.selector)
+                .is_some_and(|all| all.iter().all(|b| *b == 0));
         let name = self.target().and_then(|target| self.bytes.get(target + 2..));
         let rejects = name.is_some_and(|name| name.starts_with(b"REJECT\0"));
         asks_nothing && (rejects || self.verdict() == Some(DROP))
     }
 
-    fn asks_no_more(&self) -> bool {
+    fn has_no_matches(&self) -> bool {
         self.target() == Some(self.layout.matches) && self.protocol() == Some(0)
     }
 
@@ -180,7 +183,7 @@ impl Entry<'_> {
     }
 
     fn protocol(&self) -> Option<u16> {
-        self.short(self.layout.protocol).map(|protocol| protocol as u16)
+        self.read_u16(self.layout.protocol).map(|protocol| protocol as u16)
     }
 
     /// Returns the destination ports that the rule matches, or `None` if it does not say.
@@ -222,7 +225,12 @@ fn level(family: Family) -> libc::c_int {
     }
 }
 
-fn ask(socket: &OwnedFd, family: Family, option: libc::c_int, buffer: &mut [u8]) -> io::Result<()> {
+fn get_option(
+    socket: &OwnedFd,
+    family: Family,
+    option: libc::c_int,
+    buffer: &mut [u8],
+) -> io::Result<()> {
     let mut length = buffer.len() as libc::socklen_t;
     // SAFETY: buffer and length are live during the call, and the length is the buffer's.
     let result = unsafe {
@@ -233,9 +241,9 @@ fn ask(socket: &OwnedFd, family: Family, option: libc::c_int, buffer: &mut [u8])
 }
 
 const V4: Layout =
-    Layout { in_link: 16, out_link: 32, protocol: 80, asked: 84, target: 88, matches: 112 };
+    Layout { in_link: 16, out_link: 32, protocol: 80, selector: 84, target: 88, matches: 112 };
 const V6: Layout =
-    Layout { in_link: 64, out_link: 80, protocol: 128, asked: 133, target: 140, matches: 168 };
+    Layout { in_link: 64, out_link: 80, protocol: 128, selector: 133, target: 140, matches: 168 };
 
 const HOOKS: usize = 5;
 const NAME: usize = 16;
@@ -268,12 +276,12 @@ mod tests {
         let socket = raw_socket(family).unwrap();
         let mut info = [0; INFO_BYTES];
         info[..FILTER.len()].copy_from_slice(FILTER);
-        ask(&socket, family, GET_INFO, &mut info).unwrap();
+        get_option(&socket, family, GET_INFO, &mut info).unwrap();
         let size = read_u32(&info, INFO_SIZE) as usize;
         let mut answer = vec![0; ENTRIES_AT + size];
         answer[..FILTER.len()].copy_from_slice(FILTER);
         answer[NAME_BYTES..NAME_BYTES + 4].copy_from_slice(&(size as u32).to_ne_bytes());
-        ask(&socket, family, GET_ENTRIES, &mut answer).unwrap();
+        get_option(&socket, family, GET_ENTRIES, &mut answer).unwrap();
         let mut entries = answer.split_off(ENTRIES_AT);
         let layout = if family == Family::V4 { &V4 } else { &V6 };
         for hook in [1, 2] {
@@ -301,29 +309,29 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_of_a_legacy_table_is_read_and_no_table_is_made() {
+    fn the_policy_of_a_legacy_table_is_read_without_creating_one() {
         std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             for family in Family::ALL {
-                assert!(Legacy::read(family).unwrap().is_none(), "there is none yet");
+                assert!(LegacyTable::read(family).unwrap().is_none(), "there is none yet");
                 let socket = raw_socket(family).unwrap();
                 let mut info = [0; INFO_BYTES];
                 info[..FILTER.len()].copy_from_slice(FILTER);
                 // Asking for one makes it.
-                if let Err(error) = ask(&socket, family, GET_INFO, &mut info) {
+                if let Err(error) = get_option(&socket, family, GET_INFO, &mut info) {
                     testkit::skip(format!(
                         "this kernel has no legacy tables of {family:?}: {error}"
                     ));
                     continue;
                 }
-                let table = Legacy::read(family).unwrap().unwrap();
+                let table = LegacyTable::read(family).unwrap().unwrap();
                 assert!(!table.drops(Chain::Forward) && !table.drops(Chain::Input));
                 set_policy(family, DROP);
-                let table = Legacy::read(family).unwrap().unwrap();
+                let table = LegacyTable::read(family).unwrap().unwrap();
                 assert!(table.drops(Chain::Forward) && table.drops(Chain::Input));
-                assert!(!table.passes_link("gw0") && !table.passes_port(4789));
+                assert!(!table.allows_link("gw0") && !table.allows_udp_port(4789));
                 set_policy(family, ACCEPT);
-                assert!(!Legacy::read(family).unwrap().unwrap().drops(Chain::Forward));
+                assert!(!LegacyTable::read(family).unwrap().unwrap().drops(Chain::Forward));
             }
         })
         .join()
@@ -331,7 +339,7 @@ mod tests {
     }
 
     /// Builds a table whose forward chain has one rule and a policy.
-    fn table(family: Family, rule: impl FnOnce(&mut Vec<u8>, &Layout)) -> Legacy {
+    fn table(family: Family, rule: impl FnOnce(&mut Vec<u8>, &Layout)) -> LegacyTable {
         let layout = if family == Family::V4 { &V4 } else { &V6 };
         let mut first = vec![0; layout.matches];
         rule(&mut first, layout);
@@ -343,39 +351,41 @@ mod tests {
         first.extend([0; 4]);
         let length = first.len();
         first[layout.target + 2..][..2].copy_from_slice(&(length as u16).to_ne_bytes());
-        Legacy { family, entries: first, hooks: [0; HOOKS], underflows: [length; HOOKS] }
+        LegacyTable { family, entries: first, hooks: [0; HOOKS], underflows: [length; HOOKS] }
     }
 
     #[test]
-    fn rules_that_let_pass_are_found() {
+    fn accepting_rules_are_found() {
         for family in Family::ALL {
             let both = table(family, |rule, layout| {
                 rule[layout.in_link..][..3].copy_from_slice(b"gw0");
                 rule[layout.out_link..][..3].copy_from_slice(b"gw0");
             });
-            assert!(both.passes_link("gw0") && !both.passes_link("gw") && !both.passes_port(4789));
-            let one = table(family, |rule, layout| {
+            assert!(
+                both.allows_link("gw0") && !both.allows_link("gw") && !both.allows_udp_port(4789)
+            );
+            let item = table(family, |rule, layout| {
                 rule[layout.in_link..][..3].copy_from_slice(b"gw0");
             });
-            assert!(!one.passes_link("gw0"), "only one direction");
+            assert!(!item.allows_link("gw0"), "only one direction");
             let port = table(family, |rule, layout| {
                 rule[layout.protocol..][..2].copy_from_slice(&17u16.to_ne_bytes());
-                let mut asked = vec![48, 0];
-                asked.extend(b"udp\0");
-                asked.resize(TARGET_HEAD, 0);
+                let mut requested = vec![48, 0];
+                requested.extend(b"udp\0");
+                requested.resize(TARGET_HEAD, 0);
                 for number in [0, u16::MAX, 4_000, 5_000] {
-                    asked.extend(number.to_ne_bytes());
+                    requested.extend(number.to_ne_bytes());
                 }
-                asked.resize(48, 0);
-                rule.extend(asked);
+                requested.resize(48, 0);
+                rule.extend(requested);
             });
-            assert!(port.passes_port(4_789) && !port.passes_port(5_001));
-            assert!(!port.passes_link("gw0"));
+            assert!(port.allows_udp_port(4_789) && !port.allows_udp_port(5_001));
+            assert!(!port.allows_link("gw0"));
         }
     }
 
     #[test]
-    fn a_rule_that_refuses_everything_is_the_last_word() {
+    fn a_catch_all_reject_counts_as_the_default() {
         for (family, layout) in [(Family::V4, &V4), (Family::V6, &V6)] {
             let with = |name: &[u8], verdict: i32, link: &[u8]| {
                 let mut table = table(family, |rule, layout| {
@@ -393,14 +403,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_makes_no_sense_has_no_rules_and_no_last_word() {
+    fn a_malformed_table_has_no_rules_and_no_policy() {
         for bytes in [Vec::new(), vec![0; 300], vec![0xff; 300]] {
             for at in [0, 150, 299, 4_000] {
                 let (hooks, underflows) = ([0; HOOKS], [at; HOOKS]);
                 let table =
-                    Legacy { family: Family::V4, entries: bytes.clone(), hooks, underflows };
+                    LegacyTable { family: Family::V4, entries: bytes.clone(), hooks, underflows };
                 assert!(!table.drops(Chain::Forward) || bytes.first() == Some(&0xff));
-                assert!(!table.passes_port(4_789) && !table.passes_link("gw0"));
+                assert!(!table.allows_udp_port(4_789) && !table.allows_link("gw0"));
             }
         }
     }

@@ -14,7 +14,7 @@ use netplan::CLASSES;
 use crate::kernel::nft::expression::{Family, Rule};
 use crate::kernel::nft::kind;
 pub(crate) use crate::kernel::nft::table::Set;
-use crate::kernel::nft::table::{Chain, Holds, class_chain};
+use crate::kernel::nft::table::{Chain, SetKind, class_chain};
 
 /// The name of the table in each of Shoal's own namespaces.
 pub(crate) const OWN_TABLE: &str = "shoal";
@@ -29,34 +29,34 @@ fn class_chains(rule: impl Fn(Family, u32) -> Rule) -> Vec<Chain> {
 }
 
 fn members(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, Holds::Members)
+    set(name, parts, SetKind::Members)
 }
 
 fn seen(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, Holds::Seen)
+    set(name, parts, SetKind::Seen)
 }
 
 fn numbers(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, Holds::Numbers)
+    set(name, parts, SetKind::Numbers)
 }
 
 fn slots(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, Holds::Slots)
+    set(name, parts, SetKind::Slots)
 }
 
 fn classes(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, Holds::Classes)
+    set(name, parts, SetKind::Classes)
 }
 
 /// Each part is a type and a length.
 fn bytes(name: &'static str, parts: &[(u32, u32)], data: &[(u32, u32)]) -> Set {
     let (data_type, length) = joined(data);
-    set(name, parts, Holds::Bytes { data_type, bytes: length })
+    set(name, parts, SetKind::Bytes { data_type, bytes: length })
 }
 
-fn set(name: &'static str, parts: &[(u32, u32)], holds: Holds) -> Set {
+fn set(name: &'static str, parts: &[(u32, u32)], kind: SetKind) -> Set {
     let (key_type, key_bytes) = joined(parts);
-    Set { name, key_type, key_bytes, holds }
+    Set { name, key_type, key_bytes, kind }
 }
 
 fn joined(parts: &[(u32, u32)]) -> (u32, u32) {
@@ -66,7 +66,7 @@ fn joined(parts: &[(u32, u32)]) -> (u32, u32) {
         [(_, bytes)] => *bytes,
         parts => parts.iter().map(|(_, bytes)| bytes.next_multiple_of(4)).sum(),
     };
-    (kind::joined(&kinds), bytes)
+    (kind::concat_type(&kinds), bytes)
 }
 
 fn address_part(family: Family) -> (u32, u32) {
@@ -82,7 +82,7 @@ const NUMBER_PART: (u32, u32) = (kind::NUMBER, 4);
 const LINK_PART: (u32, u32) = (kind::LINK, 16);
 
 /// Picks the set of one address family.
-fn of(family: Family, v4: &'static str, v6: &'static str) -> &'static str {
+fn for_family(family: Family, v4: &'static str, v6: &'static str) -> &'static str {
     match family {
         Family::V4 => v4,
         Family::V6 => v6,

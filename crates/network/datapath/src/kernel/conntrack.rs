@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use crate::kernel::netlink::{Message, Socket, attribute};
+use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
 use crate::kernel::route::{family_of, octets, parse_ip};
 
 /// One tracked connection.
@@ -32,36 +32,39 @@ impl Connection {
 
 /// Returns `true` if no connection is tracked here. This is cheap, while every listing walks the
 /// whole conntrack table.
-pub(crate) fn is_empty(socket: &mut Socket) -> io::Result<bool> {
-    let answer = socket.ask(message(GET_STATISTICS, 0))?;
-    let entries = answer.get(4..).and_then(|rest| attribute(rest, GLOBAL_ENTRIES));
+pub(crate) fn is_empty(socket: &mut NetlinkSocket) -> io::Result<bool> {
+    let response = socket.query(message(GET_STATISTICS, 0))?;
+    let entries = response.get(4..).and_then(|rest| attribute(rest, GLOBAL_ENTRIES));
     Ok(entries.is_some_and(|entries| entries == [0; 4]))
 }
 
 /// Lists the TCP connections that were balanced to these addresses.
 pub(crate) fn tcp_to(
-    socket: &mut Socket,
+    socket: &mut NetlinkSocket,
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<Vec<Connection>> {
-    led_to(socket, TCP, addresses)
+    connections_to(socket, TCP, addresses)
 }
 
 /// Deletes the UDP flows to these addresses, so that their next datagram is balanced again. They
 /// are listed and deleted one by one, because kernels before 6.9 cannot delete by filter.
-pub(crate) fn forget_udp(socket: &mut Socket, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
-    for flow in led_to(socket, UDP, addresses)? {
-        let one = message(DELETE, family_of(flow.server))
+pub(crate) fn delete_udp_flows(
+    socket: &mut NetlinkSocket,
+    addresses: &BTreeSet<IpAddr>,
+) -> io::Result<()> {
+    for flow in connections_to(socket, UDP, addresses)? {
+        let item = message(DELETE, family_of(flow.server))
             .nested(TUPLE_ORIGINAL, |tuple| tuple.raw(&flow.original));
-        absent_is_fine(socket.request(match &flow.zone {
-            Some(zone) => one.bytes(ZONE, zone),
-            None => one,
+        ignore_missing(socket.request(match &flow.zone {
+            Some(zone) => item.bytes(ZONE, zone),
+            None => item,
         }))?;
     }
     Ok(())
 }
 
-fn led_to(
-    socket: &mut Socket,
+fn connections_to(
+    socket: &mut NetlinkSocket,
     protocol: u8,
     addresses: &BTreeSet<IpAddr>,
 ) -> io::Result<Vec<Connection>> {
@@ -77,7 +80,7 @@ fn led_to(
             answers.extend(socket.dump(filtered(message(GET, family), protocol, None))?);
         }
     }
-    let all = answers.iter().filter_map(|answer| parse(answer));
+    let all = answers.iter().filter_map(|response| parse(response));
     Ok(all.filter(|connection| addresses.contains(&connection.server)).collect())
 }
 
@@ -104,12 +107,12 @@ fn message(kind: u16, family: u8) -> Message {
     Message::new(SUBSYSTEM << 8 | kind, 0, &[family, 1, 0, 0])
 }
 
-fn parse(answer: &[u8]) -> Option<Connection> {
-    let rest = answer.get(4..)?;
+fn parse(response: &[u8]) -> Option<Connection> {
+    let rest = response.get(4..)?;
     let ip = attribute(attribute(rest, TUPLE_REPLY)?, TUPLE_IP)?;
     let server = attribute(ip, SOURCE_V4).or_else(|| attribute(ip, SOURCE_V6))?;
     let tcp = attribute(rest, PROTOCOL_INFO).and_then(|info| attribute(info, 1));
-    let seconds = attribute(rest, TIME_OUT).and_then(|bytes| bytes.first_chunk().copied());
+    let seconds = attribute(rest, TIMEOUT).and_then(|bytes| bytes.first_chunk().copied());
     Some(Connection {
         server: parse_ip(server)?,
         state: tcp.and_then(|tcp| attribute(tcp, 1)).and_then(|bytes| bytes.first().copied()),
@@ -119,7 +122,7 @@ fn parse(answer: &[u8]) -> Option<Connection> {
     })
 }
 
-fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -138,7 +141,7 @@ const GLOBAL_ENTRIES: u16 = 1;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const PROTOCOL_INFO: u16 = 4;
-const TIME_OUT: u16 = 7;
+const TIMEOUT: u16 = 7;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
 const FILTER_ORIGINAL: u16 = 1;

@@ -6,7 +6,7 @@
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use netplan::Hardware;
+use netplan::MacAddress;
 use types::{LocalNetwork, NetworkDriver};
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
@@ -15,7 +15,7 @@ use crate::kernel::route::{self, link_header};
 /// A link on the host that other links are ports or children of.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Device {
-    Bridge(Hardware),
+    Bridge(MacAddress),
     Dummy,
     Vlan { parent: u32, tag: u16 },
 }
@@ -39,7 +39,7 @@ pub(crate) fn add_device(name: &str, device: Device) -> Message {
 }
 
 /// Marks a link as Shoal's. The kernel ignores an alias in the message that creates the link.
-pub(crate) fn own(link: u32, alias: &str) -> Message {
+pub(crate) fn set_alias(link: u32, alias: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFALIAS, alias)
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn rename_up(link: u32, name: &str) -> [Message; 2] {
 }
 
 /// Makes a link a port of a bridge.
-pub(crate) fn plug(link: u32, bridge: u32) -> Message {
+pub(crate) fn set_master(link: u32, bridge: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).number(libc::IFLA_MASTER, bridge)
 }
 
@@ -70,11 +70,11 @@ pub(crate) fn isolate(link: u32, isolated: bool) -> Message {
 
 /// A macvlan or ipvlan child of a host's link, in a container's namespace.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Part<'a> {
+pub(crate) struct ChildLink<'a> {
     pub(crate) name: &'a str,
     pub(crate) parent: u32,
     /// If it is zero, the kernel chooses.
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
     /// If it is zero, the parent's MTU applies.
     pub(crate) mtu: u32,
     /// `None` means the namespace of the request.
@@ -82,11 +82,11 @@ pub(crate) struct Part<'a> {
 }
 
 /// Creates a child link in the network's mode.
-pub(crate) fn add_part(network: &LocalNetwork, part: &Part<'_>) -> Message {
+pub(crate) fn add_child_link(network: &LocalNetwork, part: &ChildLink<'_>) -> Message {
     let mut message =
         new_link().text(libc::IFLA_IFNAME, part.name).number(libc::IFLA_LINK, part.parent);
-    if part.hardware != [0; 6] && has_own_hardware(network) {
-        message = message.bytes(libc::IFLA_ADDRESS, &part.hardware);
+    if part.mac != [0; 6] && has_own_macs(network) {
+        message = message.bytes(libc::IFLA_ADDRESS, &part.mac);
     }
     if part.mtu != 0 {
         message = message.number(libc::IFLA_MTU, part.mtu);
@@ -106,7 +106,7 @@ pub(crate) fn add_part(network: &LocalNetwork, part: &Part<'_>) -> Message {
 }
 
 /// Returns `true` if the network's containers have their own MAC addresses on the parent's network.
-pub(crate) fn has_own_hardware(network: &LocalNetwork) -> bool {
+pub(crate) fn has_own_macs(network: &LocalNetwork) -> bool {
     match network.spec.driver {
         NetworkDriver::Bridge => true,
         NetworkDriver::Macvlan => network.mode() != "passthru",
@@ -114,8 +114,8 @@ pub(crate) fn has_own_hardware(network: &LocalNetwork) -> bool {
     }
 }
 
-fn macvlan_mode(word: &str) -> u32 {
-    match word {
+fn macvlan_mode(name: &str) -> u32 {
+    match name {
         "private" => 1,
         "vepa" => 2,
         "passthru" => 8,
@@ -123,16 +123,16 @@ fn macvlan_mode(word: &str) -> u32 {
     }
 }
 
-fn ipvlan_mode(word: &str) -> u16 {
-    match word {
+fn ipvlan_mode(name: &str) -> u16 {
+    match name {
         "l3" => 1,
         "l3s" => 2,
         _ => 0,
     }
 }
 
-fn ipvlan_flag(word: &str) -> u16 {
-    match word {
+fn ipvlan_flag(name: &str) -> u16 {
+    match name {
         "private" => 1,
         "vepa" => 2,
         _ => 0,

@@ -14,7 +14,7 @@ pub(crate) struct Message {
 impl Message {
     /// `header` is the family's fixed header, such as `ifinfomsg`.
     pub(crate) fn new(kind: u16, flags: u16, header: &[u8]) -> Self {
-        let mut bytes = Vec::with_capacity(ROOM_BYTES);
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         bytes.resize(HEADER_BYTES, 0);
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&(flags | REQUEST).to_ne_bytes());
@@ -39,7 +39,7 @@ impl Message {
     }
 
     /// Reserves space for this many more bytes.
-    pub(crate) fn room(mut self, bytes: usize) -> Self {
+    pub(crate) fn reserve(mut self, bytes: usize) -> Self {
         self.bytes.reserve(bytes);
         self
     }
@@ -113,11 +113,11 @@ impl Message {
 }
 
 /// One message of a response, without its header.
-pub(crate) type Answer = Vec<u8>;
+pub(crate) type Response = Vec<u8>;
 
 /// A netlink socket in the namespace in which it was opened.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub(crate) struct NetlinkSocket {
     fd: OwnedFd,
     sequence: u32,
     buffer: Vec<u8>,
@@ -126,14 +126,14 @@ pub(crate) struct Socket {
 /// The responses and errors for one netlink packet.
 #[derive(Debug, Default)]
 struct Outcome {
-    answers: Vec<Answer>,
+    responses: Vec<Response>,
     /// By sequence number.
     errors: Vec<(u32, io::Error)>,
     /// The dump was interrupted by a concurrent change.
     interrupted: bool,
 }
 
-impl Socket {
+impl NetlinkSocket {
     /// `protocol` is NETLINK_ROUTE or NETLINK_NETFILTER.
     pub(crate) fn open(protocol: libc::c_int) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
@@ -144,12 +144,12 @@ impl Socket {
         }
         // SAFETY: just made, known to nobody else.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
-        let limit = libc::timeval { tv_sec: ANSWER_LIMIT_SECONDS, tv_usec: 0 };
+        let limit = libc::timeval { tv_sec: RESPONSE_TIMEOUT_SECONDS, tv_usec: 0 };
         set_option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &limit)?;
         // Strict: dumps may be filtered. Kernels before 4.20 do not know it, and do without.
-        let one: libc::c_int = 1;
+        let item: libc::c_int = 1;
         for name in [NETLINK_GET_STRICT_CHK, NETLINK_CAP_ACK, NETLINK_EXT_ACK] {
-            let _ = set_option(&fd, libc::SOL_NETLINK, name, &one);
+            let _ = set_option(&fd, libc::SOL_NETLINK, name, &item);
         }
         // A whole load is one packet; without the right to force it, the limit of the host stands.
         for name in [libc::SO_SNDBUFFORCE, libc::SO_RCVBUFFORCE] {
@@ -162,7 +162,7 @@ impl Socket {
     pub(crate) fn listen(protocol: libc::c_int, groups: &[libc::c_int]) -> io::Result<Self> {
         let socket = Self::open(protocol)?;
         // That anything was said is enough; what is not taken would stand in the kernel's memory.
-        set_option(&socket.fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &HEARD_BYTES)?;
+        set_option(&socket.fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &NOTIFICATION_BUFFER_BYTES)?;
         // SAFETY: all zeroes are a valid address: any number, no group.
         let mut address: libc::sockaddr_nl = unsafe { std::mem::zeroed() };
         address.nl_family = libc::AF_NETLINK as libc::sa_family_t;
@@ -194,13 +194,13 @@ impl Socket {
     }
 
     /// Returns `true` if any message has arrived or was lost since the last call. It never blocks.
-    pub(crate) fn heard(&mut self) -> bool {
-        let mut heard = false;
+    pub(crate) fn has_notifications(&mut self) -> bool {
+        let mut received = false;
         loop {
             match self.receive(libc::MSG_DONTWAIT) {
-                Ok(_) => heard = true,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return heard,
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => heard = true,
+                Ok(_) => received = true,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return received,
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => received = true,
                 Err(_) => return true,
             }
         }
@@ -249,7 +249,7 @@ impl Socket {
     ) -> io::Result<Vec<(usize, io::Error)>> {
         let first = self.sequence + 1;
         let bytes = messages.iter().map(|message| message.bytes.len() + 3).sum::<usize>();
-        let mut packet = Vec::with_capacity(bytes + ROOM_BYTES);
+        let mut packet = Vec::with_capacity(bytes + INITIAL_CAPACITY);
         let count = messages.len();
         if count == 0 {
             return Ok(Vec::new());
@@ -268,26 +268,26 @@ impl Socket {
     }
 
     /// Returns all responses to a dump request.
-    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Answer>> {
+    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
         for _ in 0..DUMP_ATTEMPTS {
             let outcome = self.exchange(with_flags(message.clone(), DUMP))?;
             if let Some((_, error)) = outcome.errors.into_iter().next() {
                 return Err(error);
             }
             if !outcome.interrupted {
-                return Ok(outcome.answers);
+                return Ok(outcome.responses);
             }
         }
         Err(io::Error::other("it changes faster than it can be listed"))
     }
 
     /// Returns the single response to a request.
-    pub(crate) fn ask(&mut self, message: Message) -> io::Result<Answer> {
+    pub(crate) fn query(&mut self, message: Message) -> io::Result<Response> {
         let outcome = self.exchange(with_flags(message, ACKNOWLEDGE))?;
         match outcome.errors.into_iter().next() {
             Some((_, error)) => Err(error),
             None => outcome
-                .answers
+                .responses
                 .into_iter()
                 .next()
                 .ok_or_else(|| io::Error::other("an acknowledgement without an answer")),
@@ -346,7 +346,7 @@ impl Socket {
                     ERROR => {
                         let code = payload.first_chunk().map_or(0, |b| i32::from_ne_bytes(*b));
                         if code != 0 {
-                            outcome.errors.push((sequence, explained(-code, payload)));
+                            outcome.errors.push((sequence, with_kernel_message(-code, payload)));
                         } else if sequence == awaited {
                             return Ok(outcome);
                         }
@@ -354,8 +354,8 @@ impl Socket {
                     DONE if sequence == awaited => return Ok(outcome),
                     DONE => {}
                     _ if sequence != awaited => {}
-                    _ if outcome.answers.len() < ANSWERS_MAX => {
-                        outcome.answers.push(payload.to_vec());
+                    _ if outcome.responses.len() < RESPONSES_MAX => {
+                        outcome.responses.push(payload.to_vec());
                     }
                     _ => return Err(io::Error::other("a dump without end")),
                 }
@@ -365,9 +365,9 @@ impl Socket {
 }
 
 /// Adds the kernel's extended error message, to help with debugging.
-fn explained(code: i32, payload: &[u8]) -> io::Error {
+fn with_kernel_message(code: i32, payload: &[u8]) -> io::Error {
     // The number, and the header of the request.
-    let words = payload.get(20..).and_then(|rest| attribute(rest, ERROR_WORDS));
+    let words = payload.get(20..).and_then(|rest| attribute(rest, ERROR_MESSAGE));
     if let Some(words) = words {
         let words = String::from_utf8_lossy(words);
         tracing::debug!(code, words = words.trim_end_matches('\0'), "the kernel refused");
@@ -440,12 +440,12 @@ const NESTED: u16 = 0x8000;
 const BYTE_ORDER: u16 = 0x4000;
 const HEADER_BYTES: usize = 16;
 /// Enough for a route, and for most other requests.
-const ROOM_BYTES: usize = 96;
+const INITIAL_CAPACITY: usize = 96;
 const NETLINK_CAP_ACK: libc::c_int = 10;
 const NETLINK_EXT_ACK: libc::c_int = 11;
 const NETLINK_GET_STRICT_CHK: libc::c_int = 12;
 const DUMP_INTERRUPTED: u16 = 0x10;
-const ERROR_WORDS: u16 = 1;
+const ERROR_MESSAGE: u16 = 1;
 
 /// For each direction. Loading ten thousand services takes a few megabytes.
 const BUFFER_BYTES: libc::c_int = 32 << 20;
@@ -454,15 +454,15 @@ const BUFFER_BYTES: libc::c_int = 32 << 20;
 const DUMP_ATTEMPTS: u32 = 8;
 
 /// The kernel rounds this up to its minimum.
-const HEARD_BYTES: libc::c_int = 1;
+const NOTIFICATION_BUFFER_BYTES: libc::c_int = 1;
 /// The kernel normally responds at once.
-const ANSWER_LIMIT_SECONDS: libc::time_t = 10;
+const RESPONSE_TIMEOUT_SECONDS: libc::time_t = 10;
 
 /// As large as any packet that the kernel builds for a dump.
 const RECEIVE_BYTES: usize = 32 * 1024;
 
 /// A full routing table has a million routes, but Shoal never dumps such a table completely.
-const ANSWERS_MAX: usize = 2_000_000;
+const RESPONSES_MAX: usize = 2_000_000;
 
 #[cfg(test)]
 mod tests {

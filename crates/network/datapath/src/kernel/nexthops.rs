@@ -15,13 +15,13 @@ use crate::kernel::route::{
 
 /// The nexthop objects, by link and address.
 #[derive(Debug, Default)]
-pub(crate) struct Hops(BTreeMap<(u32, IpAddr), u32>);
+pub(crate) struct NextHops(BTreeMap<(u32, IpAddr), u32>);
 
-impl Hops {
+impl NextHops {
     /// An object is not worth it for fewer routes.
     pub(crate) const ROUTES_MIN: usize = 64;
 
-    pub(crate) fn of(&self, link: u32, via: IpAddr) -> Option<u32> {
+    pub(crate) fn get(&self, link: u32, via: IpAddr) -> Option<u32> {
         self.0.get(&(link, via)).copied()
     }
 
@@ -39,7 +39,7 @@ impl Hops {
         counts.retain(|hop, count| *count >= least && !self.0.contains_key(hop));
         for (link, via) in counts.into_keys() {
             let id = id_of(via);
-            let made = match socket.request(add(id, link, via)) {
+            let created = match socket.request(add(id, link, via)) {
                 Ok(()) => true,
                 Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                     find(socket, id)? == Some((link, via))
@@ -47,7 +47,7 @@ impl Hops {
                 // Before Linux 5.3 there are none.
                 Err(_) => false,
             };
-            if made {
+            if created {
                 self.0.insert((link, via), id);
             }
         }
@@ -74,7 +74,7 @@ fn add(id: u32, link: u32, via: IpAddr) -> Message {
 
 fn find(socket: &mut RouteSocket, id: u32) -> io::Result<Option<(u32, IpAddr)>> {
     let message = Message::new(RTM_GETNEXTHOP, 0, &header(0, 0)).number(NHA_ID, id);
-    let answer = match socket.0.ask(message) {
+    let answer = match socket.0.query(message) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         answer => answer?,
     };

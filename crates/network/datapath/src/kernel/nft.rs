@@ -2,11 +2,11 @@
 //!
 //! Only the `foreign` module writes to tables that Shoal does not own.
 
+pub(crate) mod evaluate;
 pub(crate) mod expression;
 pub(crate) mod foreign;
-pub(crate) mod packet;
 pub(crate) mod table;
-pub(crate) mod walk;
+pub(crate) mod trace;
 
 /// The family for both IPv4 and IPv6.
 pub(crate) const INET: u8 = 1;
@@ -45,7 +45,7 @@ pub(crate) mod kind {
     pub(crate) const LINK: u32 = 41;
 
     /// Returns the type of a concatenated key.
-    pub(crate) fn joined(parts: &[u32]) -> u32 {
+    pub(crate) fn concat_type(parts: &[u32]) -> u32 {
         parts.iter().fold(0, |all, part| all << 6 | part)
     }
 }

@@ -12,15 +12,15 @@ use crate::kernel::devices::{Device, add_device};
 use crate::kernel::nft::expression::{Family, NEW, Rule};
 use crate::kernel::nft::table::{Chain, NftSocket, Table};
 use crate::kernel::nft::{INET, hook, priority};
-use crate::kernel::route::{Elsewhere, RouteSocket, Vxlan, add_vxlan};
-use crate::namespace::pair::{PairEnd, add_pair};
+use crate::kernel::route::{RouteSocket, TargetDevice, Vxlan, add_vxlan};
+use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::{in_new, own_namespace};
-use crate::namespace::space::{Kind, Space};
+use crate::namespace::veth::{VethEnd, add_pair};
 
 /// Returns the features that this kernel lacks, each with its usual module and the error. Blocks
 /// for a few milliseconds.
 #[must_use]
-pub fn lacking() -> Vec<String> {
+pub fn missing_features() -> Vec<String> {
     let tried = in_new(|| {
         let mut all = Vec::new();
         for (name, module, trial) in WHOLE {
@@ -51,23 +51,19 @@ fn try_rule((kind, number, rule): BaseChain) -> io::Result<()> {
 type BaseChain = (&'static str, u32, Rule);
 
 /// A feature's name, its module, and how to try it.
-type Part<T> = (&'static str, &'static str, T);
+type Feature<T> = (&'static str, &'static str, T);
 
 type Trial = fn() -> io::Result<()>;
 
-const WHOLE: [Part<Trial>; 5] = [
+const WHOLE: [Feature<Trial>; 5] = [
     ("pairs of links", "veth", || {
-        let end = |name, last| PairEnd {
-            name,
-            hardware: [2, 0, 0, 0, 0, last],
-            mtu: 1500,
-            namespace: None,
-        };
+        let end =
+            |name, last| VethEnd { name, mac: [2, 0, 0, 0, 0, last], mtu: 1500, namespace: None };
         RouteSocket::open()?.request(add_pair(&end("a", 1), &end("b", 2)))
     }),
     ("VXLAN devices", "vxlan", || {
         let namespace = own_namespace()?;
-        let device = Elsewhere { name: "x", mtu: 1500, namespace: &namespace };
+        let device = TargetDevice { name: "x", mtu: 1500, namespace: &namespace };
         let vxlan = Vxlan { vni: 1, port: 4789, local: None };
         RouteSocket::open()?.request(add_vxlan(&device, &vxlan, [2, 0, 0, 0, 0, 3], true))
     }),
@@ -78,7 +74,7 @@ const WHOLE: [Part<Trial>; 5] = [
         if egress::has_hook() {
             return Ok(());
         }
-        let mut space = Space::open(Kind::Own)?;
+        let mut space = NamespaceHandle::open(Ownership::Own)?;
         let loopback = space.index(link::LOOPBACK)?;
         loopback.map_or(Ok(()), |loopback| egress::ensure(&mut space, loopback))
     }),
@@ -86,18 +82,20 @@ const WHOLE: [Part<Trial>; 5] = [
         let rules = vec![Rule::new().count("try")];
         let chain = Chain::base("try", "filter", hook::INPUT, priority::FILTER, rules);
         let table = Table::new(INET, "count", Vec::new(), Vec::new(), vec![chain]);
-        NftSocket::open()?.install(&table.counting(&["try"]), &[]).map(drop)
+        NftSocket::open()?.install(&table.with_counters(&["try"]), &[]).map(drop)
     }),
 ];
 
-const RULES: [Part<fn() -> BaseChain>; 7] = [
+const RULES: [Feature<fn() -> BaseChain>; 7] = [
     ("nftables", "nf_tables", || ("filter", hook::PREROUTING, Rule::new().accept())),
     ("nftables' ct", "nft_ct", || ("filter", hook::PREROUTING, Rule::new().state(NEW))),
-    ("nftables' fib", "nft_fib_inet", || ("filter", hook::PREROUTING, Rule::new().for_here())),
+    ("nftables' fib", "nft_fib_inet", || {
+        ("filter", hook::PREROUTING, Rule::new().match_local_destination())
+    }),
     ("nftables' numgen", "nft_numgen", || ("filter", hook::PREROUTING, Rule::new().random(2, 0))),
     ("nftables' reject", "nft_reject_inet", || ("filter", hook::INPUT, Rule::new().reject())),
     ("nftables' nat", "nft_nat, nft_chain_nat", || {
-        let rule = Rule::of(Family::V4).value(0, &[127, 0, 0, 1]).lead_to(Family::V4, 0, None);
+        let rule = Rule::for_family(Family::V4).value(0, &[127, 0, 0, 1]).dnat(Family::V4, 0, None);
         ("nat", hook::PREROUTING, rule)
     }),
     ("nftables' masquerade", "nft_masq", || ("nat", hook::POSTROUTING, Rule::new().masquerade())),
@@ -108,8 +106,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_kernel_lacks_nothing_and_what_one_lacks_is_named() {
-        assert_eq!(lacking(), Vec::<String>::new());
+    fn this_kernel_has_all_features_and_missing_ones_are_named() {
+        assert_eq!(missing_features(), Vec::<String>::new());
         let mut all = Vec::new();
         note(&mut all, "VXLAN devices", "vxlan", Err(io::Error::from_raw_os_error(95)));
         assert!(all[0].starts_with("VXLAN devices (module vxlan): Operation not supported"));

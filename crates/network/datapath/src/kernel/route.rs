@@ -8,9 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use ipnet::IpNet;
-use netplan::Hardware;
+use netplan::MacAddress;
 
-use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, Message, REPLACE, Socket, attribute};
+use crate::kernel::netlink::{
+    CREATE, EXCLUSIVE, Message, NetlinkSocket, REPLACE, Response, attribute,
+};
 
 /// A link as the kernel lists it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +23,7 @@ pub(crate) struct Link {
     pub(crate) alias: String,
     pub(crate) up: bool,
     pub(crate) mtu: u32,
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
     /// The bridge that it is a port of, or zero.
     pub(crate) master: u32,
     /// For example `veth` or `bridge`. It is empty for a physical device.
@@ -61,27 +63,27 @@ pub(crate) struct Route {
 pub(crate) struct Neighbour {
     pub(crate) link: u32,
     pub(crate) address: IpAddr,
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
 }
 
 /// An rtnetlink socket in one network namespace.
 #[derive(Debug)]
-pub(crate) struct RouteSocket(pub(crate) Socket);
+pub(crate) struct RouteSocket(pub(crate) NetlinkSocket);
 
 impl RouteSocket {
     pub(crate) fn open() -> io::Result<Self> {
-        Ok(Self(Socket::open(libc::NETLINK_ROUTE)?))
+        Ok(Self(NetlinkSocket::open(libc::NETLINK_ROUTE)?))
     }
 
     pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
         let answers = self.0.dump(get_links())?;
-        Ok(answers.iter().filter_map(|answer| parse_link(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_link(response)).collect())
     }
 
     /// Returns a link's index, or `None` if it does not exist.
     pub(crate) fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
-        match self.0.ask(get_links().text(libc::IFLA_IFNAME, name)) {
-            Ok(answer) => Ok(number(answer.get(4..8))),
+        match self.0.query(get_links().text(libc::IFLA_IFNAME, name)) {
+            Ok(response) => Ok(number(response.get(4..8))),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
             Err(error) => Err(error),
         }
@@ -90,14 +92,14 @@ impl RouteSocket {
     /// Addresses with their prefixes, by link.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let answers = self.0.dump(Message::new(libc::RTM_GETADDR, 0, &[0; 8]))?;
-        Ok(answers.iter().filter_map(|answer| parse_address(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_address(response)).collect())
     }
 
     /// Lists the routes of all tables for one family, including local ones.
     pub(crate) fn routes(&mut self, family: u8) -> io::Result<Vec<Route>> {
         let header = route_header(family, 0, 0, 0, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETROUTE, 0, &header))?;
-        Ok(answers.iter().filter_map(|answer| parse_route(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_route(response)).collect())
     }
 
     /// Returns `true` if the address belongs to this namespace.
@@ -105,8 +107,8 @@ impl RouteSocket {
         let octets = octets(address);
         let header = route_header(family_of(address), octets.len() as u8 * 8, 0, 0, 0);
         let message = Message::new(libc::RTM_GETROUTE, 0, &header).bytes(libc::RTA_DST, &octets);
-        match self.0.ask(message) {
-            Ok(answer) => Ok(answer.get(7) == Some(&libc::RTN_LOCAL)),
+        match self.0.query(message) {
+            Ok(response) => Ok(response.get(7) == Some(&libc::RTN_LOCAL)),
             Err(error) if UNROUTED.contains(&error.raw_os_error().unwrap_or_default()) => Ok(false),
             Err(error) => Err(error),
         }
@@ -116,18 +118,18 @@ impl RouteSocket {
     pub(crate) fn neighbours(&mut self, family: u8) -> io::Result<Vec<Neighbour>> {
         let header = neighbour_header(family, 0, 0, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header))?;
-        Ok(answers.iter().filter_map(|answer| parse_neighbour(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_neighbour(response)).collect())
     }
 
     /// Forwarding entries of one VXLAN device.
-    pub(crate) fn forwarding(&mut self, link: u32) -> io::Result<Vec<(Hardware, IpAddr)>> {
+    pub(crate) fn forwarding(&mut self, link: u32) -> io::Result<Vec<(MacAddress, IpAddr)>> {
         let header = neighbour_header(libc::AF_BRIDGE as u8, 0, 0, 0);
         let answers = match self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header)) {
             // A kernel without bridges answers so where there is nothing.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Vec::new(),
             answers => answers?,
         };
-        let entries = answers.iter().filter_map(|answer| parse_forwarding(answer));
+        let entries = answers.iter().filter_map(|response| parse_forwarding(response));
         Ok(entries.filter(|(index, ..)| *index == link).map(|(_, h, a)| (h, a)).collect())
     }
 
@@ -135,18 +137,18 @@ impl RouteSocket {
     pub(crate) fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
         let header = rule_header(family, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
-        Ok(answers.iter().filter_map(|answer| parse_rule(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_rule(response)).collect())
     }
 
     /// Returns this namespace's ID for another one, if it has assigned one.
-    pub(crate) fn number_of(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
+    pub(crate) fn namespace_id(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
         let message = Message::new(libc::RTM_GETNSID, 0, &[0; 4]);
-        let answer = self.0.ask(message.number(NETNSA_FD, namespace.as_raw_fd() as u32))?;
-        let id = answer.get(4..).and_then(|rest| number(attribute(rest, NETNSA_NSID)));
+        let response = self.0.query(message.number(NETNSA_FD, namespace.as_raw_fd() as u32))?;
+        let id = response.get(4..).and_then(|rest| number(attribute(rest, NETNSA_NSID)));
         Ok(id.map(u32::cast_signed).filter(|id| *id >= 0))
     }
 
-    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Answer>> {
+    pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
         self.0.dump(message)
     }
 
@@ -197,13 +199,13 @@ fn get_links() -> Message {
 
 /// A device to create in a namespace other than that of the request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Elsewhere<'a> {
+pub(crate) struct TargetDevice<'a> {
     pub(crate) name: &'a str,
     pub(crate) mtu: u32,
     pub(crate) namespace: &'a OwnedFd,
 }
 
-impl Elsewhere<'_> {
+impl TargetDevice<'_> {
     pub(crate) fn message(&self) -> Message {
         Message::new(libc::RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(0, 0))
             .text(libc::IFLA_IFNAME, self.name)
@@ -215,12 +217,12 @@ impl Elsewhere<'_> {
 /// Creates a VXLAN device whose socket stays in the namespace of the request. Without `sums`,
 /// packets have no outer UDP checksum.
 pub(crate) fn add_vxlan(
-    device: &Elsewhere<'_>,
+    device: &TargetDevice<'_>,
     vxlan: &Vxlan,
-    hardware: Hardware,
+    mac: MacAddress,
     sums: bool,
 ) -> Message {
-    device.message().bytes(libc::IFLA_ADDRESS, &hardware).nested(libc::IFLA_LINKINFO, |info| {
+    device.message().bytes(libc::IFLA_ADDRESS, &mac).nested(libc::IFLA_LINKINFO, |info| {
         info.text(libc::IFLA_INFO_KIND, "vxlan").nested(libc::IFLA_INFO_DATA, |data| {
             let data = data
                 .number(VXLAN_ID, vxlan.vni)
@@ -237,7 +239,7 @@ pub(crate) fn add_vxlan(
 }
 
 /// Sets the alias and the MTU, and brings the link up.
-pub(crate) fn dress(link: u32, alias: &str, mtu: u32) -> Message {
+pub(crate) fn configure_link(link: u32, alias: &str, mtu: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, libc::IFF_UP as u32))
         .text(libc::IFLA_IFALIAS, alias)
         .number(libc::IFLA_MTU, mtu)
@@ -260,7 +262,7 @@ pub(crate) fn set_down(link: u32) -> Message {
 }
 
 /// Turns off automatic IPv6 addresses, and sets reverse path filtering.
-pub(crate) fn quiet(link: u32, strict_source: bool) -> Message {
+pub(crate) fn harden_link(link: u32, strict_source: bool) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.nested(libc::IFLA_AF_SPEC, |families| {
         families
@@ -364,11 +366,11 @@ pub(crate) fn delete_route(table: u32, net: IpNet) -> Message {
 }
 
 /// Adds a permanent neighbour entry, so that the address is never resolved.
-pub(crate) fn add_neighbour(link: u32, address: IpAddr, hardware: Hardware) -> Message {
+pub(crate) fn add_neighbour(link: u32, address: IpAddr, mac: MacAddress) -> Message {
     let header = neighbour_header(family_of(address), link, libc::NUD_PERMANENT, 0);
     Message::new(libc::RTM_NEWNEIGH, CREATE | REPLACE, &header)
         .bytes(libc::NDA_DST, &octets(address))
-        .bytes(libc::NDA_LLADDR, &hardware)
+        .bytes(libc::NDA_LLADDR, &mac)
 }
 
 pub(crate) fn delete_neighbour(link: u32, address: IpAddr) -> Message {
@@ -376,17 +378,17 @@ pub(crate) fn delete_neighbour(link: u32, address: IpAddr) -> Message {
     Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_DST, &octets(address))
 }
 
-pub(crate) fn add_forwarding(link: u32, hardware: Hardware, at: IpAddr) -> Message {
+pub(crate) fn add_forwarding(link: u32, mac: MacAddress, at: IpAddr) -> Message {
     let state = libc::NUD_PERMANENT | libc::NUD_NOARP;
     let header = neighbour_header(libc::AF_BRIDGE as u8, link, state, libc::NTF_SELF);
     Message::new(libc::RTM_NEWNEIGH, CREATE | REPLACE, &header)
-        .bytes(libc::NDA_LLADDR, &hardware)
+        .bytes(libc::NDA_LLADDR, &mac)
         .bytes(libc::NDA_DST, &octets(at))
 }
 
-pub(crate) fn delete_forwarding(link: u32, hardware: Hardware) -> Message {
+pub(crate) fn delete_forwarding(link: u32, mac: MacAddress) -> Message {
     let header = neighbour_header(libc::AF_BRIDGE as u8, link, 0, libc::NTF_SELF);
-    Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_LLADDR, &hardware)
+    Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_LLADDR, &mac)
 }
 
 /// Adds a rule that routes packets with a matching mark by another table.
@@ -430,10 +432,10 @@ pub(crate) fn rule_header(family: u8, action: u8) -> [u8; 12] {
     header
 }
 
-fn parse_link(answer: &[u8]) -> Option<Link> {
-    let index = number(answer.get(4..8))?;
-    let flags = number(answer.get(8..12))?;
-    let rest = answer.get(16..)?;
+fn parse_link(response: &[u8]) -> Option<Link> {
+    let index = number(response.get(4..8))?;
+    let flags = number(response.get(8..12))?;
+    let rest = response.get(16..)?;
     let text = |kind| {
         let bytes = attribute(rest, kind).unwrap_or_default();
         String::from_utf8_lossy(bytes.strip_suffix(b"\0").unwrap_or(bytes)).into_owned()
@@ -456,7 +458,7 @@ fn parse_link(answer: &[u8]) -> Option<Link> {
         alias: text(libc::IFLA_IFALIAS),
         up: flags & libc::IFF_UP as u32 != 0,
         mtu: number(attribute(rest, libc::IFLA_MTU)).unwrap_or_default(),
-        hardware: attribute(rest, libc::IFLA_ADDRESS)
+        mac: attribute(rest, libc::IFLA_ADDRESS)
             .and_then(|bytes| bytes.first_chunk().copied())
             .unwrap_or_default(),
         master: number(attribute(rest, libc::IFLA_MASTER)).unwrap_or_default(),
@@ -467,16 +469,16 @@ fn parse_link(answer: &[u8]) -> Option<Link> {
     })
 }
 
-fn parse_address(answer: &[u8]) -> Option<(u32, IpNet)> {
-    let rest = answer.get(8..)?;
+fn parse_address(response: &[u8]) -> Option<(u32, IpNet)> {
+    let rest = response.get(8..)?;
     let address =
         attribute(rest, libc::IFA_LOCAL).or_else(|| attribute(rest, libc::IFA_ADDRESS))?;
-    Some((number(answer.get(4..8))?, IpNet::new(parse_ip(address)?, *answer.get(1)?).ok()?))
+    Some((number(response.get(4..8))?, IpNet::new(parse_ip(address)?, *response.get(1)?).ok()?))
 }
 
-fn parse_route(answer: &[u8]) -> Option<Route> {
-    let (family, prefix) = (*answer.first()?, *answer.get(1)?);
-    let rest = answer.get(12..)?;
+fn parse_route(response: &[u8]) -> Option<Route> {
+    let (family, prefix) = (*response.first()?, *response.get(1)?);
+    let rest = response.get(12..)?;
     let destination = match attribute(rest, libc::RTA_DST) {
         Some(bytes) => parse_ip(bytes)?,
         None if family == V4 => Ipv4Addr::UNSPECIFIED.into(),
@@ -486,10 +488,10 @@ fn parse_route(answer: &[u8]) -> Option<Route> {
     let via = gateway.or_else(|| attribute(rest, RTA_VIA).and_then(|bytes| bytes.get(2..)));
     let metrics = attribute(rest, libc::RTA_METRICS).unwrap_or_default();
     Some(Route {
-        table: number(attribute(rest, libc::RTA_TABLE)).unwrap_or(u32::from(*answer.get(4)?)),
+        table: number(attribute(rest, libc::RTA_TABLE)).unwrap_or(u32::from(*response.get(4)?)),
         net: IpNet::new(destination, prefix).ok()?,
-        kind: *answer.get(7)?,
-        protocol: *answer.get(5)?,
+        kind: *response.get(7)?,
+        protocol: *response.get(5)?,
         link: number(attribute(rest, libc::RTA_OIF)).unwrap_or_default(),
         via: via.and_then(parse_ip),
         source: attribute(rest, libc::RTA_PREFSRC).and_then(parse_ip),
@@ -497,28 +499,28 @@ fn parse_route(answer: &[u8]) -> Option<Route> {
     })
 }
 
-fn parse_neighbour(answer: &[u8]) -> Option<Neighbour> {
-    let state = u16::from_ne_bytes(*answer.get(8..10)?.first_chunk()?);
+fn parse_neighbour(response: &[u8]) -> Option<Neighbour> {
+    let state = u16::from_ne_bytes(*response.get(8..10)?.first_chunk()?);
     if state & libc::NUD_PERMANENT == 0 {
         return None;
     }
-    let rest = answer.get(12..)?;
+    let rest = response.get(12..)?;
     Some(Neighbour {
-        link: number(answer.get(4..8))?,
+        link: number(response.get(4..8))?,
         address: parse_ip(attribute(rest, libc::NDA_DST)?)?,
-        hardware: *attribute(rest, libc::NDA_LLADDR)?.first_chunk()?,
+        mac: *attribute(rest, libc::NDA_LLADDR)?.first_chunk()?,
     })
 }
 
-fn parse_forwarding(answer: &[u8]) -> Option<(u32, Hardware, IpAddr)> {
-    let rest = answer.get(12..)?;
-    let hardware = *attribute(rest, libc::NDA_LLADDR)?.first_chunk()?;
+fn parse_forwarding(response: &[u8]) -> Option<(u32, MacAddress, IpAddr)> {
+    let rest = response.get(12..)?;
+    let mac = *attribute(rest, libc::NDA_LLADDR)?.first_chunk()?;
     let at = parse_ip(attribute(rest, libc::NDA_DST)?)?;
-    Some((number(answer.get(4..8))?, hardware, at))
+    Some((number(response.get(4..8))?, mac, at))
 }
 
-fn parse_rule(answer: &[u8]) -> Option<(u32, u32, u32)> {
-    let rest = answer.get(12..)?;
+fn parse_rule(response: &[u8]) -> Option<(u32, u32, u32)> {
+    let rest = response.get(12..)?;
     let part = |kind| number(attribute(rest, kind));
     Some((part(FRA_FWMARK)?, part(FRA_FWMASK)?, part(FRA_TABLE)?))
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use crate::kernel::netlink::{Message, Socket, attribute};
+use crate::kernel::netlink::{Message, NetlinkSocket, attribute};
 use crate::kernel::route::{V4, V6, parse_ip};
 
 /// A TCP socket, or a connection request.
@@ -21,7 +21,7 @@ struct Entry {
     /// The bytes that are unsent or unacknowledged.
     unsent: u32,
     /// The time since the last packet.
-    silent: u32,
+    idle_ms: u32,
 }
 
 impl Entry {
@@ -31,7 +31,7 @@ impl Entry {
             LISTEN => false,
             FIN_WAIT_2 => self.owned,
             // Programs that forget to close keep such ones for ever.
-            CLOSE_WAIT => self.unsent > 0 || self.silent < CLOSE_WAIT_MILLIS,
+            CLOSE_WAIT => self.unsent > 0 || self.idle_ms < CLOSE_WAIT_MILLIS,
             _ => true,
         }
     }
@@ -40,11 +40,11 @@ impl Entry {
 /// Counts the open connections to these addresses on listening ports, in the calling thread's
 /// namespace.
 pub(crate) fn open_to(addresses: &BTreeSet<IpAddr>) -> io::Result<usize> {
-    let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
+    let mut socket = NetlinkSocket::open(libc::NETLINK_SOCK_DIAG)?;
     let mut all = Vec::new();
     for family in [V4, V6] {
         let answers = socket.dump(Message::new(BY_FAMILY, 0, &request(family)))?;
-        all.extend(answers.iter().filter_map(|answer| parse(answer)));
+        all.extend(answers.iter().filter_map(|response| parse(response)));
     }
     Ok(open_among(&all, addresses))
 }
@@ -67,13 +67,13 @@ fn request(family: u8) -> [u8; 56] {
 }
 
 /// Parses a `struct inet_diag_msg`, and the `struct tcp_info` after it.
-fn parse(answer: &[u8]) -> Option<Entry> {
-    let (family, state) = (*answer.first()?, *answer.get(1)?);
-    let address = answer.get(8..24)?;
+fn parse(response: &[u8]) -> Option<Entry> {
+    let (family, state) = (*response.first()?, *response.get(1)?);
+    let address = response.get(8..24)?;
     let address = if family == V4 { &address[..4] } else { address };
-    let port = u16::from_be_bytes(*answer.get(4..)?.first_chunk()?);
-    let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
-    let info = answer.get(72..).and_then(|rest| attribute(rest, INFO)).unwrap_or_default();
+    let port = u16::from_be_bytes(*response.get(4..)?.first_chunk()?);
+    let number = |at: usize| Some(u32::from_ne_bytes(*response.get(at..)?.first_chunk()?));
+    let info = response.get(72..).and_then(|rest| attribute(rest, INFO)).unwrap_or_default();
     let silent = |at: usize| {
         let bytes = info.get(at..).and_then(|bytes| bytes.first_chunk().copied());
         bytes.map_or(0, u32::from_ne_bytes)
@@ -85,7 +85,7 @@ fn parse(answer: &[u8]) -> Option<Entry> {
         port,
         owned: number(68)? != 0,
         unsent: number(60)?,
-        silent: silent(LAST_DATA_SENT).min(silent(LAST_ACK_RECEIVED)),
+        idle_ms: silent(LAST_DATA_SENT).min(silent(LAST_ACK_RECEIVED)),
     })
 }
 
@@ -126,17 +126,17 @@ mod tests {
 
     fn entry(state: u8, port: u16) -> Entry {
         let local = [10, 0, 0, 1].into();
-        Entry { state, local, port, owned: true, unsent: 0, silent: 0 }
+        Entry { state, local, port, owned: true, unsent: 0, idle_ms: 0 }
     }
 
     #[test]
-    fn what_nobody_waits_for_is_not_open() {
+    fn a_finished_connection_is_not_open() {
         let open = |entries: &[Entry]| open_among(entries, &[[10, 0, 0, 1].into()].into());
         assert_eq!(open(&[entry(LISTEN, 80), entry(ESTABLISHED, 80), entry(LAST_ACK, 80)]), 2);
         assert_eq!(open(&[entry(LISTEN, 80), entry(ESTABLISHED, 4000)]), 0, "its own");
         let elsewhere = Entry { local: [10, 0, 0, 2].into(), ..entry(ESTABLISHED, 80) };
         assert_eq!(open(&[entry(LISTEN, 80), elsewhere]), 0);
-        let silent = |unsent| Entry { unsent, silent: CLOSE_WAIT_MILLIS, ..entry(CLOSE_WAIT, 80) };
+        let silent = |unsent| Entry { unsent, idle_ms: CLOSE_WAIT_MILLIS, ..entry(CLOSE_WAIT, 80) };
         assert_eq!(open(&[entry(LISTEN, 80), entry(CLOSE_WAIT, 80), silent(1)]), 2);
         assert_eq!(open(&[entry(LISTEN, 80), silent(0)]), 0, "forgotten");
         let left = Entry { owned: false, ..entry(FIN_WAIT_2, 80) };
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_asked_for_both_families() {
+    fn both_families_are_queried() {
         in_new(|| {
             RouteSocket::open()?.request(set_up(1))?;
             let loopback = |text: &str| BTreeSet::from([text.parse::<IpAddr>().unwrap()]);

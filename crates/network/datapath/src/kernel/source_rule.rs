@@ -16,12 +16,12 @@ use crate::kernel::route::{
 pub(crate) struct SourceRule {
     pub(crate) source: IpAddr,
     pub(crate) table: u32,
-    pub(crate) order: Order,
+    pub(crate) order: RulePriority,
 }
 
 /// When a rule is consulted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Order {
+pub(crate) enum RulePriority {
     /// Instead of the main table.
     Before = 10_000,
     /// Only for destinations that the main table has no route for.
@@ -33,7 +33,7 @@ impl RouteSocket {
     pub(crate) fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
         let header = rule_header(family, 0);
         let answers = self.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
-        Ok(answers.iter().filter_map(|answer| parse_source_rule(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_source_rule(response)).collect())
     }
 }
 
@@ -55,11 +55,12 @@ fn source_rule(kind: u16, flags: u16, rule: &SourceRule) -> Message {
         .number(FRA_PRIORITY, rule.order as u32)
 }
 
-fn parse_source_rule(answer: &[u8]) -> Option<SourceRule> {
-    let rest = answer.get(12..)?;
+fn parse_source_rule(response: &[u8]) -> Option<SourceRule> {
+    let rest = response.get(12..)?;
     let part = |kind| number(attribute(rest, kind));
     let priority = part(FRA_PRIORITY)?;
-    let order = [Order::Before, Order::After].into_iter().find(|o| *o as u32 == priority)?;
+    let order =
+        [RulePriority::Before, RulePriority::After].into_iter().find(|o| *o as u32 == priority)?;
     Some(SourceRule {
         source: parse_ip(attribute(rest, FRA_SRC)?)?,
         table: part(FRA_TABLE)?,

@@ -30,8 +30,8 @@ pub(crate) fn container() {
 }
 
 /// Sets the sysctls that a user gave for one of a container's interfaces.
-pub(crate) fn interface(link: &str, switches: &[(String, String)]) -> io::Result<()> {
-    switches.iter().try_for_each(|(name, value)| {
+pub(crate) fn interface(link: &str, sysctls: &[(String, String)]) -> io::Result<()> {
+    sysctls.iter().try_for_each(|(name, value)| {
         let file = path(&name.replace("/IFNAME/", &format!("/{link}/")));
         fs::write(&file, value).map_err(|error| {
             io::Error::other(format!("unable to write to '{}': {error}", file.display()))

@@ -6,21 +6,21 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::kernel::nft::packet;
+use crate::kernel::nft::evaluate;
 use crate::kernel::route::{Link, Route};
-use crate::node::Node;
+use crate::state::DataPathState;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Uplink {
-    pub(crate) link: packet::Link,
+    pub(crate) link: evaluate::Link,
     pub(crate) mtu: u32,
 }
 
-impl Node {
+impl DataPathState {
     /// Returns the MTU for containers whose packets leave through the host, so that none has to be
     /// fragmented or rejected on the way.
     pub(crate) fn uplink_mtu(&self) -> u32 {
-        self.around.uplink.as_ref().map_or(ETHERNET_MTU, |uplink| uplink.mtu)
+        self.host_info.uplink.as_ref().map_or(ETHERNET_MTU, |uplink| uplink.mtu)
     }
 }
 
@@ -36,17 +36,17 @@ pub(crate) fn find_uplink(links: &[Link], routes: &[Route], own: &str) -> Option
     Some(Uplink { link: named(link), mtu: link.mtu })
 }
 
-pub(crate) fn find_holder(
+pub(crate) fn find_link_with_address(
     links: &[Link],
     addresses: &[(u32, IpNet)],
     address: Option<IpAddr>,
-) -> Option<packet::Link> {
+) -> Option<evaluate::Link> {
     let (index, _) = addresses.iter().find(|(_, net)| Some(net.addr()) == address)?;
     links.iter().find(|link| link.index == *index).map(named)
 }
 
-fn named(link: &Link) -> packet::Link {
-    packet::Link { name: link.name.clone(), index: link.index }
+fn named(link: &Link) -> evaluate::Link {
+    evaluate::Link { name: link.name.clone(), index: link.index }
 }
 
 /// The MTU to use if there is no uplink.

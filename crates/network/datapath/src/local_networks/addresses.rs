@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use netplan::{LocalLink, task_hardware};
-use types::{Family, LocalNetwork};
+use netplan::{LocalLink, task_mac};
+use types::{IpFamily, LocalNetwork};
 
 use crate::kernel::devices;
-use crate::node::Node;
+use crate::state::DataPathState;
 
-impl Node {
+impl DataPathState {
     /// Fills in a link's addresses: the requested ones, those that it already has, or free ones.
-    pub(crate) fn place_locally(
+    pub(crate) fn assign_addresses(
         &self,
         network: &LocalNetwork,
         end: &mut LocalLink,
@@ -27,24 +27,25 @@ impl Node {
                 taken.extend(link.v4.map(IpAddr::V4).into_iter().chain(link.v6.map(IpAddr::V6)));
             }
         }
-        for family in Family::ALL.into_iter().filter(|family| network.subnet(*family).is_some()) {
-            let (asked, kept) = match family {
-                Family::V4 => (end.v4.map(IpAddr::V4), known.and_then(|k| k.v4).map(IpAddr::V4)),
-                Family::V6 => (end.v6.map(IpAddr::V6), known.and_then(|k| k.v6).map(IpAddr::V6)),
+        for family in IpFamily::ALL.into_iter().filter(|family| network.subnet(*family).is_some()) {
+            let (requested, kept) = match family {
+                IpFamily::V4 => (end.v4.map(IpAddr::V4), known.and_then(|k| k.v4).map(IpAddr::V4)),
+                IpFamily::V6 => (end.v6.map(IpAddr::V6), known.and_then(|k| k.v6).map(IpAddr::V6)),
             };
-            let address = match (asked, kept) {
-                (Some(asked), kept) if kept == Some(asked) => asked,
-                (Some(asked), _) if taken.contains(&asked) => {
-                    return Err(io::Error::other(format!("Address already in use: {asked}")));
+            let address = match (requested, kept) {
+                (Some(requested), kept) if kept == Some(requested) => requested,
+                (Some(requested), _) if taken.contains(&requested) => {
+                    return Err(io::Error::other(format!("Address already in use: {requested}")));
                 }
-                (Some(asked), _) => asked,
-                (None, Some(kept)) if network.may_hold(kept) => kept,
+                (Some(requested), _) => requested,
+                (None, Some(kept)) if network.is_assignable(kept) => kept,
                 (None, _) => {
                     let is_taken = |address| taken.contains(&address);
                     let is_known =
-                        |address| is_taken(address) || self.departed.had(network.id, address);
-                    let free =
-                        network.free(family, is_known).or_else(|| network.free(family, is_taken));
+                        |address| is_taken(address) || self.departed.contains(network.id, address);
+                    let free = network
+                        .first_free(family, is_known)
+                        .or_else(|| network.first_free(family, is_taken));
                     free.ok_or_else(|| {
                         let (name, family) = (&network.spec.name, family.name());
                         io::Error::other(format!(
@@ -58,8 +59,8 @@ impl Node {
                 IpAddr::V6(v6) => end.v6 = Some(v6),
             }
         }
-        end.hardware = match devices::has_own_hardware(network) {
-            true => task_hardware(end.v4, end.v6),
+        end.hardware = match devices::has_own_macs(network) {
+            true => task_mac(end.v4, end.v6),
             false => [0; 6],
         };
         Ok(())

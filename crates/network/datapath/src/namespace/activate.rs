@@ -6,65 +6,65 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use netplan::{DesiredState, LocalLink, Scope};
+use netplan::{DesiredState, LocalLink, NamespaceId};
 
 use crate::kernel::route;
-use crate::namespace::attach::Lead;
+use crate::namespace::attach::RouteRestore;
 use crate::namespace::container::{self, Interface};
-use crate::namespace::pair::{self, Pair};
-use crate::namespace::space::Space;
-use crate::node::Node;
+use crate::namespace::handle::NamespaceHandle;
+use crate::namespace::veth::{self, VethPair};
+use crate::state::DataPathState;
 
-impl Node {
+impl DataPathState {
     /// Brings up the container's ends, and the routes to the links that were just created. Claimed
     /// links are already up. Returns those of them whose other end vanished with its namespace.
     pub(crate) fn set_up<'a>(
         &mut self,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
         known: &[(&'a LocalLink, Interface)],
         (laid, claimed): (&[&'a LocalLink], &[&LocalLink]),
-        lead: Lead,
+        lead: RouteRestore,
     ) -> io::Result<Vec<&'a LocalLink>> {
         if laid.len() > claimed.len() {
-            let links = inside.learn_links()?.into_iter();
+            let links = inside.refresh_links()?.into_iter();
             let ours = links.filter_map(|link| {
-                let (end, interface) = known.iter().find(|(_, one)| one.name == link.name)?;
+                let (end, interface) = known.iter().find(|(_, item)| item.name == link.name)?;
                 let hardware = self.local_network(end).is_none().then_some(end.hardware);
-                (!claimed.contains(end)).then(|| pair::set_up(&link, hardware, interface))
+                (!claimed.contains(end)).then(|| veth::set_up(&link, hardware, interface))
             });
             inside.route.batch(ours.collect(), route::ABSENT)?;
         }
         let mut lost = Vec::new();
         for end in laid {
-            if !self.settle_carrier(end)? && claimed.contains(end) {
+            if !self.sync_carrier(end)? && claimed.contains(end) {
                 lost.push(*end);
             }
         }
-        for end in laid.iter().filter(|_| lead == Lead::Here) {
-            self.settle_link(end)?;
+        for end in laid.iter().filter(|_| lead == RouteRestore::Here) {
+            self.restore_routes(end)?;
         }
         Ok(lost)
     }
 
     /// Recreates links that were prepared ahead of time and have vanished since.
-    pub(crate) fn lay_lost(
+    pub(crate) fn recreate_lost_links(
         &mut self,
         lost: &[&LocalLink],
         known: &[(&LocalLink, Interface)],
-        (inside, namespace): (&mut Space, &OwnedFd),
+        (inside, namespace): (&mut NamespaceHandle, &OwnedFd),
         alias: &str,
     ) -> io::Result<()> {
         for (end, interface) in known.iter().filter(|(end, _)| lost.contains(end)) {
             if let Some(far) = inside.index_of(&interface.name)? {
                 inside.route.batch(vec![route::delete_link(far)], route::ABSENT)?;
             }
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-            if let Some(space) = self.spaces.get_mut(&scope) {
-                Pair { end, interface, alias }.lay(space, namespace)?;
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+            if let Some(space) = self.handles.get_mut(&scope) {
+                VethPair { end, interface, alias }.create(space, namespace)?;
             }
         }
         if !lost.is_empty() {
-            self.set_up(inside, known, (lost, &[]), Lead::Elsewhere)?;
+            self.set_up(inside, known, (lost, &[]), RouteRestore::Elsewhere)?;
         }
         Ok(())
     }
@@ -72,23 +72,25 @@ impl Node {
     /// Shoal's end came up first, so it drops packets until the kernel notices the carrier. That
     /// happens later, or at once if the link is queried (since Linux 6.8). Returns whether Shoal's
     /// end exists.
-    fn settle_carrier(&mut self, end: &LocalLink) -> io::Result<bool> {
+    fn sync_carrier(&mut self, end: &LocalLink) -> io::Result<bool> {
         if end.link.is_empty() {
             return Ok(true);
         }
         let space = match self.local_network(end) {
             Some(_) => Some(&mut self.host),
-            None => self.spaces.get_mut(&end.network.map_or(Scope::Mesh, Scope::Overlay)),
+            None => {
+                self.handles.get_mut(&end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay))
+            }
         };
         let Some(space) = space else { return Ok(true) };
         Ok(space.index_of(&end.link)?.is_some())
     }
 
     /// Restores the routes and neighbours of a link that was recreated.
-    fn settle_link(&mut self, end: &LocalLink) -> io::Result<()> {
-        let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-        let Some(wanted) = self.planner.wanted(scope) else { return Ok(()) };
-        let Some(space) = self.spaces.get_mut(&scope) else { return Ok(()) };
+    fn restore_routes(&mut self, end: &LocalLink) -> io::Result<()> {
+        let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+        let Some(wanted) = self.planner.desired(scope) else { return Ok(()) };
+        let Some(space) = self.handles.get_mut(&scope) else { return Ok(()) };
         let mut part = DesiredState::default();
         for address in end.v4.map(Into::into).into_iter().chain(end.v6.map(Into::into)) {
             let key =

@@ -8,38 +8,38 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
-use interfaces::network::{ContainerNetwork, ContainerSetup, HostPort};
-use netplan::{AskedBy, HostPortPlan, LocalContainer, LocalLink, Scope, link, task_hardware};
+use interfaces::network::{ContainerNetwork, HostPort, NetworkSandbox};
+use netplan::{AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceId, link, task_mac};
 use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 
+use crate::instance_names::task_link;
 use crate::kernel::devices;
 use crate::kernel::route::{self, V4, V6};
 use crate::kernel::source_rule::{SourceRule, add_source_rule, delete_source_rule};
 use crate::kernel::sysctl;
-use crate::names::task_link;
 use crate::namespace::container::{self, ConnectResult, Interface};
-use crate::namespace::pair::Pair;
+use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::enter;
-use crate::namespace::space::{Kind, Space};
-use crate::namespace::spare::{PreparedPair, Spare, first_network};
-use crate::node::Node;
+use crate::namespace::pool::{PooledNamespace, PreparedPair, first_network};
+use crate::namespace::veth::VethPair;
+use crate::state::DataPathState;
 
-impl Node {
+impl DataPathState {
     /// Connects a container, or repairs its connections. `begun` is told which links are being
-    /// created. [`Node::after_attach`] does the work that nobody waits for.
+    /// created. [`DataPathState::after_attach`] does the work that nobody waits for.
     pub(crate) fn attach(
         &mut self,
         wanted: &ContainerNetwork,
-        begun: impl FnOnce(&LocalContainer),
-    ) -> io::Result<ContainerSetup> {
+        started: impl FnOnce(&LocalContainer),
+    ) -> io::Result<NetworkSandbox> {
         // Before a namespace is taken for it, which would be lost with each attempt.
-        for one in wanted.attachments.iter().chain(&wanted.connected) {
-            if !self.is_own(one.network) {
-                self.known_network(one.network)?;
+        for item in wanted.attachments.iter().chain(&wanted.connected) {
+            if !self.is_local(item.network) {
+                self.known_network(item.network)?;
             }
         }
-        let made = self.new_namespace(wanted)?;
-        let container = self.plan_container(wanted, made.as_ref())?;
+        let created = self.new_namespace(wanted)?;
+        let container = self.plan_container(wanted, created.as_ref())?;
         let known = self.planner.containers().get(&wanted.id).cloned();
         let mut gone = Vec::new();
         if let Some(known) = known.filter(|known| *known != container) {
@@ -50,15 +50,15 @@ impl Node {
             }
         }
         self.records.write(&wanted.id, &container)?;
-        self.ensure_namespace(wanted, made.as_ref())?;
-        begun(&container);
+        self.ensure_namespace(wanted, created.as_ref())?;
+        started(&container);
         // The links first: what leads to a container needs them.
         let changes = self.planner.attach(&wanted.id, container.clone());
-        let connected = self.connect(&wanted.id, Lead::Elsewhere, made);
-        self.carry_out(changes, &BTreeSet::new())?;
-        connected?.settle(&container)?;
-        self.cut(&wanted.id, &gone)?;
-        Ok(ContainerSetup {
+        let connected = self.connect(&wanted.id, RouteRestore::Elsewhere, created);
+        self.apply_changes(changes, &BTreeSet::new())?;
+        connected?.wait_for_addresses(&container)?;
+        self.remove_links(&wanted.id, &gone)?;
+        Ok(NetworkSandbox {
             netns: self.containers.path(&wanted.id),
             hosts: container::host_lines(wanted, &container, self.links.host_v4())?,
             resolv_conf: None,
@@ -71,14 +71,14 @@ impl Node {
         let alias = self.names.alias_of(&wanted.id);
         let container = self.planner.containers().get(&wanted.id);
         for end in container.into_iter().flat_map(|container| &container.links) {
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-            let Some(space) = self.spaces.get_mut(&scope) else { continue };
-            let named = devices::own(0, &alias).text(libc::IFLA_IFNAME, &end.link);
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+            let Some(space) = self.handles.get_mut(&scope) else { continue };
+            let named = devices::set_alias(0, &alias).text(libc::IFLA_IFNAME, &end.link);
             if let Err(error) = space.route.request(named) {
                 tracing::debug!(%error, link = end.link, "a link has no alias");
             }
         }
-        self.replace_spares(self.plannable(wanted));
+        self.refill_pool(self.plannable(wanted));
     }
 
     /// Plans the container's links. It reuses those that came with its namespace in `made`, or that
@@ -86,7 +86,7 @@ impl Node {
     fn plan_container(
         &mut self,
         wanted: &ContainerNetwork,
-        made: Option<&Spare>,
+        created: Option<&PooledNamespace>,
     ) -> io::Result<LocalContainer> {
         let known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
         let mut plan = LocalContainer {
@@ -103,49 +103,49 @@ impl Node {
         }
         let mut outward = wanted.attachments.is_empty();
         for attachment in &wanted.attachments {
-            outward |= !self.is_own(attachment.network)
+            outward |= !self.is_local(attachment.network)
                 && !self.known_network(attachment.network)?.internal;
-            self.plan_link(&mut plan, &known, attachment, AskedBy::Service)?;
+            self.plan_link(&mut plan, &known, attachment, AttachedBy::Service)?;
         }
         for end in &mut plan.links {
-            if let Some(made) = made.and_then(|made| made.link(end.network)) {
-                end.link.clone_from(&made.planned.near);
-                end.hardware = made.hardware;
+            if let Some(created) = created.and_then(|created| created.link(end.network)) {
+                end.link.clone_from(&created.planned.near);
+                end.hardware = created.mac;
             }
         }
         plan.outward = outward;
         if self.is_on_mesh(wanted) {
             let before = known.links.iter().find(|end| end.network.is_none());
-            let prepared = made.and_then(|made| made.link(None));
+            let prepared = created.and_then(|created| created.link(None));
             let mut mesh = self.plan_mesh_link(wanted.mesh, before, prepared)?;
             mesh.interface = container::free_interface(&plan);
             plan.links.push(mesh);
         }
         let mut later: Vec<LocalLink> = known.links.clone();
         later.retain(|end| {
-            let asked = |one: &Attachment| Some(one.network) == end.network;
+            let requested = |item: &Attachment| Some(item.network) == end.network;
             match end.asked_by {
-                AskedBy::Service => false,
-                AskedBy::Managers => wanted.connected.iter().any(asked),
-                AskedBy::Node => true,
+                AttachedBy::Service => false,
+                AttachedBy::Managers => wanted.connected.iter().any(requested),
+                AttachedBy::Node => true,
             }
         });
         plan.links.extend(later);
         for attachment in &wanted.connected {
-            self.plan_link(&mut plan, &known, attachment, AskedBy::Managers)?;
+            self.plan_link(&mut plan, &known, attachment, AttachedBy::Managers)?;
         }
         Ok(plan)
     }
 
     /// A container that has no published ports and its own default route needs no link to the mesh.
     pub(crate) fn is_on_mesh(&self, wanted: &ContainerNetwork) -> bool {
-        let is_own = |one: &Attachment| self.is_own(one.network);
+        let is_own = |item: &Attachment| self.is_local(item.network);
         let own_only = !wanted.attachments.is_empty() && wanted.attachments.iter().all(is_own);
         !own_only || wanted.mesh.is_some() || !wanted.host_ports.is_empty()
     }
 
     /// Returns `true` for a local network, or one on which containers have no links.
-    fn is_own(&self, network: NetworkId) -> bool {
+    fn is_local(&self, network: NetworkId) -> bool {
         self.local.contains_key(&network) || matches!(network, NetworkId::HOST | NetworkId::NONE)
     }
 
@@ -161,14 +161,14 @@ impl Node {
         plan: &mut LocalContainer,
         known: &LocalContainer,
         attachment: &Attachment,
-        asked_by: AskedBy,
+        asked_by: AttachedBy,
     ) -> io::Result<()> {
         let is_it = |link: &&LocalLink| link.network == Some(attachment.network);
         let known = known.links.iter().find(is_it);
         let mut end = container::local_link(attachment, asked_by);
         let network = self.local.get(&attachment.network).cloned();
         if let Some(network) = &network {
-            self.place_locally(network, &mut end, known)?;
+            self.assign_addresses(network, &mut end, known)?;
         }
         let same = |a: &LocalLink, b: &LocalLink| (a.v4, a.v6) == (b.v4, b.v6);
         match known.filter(|known| same(known, &end) && known.asked_by == asked_by) {
@@ -176,7 +176,7 @@ impl Node {
                 end.link.clone_from(&known.link);
                 end.hardware = known.hardware;
             }
-            None => end.link = self.new_end(network.as_ref()),
+            None => end.link = self.new_end_name(network.as_ref()),
         }
         let there = plan.links.iter().position(|link| link.network == Some(attachment.network));
         match there {
@@ -205,28 +205,28 @@ impl Node {
             (None, _) => {
                 let ends = self.planner.containers().values().flat_map(|c| &c.links);
                 let taken: BTreeSet<Ipv4Addr> = ends.filter_map(|end| end.v4).collect();
-                let v4 = self.links.free(&taken).ok_or_else(|| {
+                let v4 = self.links.first_free(&taken).ok_or_else(|| {
                     io::Error::other(format!("no address is left in {}", self.links.v4))
                 })?;
-                (Some(v4), Some(self.links.companion(v4)))
+                (Some(v4), Some(self.links.paired_v6(v4)))
             }
         };
         let (link, hardware) = match before {
-            _ if let Some(made) = prepared => (made.planned.near.clone(), made.hardware),
+            _ if let Some(created) = prepared => (created.planned.near.clone(), created.mac),
             Some(before) if (before.v4, before.v6) == (v4, v6) => {
                 (before.link.clone(), before.hardware)
             }
-            _ => (self.new_link(), task_hardware(v4, v6)),
+            _ => (self.new_link_name(), task_mac(v4, v6)),
         };
         Ok(LocalLink { link, v4, v6, hardware, ..LocalLink::default() })
     }
 
     /// Returns a name for Shoal's end of a new link. A macvlan or ipvlan link has no such end.
-    pub(crate) fn new_end(&mut self, network: Option<&LocalNetwork>) -> String {
+    pub(crate) fn new_end_name(&mut self, network: Option<&LocalNetwork>) -> String {
         match network.map(|network| network.spec.driver) {
-            None => self.new_link(),
+            None => self.new_link_name(),
             Some(NetworkDriver::Bridge) => {
-                let name = self.new_link();
+                let name = self.new_link_name();
                 format!("{}{name}", self.names.link_prefix)
             }
             Some(_) => String::new(),
@@ -234,7 +234,7 @@ impl Node {
     }
 
     /// Returns a name that no container's link has had since this daemon started.
-    pub(crate) fn new_link(&mut self) -> String {
+    pub(crate) fn new_link_name(&mut self) -> String {
         loop {
             let name = task_link(self.next_link);
             self.next_link += 1;
@@ -304,20 +304,22 @@ impl Node {
     pub(crate) fn connect(
         &mut self,
         id: &str,
-        lead: Lead,
-        made: Option<Spare>,
+        lead: RouteRestore,
+        created: Option<PooledNamespace>,
     ) -> io::Result<ConnectResult> {
         let known = self.planner.containers().get(id).cloned();
         let Some(container) = known.filter(|container| !container.links.is_empty()) else {
             return Ok(ConnectResult::default());
         };
-        let new = made.is_some();
-        let (mut inside, namespace, there, prepared) = match made {
-            Some(Spare { inside, namespace, links, .. }) => (inside, namespace, Vec::new(), links),
+        let new = created.is_some();
+        let (mut inside, namespace, there, prepared) = match created {
+            Some(PooledNamespace { inside, namespace, links, .. }) => {
+                (inside, namespace, Vec::new(), links)
+            }
             None => {
                 let namespace = self.containers.open_one(id)?;
-                let mut inside = enter(&namespace, || Space::open(Kind::Container))?;
-                let there = inside.learn_links()?;
+                let mut inside = enter(&namespace, || NamespaceHandle::open(Ownership::Container))?;
+                let there = inside.refresh_links()?;
                 (inside, namespace, there, Vec::new())
             }
         };
@@ -329,13 +331,13 @@ impl Node {
         for (end, interface) in &known {
             let far = there.iter().find(|link| link.name == interface.name);
             if let Some(network) = self.local_network(end) {
-                if self.lay_locally(id, &network, (end, interface), far, &mut inside)? {
+                if self.create_local_link(id, &network, (end, interface), far, &mut inside)? {
                     laid.push(*end);
                 }
                 continue;
             }
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-            let Some(space) = self.spaces.get_mut(&scope) else { continue };
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+            let Some(space) = self.handles.get_mut(&scope) else { continue };
             if claimed.contains(end) {
                 continue;
             }
@@ -349,24 +351,24 @@ impl Node {
             } else if let Some(far) = far {
                 inside.route.batch(vec![route::delete_link(far.index)], route::ABSENT)?;
             }
-            Pair { end, interface, alias: &alias }.lay(space, &namespace)?;
+            VethPair { end, interface, alias: &alias }.create(space, &namespace)?;
             laid.push(*end);
         }
         if !laid.is_empty() {
             let lost = self.set_up(&mut inside, &known, (&laid, &claimed), lead)?;
-            self.lay_lost(&lost, &known, (&mut inside, &namespace), &alias)?;
+            self.recreate_lost_links(&lost, &known, (&mut inside, &namespace), &alias)?;
             set_sysctls(&namespace, &laid)?;
         }
-        let interfaces: Vec<Interface> = known.into_iter().map(|(_, one)| one).collect();
+        let interfaces: Vec<Interface> = known.into_iter().map(|(_, item)| item).collect();
         let state = if new {
-            Inside::New
+            NamespaceState::New
         } else if !laid.is_empty() && there.len() <= 1 {
-            Inside::Empty
+            NamespaceState::Empty
         } else {
-            Inside::Unknown
+            NamespaceState::Unknown
         };
         let differing = self.configure(&mut inside, &interfaces, container.outward, state)?;
-        self.lead_inbound(&container, &mut inside, &namespace)?;
+        self.redirect_inbound(&container, &mut inside, &namespace)?;
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }
 
@@ -375,10 +377,10 @@ impl Node {
         let mtu = self.uplink_mtu();
         let ingress = self.planner.ingress().filter(|_| !container.standalone);
         let interface = |end: &LocalLink| match end.network {
-            None => Some(Interface::to_mesh(end, ingress, self.links, mtu)),
+            None => Some(Interface::mesh(end, ingress, self.links, mtu)),
             Some(network) => match self.local.get(&network) {
-                Some(own) => Some(Interface::on_own(end, own, mtu)),
-                None => Some(Interface::on(end, self.planner.network(network)?)),
+                Some(own) => Some(Interface::local(end, own, mtu)),
+                None => Some(Interface::overlay(end, self.planner.network(network)?)),
             },
         };
         container.links.iter().filter_map(|end| Some((end, interface(end)?))).collect()
@@ -386,20 +388,21 @@ impl Node {
 
     fn configure(
         &self,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
         interfaces: &[Interface],
         outward: bool,
-        state: Inside,
+        state: NamespaceState,
     ) -> io::Result<usize> {
-        let (wanted, rules) = container::inside(interfaces, outward, self.around.v6_outwards);
-        if state == Inside::New {
+        let (wanted, rules) =
+            container::desired_state(interfaces, outward, self.host_info.has_v6_route);
+        if state == NamespaceState::New {
             let rules = rules.iter().map(add_source_rule).collect();
             return inside.apply_after(rules, &container::additions(&wanted)).map(|()| 0);
         }
         for family in [V4, V6] {
             let wanted: Vec<&SourceRule> =
                 rules.iter().filter(|rule| route::family_of(rule.source) == family).collect();
-            if state == Inside::Empty && wanted.is_empty() {
+            if state == NamespaceState::Empty && wanted.is_empty() {
                 continue;
             }
             let there = inside.route.source_rules(family)?;
@@ -409,11 +412,11 @@ impl Node {
             let missing = missing.map(|rule| add_source_rule(rule));
             inside.route.batch(missing.collect(), route::PRESENT)?;
         }
-        if state == Inside::Empty {
+        if state == NamespaceState::Empty {
             return inside.apply(&container::additions(&wanted)).map(|()| 0);
         }
         // What a container added itself is its own affair.
-        inside.repair(&wanted, netplan::Surplus::Keep)
+        inside.repair(&wanted, netplan::SurplusPolicy::Keep)
     }
 
     /// Repairs the links of all containers, and the inside of the next few in turn. Returns the
@@ -425,7 +428,7 @@ impl Node {
             if self.containers.is_mounted(id) && !self.is_connected(id)? {
                 count += 1;
                 // One that cannot be mended must not keep the others from it.
-                let mended = self.connect(id, Lead::Here, None).map(drop);
+                let mended = self.connect(id, RouteRestore::Here, None).map(drop);
                 result = result.and(mended);
             }
         }
@@ -437,7 +440,7 @@ impl Node {
         for id in turn {
             self.compared.clone_from(id);
             if self.containers.is_mounted(id) {
-                match self.connect(id, Lead::Here, None) {
+                match self.connect(id, RouteRestore::Here, None) {
                     Ok(connected) => count += connected.differing,
                     Err(error) => result = result.and(Err(error)),
                 }
@@ -456,8 +459,8 @@ impl Node {
                 }
                 continue;
             }
-            let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
-            if let Some(space) = self.spaces.get_mut(&scope)
+            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+            if let Some(space) = self.handles.get_mut(&scope)
                 && space.index_of(&end.link)?.is_none()
             {
                 return Ok(false);
@@ -469,7 +472,7 @@ impl Node {
     /// Removes a container from all of its networks.
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
         self.disconnect(id)?;
-        self.resolvers.forget(id);
+        self.resolvers.remove(id);
         self.containers.remove(id)?;
         self.records.remove(id)
     }
@@ -478,20 +481,20 @@ impl Node {
     /// are cleaned up later.
     fn disconnect(&mut self, id: &str) -> io::Result<()> {
         let changes = self.planner.detach(id);
-        self.carry_out(changes, &BTreeSet::new())
+        self.apply_changes(changes, &BTreeSet::new())
     }
 
     /// Removes the links of containers that no longer exist, all at once.
-    pub(crate) fn sweep_links(&mut self) -> io::Result<()> {
+    pub(crate) fn remove_stale_links(&mut self) -> io::Result<()> {
         let containers = self.planner.containers().values();
         let mut known: BTreeSet<String> = containers
             .flat_map(|container| container.links.iter().map(|end| end.link.clone()))
             .collect();
-        known.extend(self.spares.links().cloned());
+        known.extend(self.pool.links().cloned());
         let group = self.names.group;
-        for space in self.spaces.values_mut() {
+        for space in self.handles.values_mut() {
             let links: Vec<u32> = space
-                .learn_links()?
+                .refresh_links()?
                 .into_iter()
                 .filter(|link| link.name.starts_with(link::TASK_PREFIX))
                 .filter(|link| !known.contains(&link.name))
@@ -500,7 +503,7 @@ impl Node {
             space.route.delete_links(&links, group)?;
         }
         let prefix = format!("{}{}", self.names.link_prefix, link::TASK_PREFIX);
-        let links = self.host.learn_links()?.into_iter();
+        let links = self.host.refresh_links()?.into_iter();
         let stale = links.filter(|l| l.name.starts_with(&prefix) && !known.contains(&l.name));
         let stale: Vec<u32> = stale.map(|link| link.index).collect();
         self.host.route.delete_links(&stale, group)
@@ -517,7 +520,7 @@ fn set_sysctls(namespace: &OwnedFd, ends: &[&LocalLink]) -> io::Result<()> {
 /// Returns `true` if `now` has the same service and mesh links, and the same ports, as `known`.
 fn extends(known: &LocalContainer, now: &LocalContainer) -> bool {
     let first = |container: &LocalContainer| -> Vec<LocalLink> {
-        let own = container.links.iter().filter(|end| end.asked_by == AskedBy::Service);
+        let own = container.links.iter().filter(|end| end.asked_by == AttachedBy::Service);
         own.cloned().collect()
     };
     first(known) == first(now) && known.outward == now.outward && known.host_ports == now.host_ports
@@ -530,7 +533,7 @@ pub(crate) fn missing_links(known: &LocalContainer, now: &LocalContainer) -> Vec
 
 /// Who restores the routes and neighbours of links that were recreated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lead {
+pub(crate) enum RouteRestore {
     Here,
     /// The plan's changes, which are applied afterwards.
     Elsewhere,
@@ -538,7 +541,7 @@ pub(crate) enum Lead {
 
 /// What a container's namespace holds, apart from the links that were just created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Inside {
+enum NamespaceState {
     /// Nothing.
     New,
     /// Neither addresses nor routes.

@@ -9,13 +9,13 @@ use std::time::Duration;
 use interfaces::network::{ContainerNetwork, HostPort};
 use ipnet::IpNet;
 use netplan::{
-    AskedBy, Changes, DesiredState, GATEWAY_HARDWARE, LocalContainer, LocalLink, MAIN_TABLE,
-    MeshLinks, RETURN_TABLE, RouteKey, RouteTo, task_hardware,
+    AttachedBy, DesiredState, GATEWAY_MAC, LocalContainer, LocalLink, MAIN_TABLE, MeshSubnets,
+    RETURN_TABLE, RouteKey, RouteTarget, StateChanges, task_mac,
 };
-use types::{Attachment, Family, LocalNetwork, NetworkDriver, NetworkPart};
+use types::{Attachment, IpFamily, LocalNetwork, NetworkDriver, NetworkPart};
 
-use crate::kernel::source_rule::{Order, SourceRule};
-use crate::namespace::space::Space;
+use crate::kernel::source_rule::{RulePriority, SourceRule};
+use crate::namespace::handle::NamespaceHandle;
 
 /// The configuration of one of a container's interfaces.
 #[derive(Clone, Debug)]
@@ -27,32 +27,32 @@ pub(crate) struct Interface {
     addresses: Vec<(IpAddr, u8, IpAddr)>,
     /// Destination subnets that are reached by this interface, of the same family as the next hop.
     nets: Vec<IpNet>,
-    way: Way,
+    routing: Routing,
     gateway_priority: i64,
     link_local: Vec<IpAddr>,
 }
 
 /// How packets leave through an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Way {
+enum Routing {
     /// Through a sandbox as the next hop, to its own network only.
     Network,
     /// Through the mesh as the next hop, to any destination.
     Mesh,
     /// Directly to neighbours on the link, and to anywhere else through these gateways.
-    Link(Vec<(IpNet, RouteTo)>),
+    Link(Vec<(IpNet, RouteTarget)>),
 }
 
 impl Interface {
     /// Creates an interface on an overlay network.
-    pub(crate) fn on(end: &LocalLink, part: &NetworkPart) -> Self {
+    pub(crate) fn overlay(end: &LocalLink, part: &NetworkPart) -> Self {
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         Self {
             name: end.interface.clone(),
             mtu: part.mtu,
-            addresses: own.filter_map(|a| placed(a, part)).collect(),
+            addresses: own.filter_map(|a| with_subnet(a, part)).collect(),
             nets: part.subnets.iter().map(|(net, _)| net.trunc()).collect(),
-            way: Way::Network,
+            routing: Routing::Network,
             gateway_priority: 0,
             link_local: Vec::new(),
         }
@@ -60,21 +60,21 @@ impl Interface {
 
     /// Creates an interface on a local network. Traffic from a bridge leaves through the node's
     /// uplink.
-    pub(crate) fn on_own(end: &LocalLink, network: &LocalNetwork, uplink_mtu: u32) -> Self {
+    pub(crate) fn local(end: &LocalLink, network: &LocalNetwork, uplink_mtu: u32) -> Self {
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         let placed = |address: IpAddr| {
             let subnet = network.subnet_of(address)?;
             Some((address, subnet.net.prefix_len(), subnet.gateway))
         };
         let routed = network.spec.driver == NetworkDriver::Ipvlan && network.mode() != "l2";
-        let out = |family: Family| {
+        let out = |family: IpFamily| {
             let subnet = network.subnet(family)?;
             let to = match network.gateway(family) {
-                Some(hop) => RouteTo::via(&end.interface, hop),
-                None if routed && !network.spec.internal => RouteTo::link(&end.interface),
+                Some(hop) => RouteTarget::via(&end.interface, hop),
+                None if routed && !network.spec.internal => RouteTarget::link(&end.interface),
                 None => return None,
             };
-            Some((default_net(subnet.family() == Family::V4), to))
+            Some((default_net(subnet.family() == IpFamily::V4), to))
         };
         let default = if network.spec.driver == NetworkDriver::Bridge { uplink_mtu } else { 0 };
         Self {
@@ -82,17 +82,17 @@ impl Interface {
             mtu: network.spec.mtu().unwrap_or(default),
             addresses: own.filter_map(placed).collect(),
             nets: network.nets().collect(),
-            way: Way::Link(Family::ALL.into_iter().filter_map(out).collect()),
+            routing: Routing::Link(IpFamily::ALL.into_iter().filter_map(out).collect()),
             gateway_priority: end.options.gateway_priority,
             link_local: end.options.link_local.clone(),
         }
     }
 
     /// Creates the interface to the mesh, with an ingress or a node-local address.
-    pub(crate) fn to_mesh(
+    pub(crate) fn mesh(
         end: &LocalLink,
         ingress: Option<&NetworkPart>,
-        links: MeshLinks,
+        links: MeshSubnets,
         uplink_mtu: u32,
     ) -> Self {
         let own = |address: IpAddr| match address {
@@ -102,7 +102,7 @@ impl Interface {
         let all = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         let addresses = all
             .map(|address| {
-                ingress.and_then(|part| placed(address, part)).unwrap_or_else(|| own(address))
+                ingress.and_then(|part| with_subnet(address, part)).unwrap_or_else(|| own(address))
             })
             .collect();
         let mtu = ingress.map_or(uplink_mtu, |part| part.mtu);
@@ -111,7 +111,7 @@ impl Interface {
             mtu,
             addresses,
             nets: Vec::new(),
-            way: Way::Mesh,
+            routing: Routing::Mesh,
             gateway_priority: 0,
             link_local: Vec::new(),
         }
@@ -123,20 +123,20 @@ impl Interface {
             let net = IpNet::new_assert(*own, if own.is_ipv4() { 16 } else { 64 });
             wanted.addresses.insert((self.name.clone(), net));
             let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
-            wanted.routes.insert(key, RouteTo::link(&self.name));
+            wanted.routes.insert(key, RouteTarget::link(&self.name));
         }
         for (own, prefix, hop) in &self.addresses {
             if let Ok(net) = IpNet::new(*own, *prefix) {
                 wanted.addresses.insert((self.name.clone(), net));
             }
-            let to = match self.way {
-                Way::Link(_) => RouteTo::link(&self.name),
-                Way::Network | Way::Mesh => {
-                    wanted.neighbours.insert((self.name.clone(), *hop), GATEWAY_HARDWARE);
-                    RouteTo::via(&self.name, *hop)
+            let to = match self.routing {
+                Routing::Link(_) => RouteTarget::link(&self.name),
+                Routing::Network | Routing::Mesh => {
+                    wanted.neighbours.insert((self.name.clone(), *hop), GATEWAY_MAC);
+                    RouteTarget::via(&self.name, *hop)
                 }
             };
-            let to = RouteTo { source: Some(*own), ..to };
+            let to = RouteTarget { source: Some(*own), ..to };
             for net in self.nets_of(*own) {
                 wanted.routes.insert(RouteKey { table: MAIN_TABLE, net: *net }, to);
             }
@@ -147,13 +147,13 @@ impl Interface {
         self.nets.iter().filter(move |net| net.addr().is_ipv4() == own.is_ipv4())
     }
 
-    fn outward(&self) -> Vec<(IpNet, RouteTo)> {
-        match &self.way {
-            Way::Network => Vec::new(),
-            Way::Link(routes) => routes.clone(),
-            Way::Mesh => {
+    fn default_routes(&self) -> Vec<(IpNet, RouteTarget)> {
+        match &self.routing {
+            Routing::Network => Vec::new(),
+            Routing::Link(routes) => routes.clone(),
+            Routing::Mesh => {
                 let route = |(_, _, hop): &(IpAddr, u8, IpAddr)| {
-                    (default_net(hop.is_ipv4()), RouteTo::via(&self.name, *hop))
+                    (default_net(hop.is_ipv4()), RouteTarget::via(&self.name, *hop))
                 };
                 self.addresses.iter().map(route).collect()
             }
@@ -166,32 +166,37 @@ impl Interface {
 /// first local network with the highest priority that has a gateway. Replies leave through the
 /// interface on which the request arrived. If the node has no outbound IPv6, only replies go out
 /// over IPv6.
-pub(crate) fn inside(
+pub(crate) fn desired_state(
     interfaces: &[Interface],
     outward: bool,
     v6_outwards: bool,
 ) -> (DesiredState, Vec<SourceRule>) {
     let (mut wanted, mut rules) = (DesiredState::default(), Vec::new());
-    let mesh = interfaces.iter().position(|one| one.way == Way::Mesh);
+    let mesh = interfaces.iter().position(|item| item.routing == Routing::Mesh);
     let link = (0..interfaces.len())
-        .filter(|at| matches!(&interfaces[*at].way, Way::Link(routes) if !routes.is_empty()))
+        .filter(
+            |at| matches!(&interfaces[*at].routing, Routing::Link(routes) if !routes.is_empty()),
+        )
         .min_by_key(|at| std::cmp::Reverse(interfaces[*at].gateway_priority));
     let default = if outward { mesh.or(link) } else { link.or(mesh) };
     for (number, interface) in interfaces.iter().enumerate() {
         interface.add_to(&mut wanted);
-        for (net, to) in interface.outward() {
+        for (net, to) in interface.default_routes() {
             let v4 = net.addr().is_ipv4();
             let (table, order) = match Some(number) == default {
                 true if v4 || v6_outwards => (MAIN_TABLE, None),
-                true => (RETURN_TABLE, Some(Order::After)),
-                false => (ANSWER_TABLES + number as u32, Some(Order::Before)),
+                true => (RETURN_TABLE, Some(RulePriority::After)),
+                false => (REPLY_TABLES + number as u32, Some(RulePriority::Before)),
             };
             wanted.routes.insert(RouteKey { table, net }, to);
             let own = interface.addresses.iter().map(|(own, ..)| *own);
             for source in own.filter(|own| own.is_ipv4() == v4) {
                 rules.extend(order.map(|order| SourceRule { source, table, order }));
-                if order == Some(Order::Before) && matches!(interface.way, Way::Link(_)) {
-                    let to = RouteTo { source: Some(source), ..RouteTo::link(&interface.name) };
+                if order == Some(RulePriority::Before)
+                    && matches!(interface.routing, Routing::Link(_))
+                {
+                    let to =
+                        RouteTarget { source: Some(source), ..RouteTarget::link(&interface.name) };
                     for net in interface.nets_of(source) {
                         wanted.routes.insert(RouteKey { table, net: *net }, to);
                     }
@@ -203,7 +208,7 @@ pub(crate) fn inside(
 }
 
 /// Returns the address with the prefix length and the gateway of its subnet.
-fn placed(address: IpAddr, part: &NetworkPart) -> Option<(IpAddr, u8, IpAddr)> {
+fn with_subnet(address: IpAddr, part: &NetworkPart) -> Option<(IpAddr, u8, IpAddr)> {
     let (net, gateway) = part.subnets.iter().find(|(net, _)| net.contains(&address))?;
     Some((address, net.prefix_len(), *gateway))
 }
@@ -249,13 +254,13 @@ pub fn extra_hosts(hosts: &[String], host_gateway: Ipv4Addr) -> io::Result<Vec<(
 }
 
 /// Creates a container's link to a network, without the names of its ends.
-pub(crate) fn local_link(attachment: &Attachment, asked_by: AskedBy) -> LocalLink {
+pub(crate) fn local_link(attachment: &Attachment, asked_by: AttachedBy) -> LocalLink {
     LocalLink {
         network: Some(attachment.network),
         asked_by,
         v4: attachment.v4,
         v6: attachment.v6,
-        hardware: task_hardware(attachment.v4, attachment.v6),
+        hardware: task_mac(attachment.v4, attachment.v6),
         ..LocalLink::default()
     }
 }
@@ -273,8 +278,8 @@ pub fn chosen_ports(container: &LocalContainer) -> Vec<HostPort> {
 }
 
 /// Returns the changes that build a state from nothing.
-pub(crate) fn additions(wanted: &DesiredState) -> Changes {
-    wanted.changes_from(&DesiredState::default(), netplan::Surplus::Keep)
+pub(crate) fn additions(wanted: &DesiredState) -> StateChanges {
+    wanted.changes_from(&DesiredState::default(), netplan::SurplusPolicy::Keep)
 }
 
 /// The result of connecting a container.
@@ -283,22 +288,22 @@ pub(crate) struct ConnectResult {
     /// The number of differences inside the namespace.
     pub(crate) differing: usize,
     /// The container's namespace, if links were created.
-    pub(crate) inside: Option<Space>,
+    pub(crate) inside: Option<NamespaceHandle>,
 }
 
 impl ConnectResult {
     /// Waits briefly until the IPv6 addresses are usable. The kernel activates one some time after
     /// it was added, once its lock on links is free, and drops packets for it until then.
-    pub(crate) fn settle(self, container: &LocalContainer) -> io::Result<()> {
+    pub(crate) fn wait_for_addresses(self, container: &LocalContainer) -> io::Result<()> {
         let Some(mut inside) = self.inside else { return Ok(()) };
-        let mut looks = 0..ADDRESS_LOOKS;
+        let mut looks = 0..ADDRESS_POLLS;
         for address in container.links.iter().filter_map(|end| end.v6) {
             // The kernel's thread has its turn where this one runs.
             std::thread::yield_now();
             while !inside.route.is_local(address.into())?
                 && let Some(look) = looks.next()
             {
-                match look < ADDRESS_LOOKS_QUICK {
+                match look < ADDRESS_POLLS_WITHOUT_SLEEP {
                     true => std::thread::yield_now(),
                     false => std::thread::sleep(ADDRESS_PERIOD),
                 }
@@ -320,10 +325,10 @@ fn default_net(v4: bool) -> IpNet {
 }
 
 /// The first of the routing tables for replies, one per interface.
-const ANSWER_TABLES: u32 = RETURN_TABLE + 1;
+const REPLY_TABLES: u32 = RETURN_TABLE + 1;
 
 /// A tenth of a second in total, which is far more than is needed.
-const ADDRESS_LOOKS: u32 = 500;
+const ADDRESS_POLLS: u32 = 500;
 /// A poll takes about 20 µs, and a sleep several times as long.
-const ADDRESS_LOOKS_QUICK: u32 = 10;
+const ADDRESS_POLLS_WITHOUT_SLEEP: u32 = 10;
 const ADDRESS_PERIOD: Duration = Duration::from_micros(200);

@@ -9,26 +9,26 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::kernel::nft::expression::{Base, Family, Rule};
+use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
 use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
 use crate::kernel::nft::{V4_ONLY, hook, priority};
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// The resolver port of each container. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Resolvers(Arc<Mutex<BTreeMap<String, u16>>>);
+pub(crate) struct ResolverPorts(Arc<Mutex<BTreeMap<String, u16>>>);
 
-impl Resolvers {
+impl ResolverPorts {
     pub(crate) fn port_of(&self, id: &str) -> Option<u16> {
         self.known().get(id).copied()
     }
 
-    pub(crate) fn note(&self, id: &str, port: u16) {
+    pub(crate) fn insert(&self, id: &str, port: u16) {
         self.known().insert(id.to_owned(), port);
     }
 
-    pub(crate) fn forget(&self, id: &str) {
+    pub(crate) fn remove(&self, id: &str) {
         self.known().remove(id);
     }
 
@@ -37,33 +37,33 @@ impl Resolvers {
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Redirects a container's queries to `port` on 127.0.0.11.
     pub(crate) fn set_resolver(&mut self, id: &str, port: u16) -> io::Result<()> {
-        self.lead_to_resolver(id, port)?;
-        self.resolvers.note(id, port);
+        self.redirect_dns(id, port)?;
+        self.resolvers.insert(id, port);
         Ok(())
     }
 
     /// Restores the redirect if it was removed, and returns whether that was necessary.
     pub(crate) fn repair_resolver(&mut self, id: &str) -> io::Result<bool> {
         match self.resolvers.port_of(id) {
-            Some(port) => self.lead_to_resolver(id, port),
+            Some(port) => self.redirect_dns(id, port),
             None => Ok(false),
         }
     }
 
-    fn lead_to_resolver(&self, id: &str, port: u16) -> io::Result<bool> {
-        enter(&self.containers.open_one(id)?, || lead_to(port))
+    fn redirect_dns(&self, id: &str, port: u16) -> io::Result<bool> {
+        enter(&self.containers.open_one(id)?, || redirect(port))
     }
 }
 
 /// Installs the redirect in the calling thread's namespace, and returns whether that was necessary.
-pub(crate) fn lead_to(port: u16) -> io::Result<bool> {
+pub(crate) fn redirect(port: u16) -> io::Result<bool> {
     let (mut socket, table) = (NftSocket::open()?, table(port));
     match socket.find(&table)? {
-        TableState::This(_) => Ok(false),
-        TableState::Nothing | TableState::Other => socket.install(&table, &[]).map(|_| true),
+        TableState::Matching(_) => Ok(false),
+        TableState::Missing | TableState::Different => socket.install(&table, &[]).map(|_| true),
     }
 }
 
@@ -72,25 +72,25 @@ fn table(port: u16) -> Table {
     let rules = PROTOCOLS
         .into_iter()
         .flat_map(|(protocol, sum)| {
-            let asked = Rule::new()
+            let requested = Rule::new()
                 .destination(Family::V4, 0)
-                .is(0, &RESOLVER)
+                .equals(0, &RESOLVER)
                 .protocol(protocol)
-                .load(Base::Transport, DESTINATION, 2, 0)
-                .is(0, &DNS)
+                .load(PayloadBase::Transport, DESTINATION, 2, 0)
+                .equals(0, &DNS)
                 .value(0, &port)
-                .store(Base::Transport, DESTINATION, 2, 0, Some(sum))
-                .untracked();
-            let answered = Rule::new()
+                .store(PayloadBase::Transport, DESTINATION, 2, 0, Some(sum))
+                .notrack();
+            let responded = Rule::new()
                 .source(Family::V4, 0)
-                .is(0, &RESOLVER)
+                .equals(0, &RESOLVER)
                 .protocol(protocol)
-                .load(Base::Transport, SOURCE, 2, 0)
-                .is(0, &port)
+                .load(PayloadBase::Transport, SOURCE, 2, 0)
+                .equals(0, &port)
                 .value(0, &DNS)
-                .store(Base::Transport, SOURCE, 2, 0, Some(sum))
-                .untracked();
-            [asked, answered]
+                .store(PayloadBase::Transport, SOURCE, 2, 0, Some(sum))
+                .notrack();
+            [requested, responded]
         })
         .collect();
     let chain = Chain::base("out", "filter", hook::OUTPUT, priority::RAW, rules);

@@ -7,30 +7,33 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use netplan::{Changes, DesiredState, Edit, Elements, LinkName, RouteKey, Surplus, Value, link};
+use netplan::{
+    DesiredState, ElementEdit, ElementValue, Elements, LinkName, RouteKey, StateChanges,
+    SurplusPolicy, link,
+};
 
-use crate::kernel::hops::Hops;
-use crate::kernel::netlink::{Message, Socket};
+use crate::kernel::netlink::{Message, NetlinkSocket};
+use crate::kernel::nexthops::NextHops;
 use crate::kernel::nft::INET;
 use crate::kernel::nft::table::{NftSocket, Table, TableState, UNKNOWN};
 use crate::kernel::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo, V4, V6};
 
 /// The sockets of one namespace. They stay in it, whichever thread uses them.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct NamespaceHandle {
     pub(crate) route: RouteSocket,
-    kind: Kind,
+    kind: Ownership,
     links: BTreeMap<String, u32>,
     /// A link of the changes that are carried out is not there; the list is a fresh one.
     missed: bool,
     filter: Option<Filter>,
     /// A change failed halfway, or something is not as it was left.
-    doubtful: bool,
+    needs_repair: bool,
 }
 
 /// How much of a namespace Shoal manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Ownership {
     /// All of it.
     Own,
     /// One link and one table.
@@ -39,7 +42,7 @@ pub(crate) enum Kind {
     Container,
 }
 
-impl Kind {
+impl Ownership {
     /// In Shoal's own namespaces, only the kernel adds other routes.
     fn is_ours(&self, protocol: u8) -> bool {
         match self {
@@ -53,15 +56,15 @@ impl Kind {
 #[derive(Debug)]
 pub(crate) struct Filter {
     socket: NftSocket,
-    changes: Socket,
+    changes: NetlinkSocket,
     tables: Vec<InstalledTable>,
     /// The inputs that the tables were built from, as text.
-    reason: String,
+    inputs: String,
     /// The ruleset's generation at the last check. No rule or element has changed while it stays
     /// the same.
     generation: u32,
     /// At that generation, everything was as desired.
-    certain: bool,
+    is_verified: bool,
 }
 
 /// The tables that were just created.
@@ -75,37 +78,43 @@ struct CreatedTables {
 #[derive(Debug)]
 struct InstalledTable {
     table: Table,
-    print: Option<u64>,
+    fingerprint: Option<u64>,
 }
 
 impl Filter {
     /// Creates the missing tables, with all their elements.
-    fn install(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<CreatedTables> {
-        let mut made = CreatedTables::default();
+    fn install(
+        &mut self,
+        desired: &DesiredState,
+        surplus: SurplusPolicy,
+    ) -> io::Result<CreatedTables> {
+        let mut created = CreatedTables::default();
         for (number, installed) in self.tables.iter_mut().enumerate() {
             match self.socket.find(&installed.table)? {
-                TableState::This(print) if installed.print.is_none_or(|known| known == print) => {
-                    installed.print = Some(print);
+                TableState::Matching(print)
+                    if installed.fingerprint.is_none_or(|known| known == print) =>
+                {
+                    installed.fingerprint = Some(print);
                 }
                 // An earlier build's may be full of what we have not heard of yet.
-                TableState::Other if surplus == Surplus::Keep => {}
-                TableState::This(_) | TableState::Other | TableState::Nothing => {
-                    let elements = if number == 0 { all_elements(wanted) } else { Vec::new() };
+                TableState::Different if surplus == SurplusPolicy::Keep => {}
+                TableState::Matching(_) | TableState::Different | TableState::Missing => {
+                    let elements = if number == 0 { all_elements(desired) } else { Vec::new() };
                     let print = self.socket.install(&installed.table, &elements)?;
-                    installed.print = Some(print);
-                    made.count += 1;
-                    made.elements |= number == 0;
+                    installed.fingerprint = Some(print);
+                    created.count += 1;
+                    created.elements |= number == 0;
                 }
             }
         }
-        if made.count > 0 {
+        if created.count > 0 {
             self.generation = self.socket.generation()?;
         }
-        Ok(made)
+        Ok(created)
     }
 
     /// Edits the elements. A concurrent change by someone else is noticed at the next check.
-    pub(crate) fn edit(&mut self, edits: &[Edit]) -> io::Result<()> {
+    pub(crate) fn edit(&mut self, edits: &[ElementEdit]) -> io::Result<()> {
         if let Some(first) = self.tables.first().filter(|_| !edits.is_empty()) {
             self.generation = self.socket.edit(&first.table, edits, self.generation)?;
         }
@@ -113,38 +122,38 @@ impl Filter {
     }
 
     /// A table from another build is checked again.
-    fn note_certainty(&mut self) {
-        self.certain = self.tables.iter().all(|table| table.print.is_some());
+    fn update_verified(&mut self) {
+        self.is_verified = self.tables.iter().all(|table| table.fingerprint.is_some());
     }
 }
 
-impl Space {
+impl NamespaceHandle {
     /// Opens the calling thread's namespace.
-    pub(crate) fn open(kind: Kind) -> io::Result<Self> {
+    pub(crate) fn open(kind: Ownership) -> io::Result<Self> {
         let filter = match kind {
-            Kind::Container => None,
-            Kind::Own | Kind::Host { .. } => Some(Filter {
+            Ownership::Container => None,
+            Ownership::Own | Ownership::Host { .. } => Some(Filter {
                 socket: NftSocket::open()?,
-                changes: Socket::listen(libc::NETLINK_ROUTE, GROUPS)?,
+                changes: NetlinkSocket::listen(libc::NETLINK_ROUTE, GROUPS)?,
                 tables: Vec::new(),
-                reason: String::new(),
+                inputs: String::new(),
                 generation: UNKNOWN,
-                certain: false,
+                is_verified: false,
             }),
         };
         let route = RouteSocket::open()?;
-        Ok(Self { route, kind, links: BTreeMap::new(), missed: false, filter, doubtful: true })
+        Ok(Self { route, kind, links: BTreeMap::new(), missed: false, filter, needs_repair: true })
     }
 
     /// Sets the tables that the namespace should have, of which the first holds all elements.
     /// `make` is called only if `reason`, which describes their inputs, has changed.
     pub(crate) fn set_tables(&mut self, reason: String, make: impl FnOnce() -> Vec<Table>) {
-        if let Some(filter) = self.filter.as_mut().filter(|filter| filter.reason != reason) {
-            let installed = |table| InstalledTable { table, print: None };
+        if let Some(filter) = self.filter.as_mut().filter(|filter| filter.inputs != reason) {
+            let installed = |table| InstalledTable { table, fingerprint: None };
             filter.tables = make().into_iter().map(installed).collect();
-            filter.reason = reason;
-            filter.certain = false;
-            self.doubtful = true;
+            filter.inputs = reason;
+            filter.is_verified = false;
+            self.needs_repair = true;
         }
     }
 
@@ -167,7 +176,7 @@ impl Space {
     /// Returns a link's index, or `None` if it does not exist.
     pub(crate) fn index(&mut self, name: &str) -> io::Result<Option<u32>> {
         if !self.links.contains_key(name) {
-            self.learn_links()?;
+            self.refresh_links()?;
         }
         Ok(self.links.get(name).copied())
     }
@@ -177,8 +186,8 @@ impl Space {
         &self.links
     }
 
-    /// Like [`Space::index`], but queries the kernel only once, however many links are missing.
-    fn found(&mut self, name: &str) -> io::Result<Option<u32>> {
+    /// Like [`NamespaceHandle::index`], but queries the kernel only once, however many links are missing.
+    fn cached_index(&mut self, name: &str) -> io::Result<Option<u32>> {
         if self.missed {
             return Ok(self.links.get(name).copied());
         }
@@ -187,7 +196,7 @@ impl Space {
         Ok(found)
     }
 
-    /// Like [`Space::index`], but always queries the kernel.
+    /// Like [`NamespaceHandle::index`], but always queries the kernel.
     pub(crate) fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
         let found = self.route.index_of(name)?;
         match found {
@@ -198,52 +207,56 @@ impl Space {
     }
 
     /// Records that a link has been renamed.
-    pub(crate) fn note_name(&mut self, index: u32, name: &str) {
+    pub(crate) fn record_name(&mut self, index: u32, name: &str) {
         self.links.retain(|_, known| *known != index);
         self.links.insert(name.to_owned(), index);
     }
 
-    pub(crate) fn learn_links(&mut self) -> io::Result<Vec<route::Link>> {
+    pub(crate) fn refresh_links(&mut self) -> io::Result<Vec<route::Link>> {
         let links = self.route.links()?;
         self.links = links.iter().map(|link| (link.name.clone(), link.index)).collect();
         Ok(links)
     }
 
     /// Makes the next repair compare everything.
-    pub(crate) fn doubt(&mut self) {
-        self.doubtful = true;
-        self.lose_certainty();
+    pub(crate) fn invalidate(&mut self) {
+        self.needs_repair = true;
+        self.mark_unverified();
     }
 
     /// Returns `true` if something may have changed since the last repair. It is cheap, and never
     /// blocks.
-    pub(crate) fn is_doubtful(&mut self) -> bool {
+    pub(crate) fn may_have_changed(&mut self) -> bool {
         if let Some(filter) = &mut self.filter {
-            self.doubtful |= filter.changes.heard();
-            self.doubtful |=
+            self.needs_repair |= filter.changes.has_notifications();
+            self.needs_repair |=
                 filter.socket.generation().map_or(true, |now| now != filter.generation);
         }
-        self.doubtful
+        self.needs_repair
     }
 
     /// Applies changes, assuming that the namespace is as it was left.
-    pub(crate) fn apply(&mut self, changes: &Changes) -> io::Result<()> {
+    pub(crate) fn apply(&mut self, changes: &StateChanges) -> io::Result<()> {
         self.apply_after(Vec::new(), changes)
     }
 
-    /// Like [`Space::apply`], but sends the messages in `first` before the changes.
-    pub(crate) fn apply_after(&mut self, first: Vec<Message>, changes: &Changes) -> io::Result<()> {
+    /// Like [`NamespaceHandle::apply`], but sends the messages in `first` before the changes.
+    pub(crate) fn apply_after(
+        &mut self,
+        first: Vec<Message>,
+        changes: &StateChanges,
+    ) -> io::Result<()> {
         let result = self.try_apply(first, changes);
         if result.is_err() {
-            self.doubt();
+            self.invalidate();
         }
         result
     }
 
-    fn try_apply(&mut self, first: Vec<Message>, changes: &Changes) -> io::Result<()> {
+    fn try_apply(&mut self, first: Vec<Message>, changes: &StateChanges) -> io::Result<()> {
         self.missed = false;
-        let mut hops = Hops::default();
-        self.prepare(&mut hops, &changes.routes, Hops::ROUTES_MIN)?;
+        let mut hops = NextHops::default();
+        self.prepare_nexthops(&mut hops, &changes.routes, NextHops::ROUTES_MIN)?;
         let mut additions = first;
         additions.extend(self.additions(changes, &hops)?);
         self.route.batch(additions, route::PRESENT)?;
@@ -253,14 +266,14 @@ impl Space {
         self.route.batch(removals, ABSENT)
     }
 
-    fn edit(&mut self, edits: &[Edit]) -> io::Result<()> {
+    fn edit(&mut self, edits: &[ElementEdit]) -> io::Result<()> {
         self.filter.as_mut().map_or(Ok(()), |filter| filter.edit(edits))
     }
 
     /// Separates the tables from the routes, so that they can be changed in parallel under the
     /// kernel's separate locks. Notifications are off until they are joined again, since they would
     /// only be about Shoal's own routes.
-    pub(crate) fn part(&mut self) -> io::Result<Option<Filter>> {
+    pub(crate) fn split_filter(&mut self) -> io::Result<Option<Filter>> {
         if let Some(filter) = &self.filter {
             filter.changes.leave(GROUPS)?;
         }
@@ -274,53 +287,55 @@ impl Space {
 
     /// Installs one batch of very many routes. `hops` are the nexthop objects of earlier batches,
     /// and `all` is the approximate total.
-    pub(crate) fn lay(
+    pub(crate) fn install_routes(
         &mut self,
-        routes: Vec<(RouteKey, netplan::RouteTo)>,
-        hops: &mut Hops,
+        routes: Vec<(RouteKey, netplan::RouteTarget)>,
+        hops: &mut NextHops,
         all: usize,
     ) -> io::Result<()> {
         self.missed = false;
-        let least = Hops::ROUTES_MIN * routes.len() / all.max(routes.len()).max(1);
-        self.prepare(hops, &routes, least)?;
+        let least = NextHops::ROUTES_MIN * routes.len() / all.max(routes.len()).max(1);
+        self.prepare_nexthops(hops, &routes, least)?;
         let mut additions = Vec::new();
         self.route_additions(&routes, hops, &mut additions)?;
         self.route.batch(additions, route::PRESENT)
     }
 
     /// Creates nexthop objects for hops that many routes share, in Shoal's own namespaces only.
-    fn prepare(
+    fn prepare_nexthops(
         &mut self,
-        hops: &mut Hops,
-        routes: &[(RouteKey, netplan::RouteTo)],
+        hops: &mut NextHops,
+        routes: &[(RouteKey, netplan::RouteTarget)],
         least: usize,
     ) -> io::Result<()> {
-        if self.kind != Kind::Own || routes.len() < Hops::ROUTES_MIN {
+        if self.kind != Ownership::Own || routes.len() < NextHops::ROUTES_MIN {
             return Ok(());
         }
-        let Some(index) = self.found(link::VXLAN)? else { return Ok(()) };
-        let on_it = |to: &&netplan::RouteTo| to.link.as_deref() == Some(link::VXLAN);
+        let Some(index) = self.cached_index(link::VXLAN)? else { return Ok(()) };
+        let on_it = |to: &&netplan::RouteTarget| to.link.as_deref() == Some(link::VXLAN);
         let routes = routes.iter().map(|(_, to)| to).filter(on_it);
         hops.prepare(&mut self.route, routes.filter_map(|to| Some((index, to.via?))), least)
     }
 
     /// Builds the messages for the additions. Those for a missing link are left out until it
     /// exists.
-    fn additions(&mut self, changes: &Changes, hops: &Hops) -> io::Result<Vec<Message>> {
+    fn additions(&mut self, changes: &StateChanges, hops: &NextHops) -> io::Result<Vec<Message>> {
         let mut all = Vec::new();
         for (name, net) in &changes.addresses {
-            let Some(index) = self.found(name)? else { continue };
+            let Some(index) = self.cached_index(name)? else { continue };
             all.push(match self.kind {
-                Kind::Container => route::add_address(index, *net),
-                Kind::Own | Kind::Host { .. } => route::add_connected_address(index, *net),
+                Ownership::Container => route::add_address(index, *net),
+                Ownership::Own | Ownership::Host { .. } => {
+                    route::add_connected_address(index, *net)
+                }
             });
         }
         for ((name, address), hardware) in &changes.neighbours {
-            let Some(index) = self.found(name)? else { continue };
+            let Some(index) = self.cached_index(name)? else { continue };
             all.push(route::add_neighbour(index, *address, *hardware));
         }
         for (hardware, at) in &changes.forwarding {
-            let Some(index) = self.found(link::VXLAN)? else { continue };
+            let Some(index) = self.cached_index(link::VXLAN)? else { continue };
             all.push(route::add_forwarding(index, *hardware, *at));
         }
         self.route_additions(&changes.routes, hops, &mut all)?;
@@ -329,84 +344,88 @@ impl Space {
 
     fn route_additions(
         &mut self,
-        routes: &[(RouteKey, netplan::RouteTo)],
-        hops: &Hops,
+        routes: &[(RouteKey, netplan::RouteTarget)],
+        hops: &NextHops,
         all: &mut Vec<Message>,
     ) -> io::Result<()> {
         all.reserve(routes.len());
         for (key, to) in routes {
             let index = match to.link {
-                Some(name) => match self.found(&name)? {
+                Some(name) => match self.cached_index(&name)? {
                     Some(index) => Some(index),
                     None => continue,
                 },
                 None => None,
             };
-            let hop = index.zip(to.via).and_then(|(index, via)| hops.of(index, via));
+            let hop = index.zip(to.via).and_then(|(index, via)| hops.get(index, via));
             let to = RouteTo { link: index, via: to.via, hop, source: to.source, mtu: to.mtu };
             all.push(route::add_route(key.table, key.net, to));
         }
         Ok(())
     }
 
-    fn removals(&mut self, changes: &Changes) -> io::Result<Vec<Message>> {
+    fn removals(&mut self, changes: &StateChanges) -> io::Result<Vec<Message>> {
         let mut all = Vec::new();
         for key in &changes.routes_gone {
             all.push(route::delete_route(key.table, key.net));
         }
         for (name, address) in &changes.neighbours_gone {
-            let Some(index) = self.found(name)? else { continue };
+            let Some(index) = self.cached_index(name)? else { continue };
             all.push(route::delete_neighbour(index, *address));
         }
         for hardware in &changes.forwarding_gone {
-            let Some(index) = self.found(link::VXLAN)? else { continue };
+            let Some(index) = self.cached_index(link::VXLAN)? else { continue };
             all.push(route::delete_forwarding(index, *hardware));
         }
         for (name, net) in &changes.addresses_gone {
-            let Some(index) = self.found(name)? else { continue };
+            let Some(index) = self.cached_index(name)? else { continue };
             all.push(route::delete_address(index, *net));
         }
         Ok(all)
     }
 
     /// Compares everything with the kernel, repairs it, and returns the number of differences.
-    pub(crate) fn repair(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
-        let result = self.try_repair(wanted, surplus);
-        self.doubtful = result.is_err();
+    pub(crate) fn repair(
+        &mut self,
+        desired: &DesiredState,
+        surplus: SurplusPolicy,
+    ) -> io::Result<usize> {
+        let result = self.try_repair(desired, surplus);
+        self.needs_repair = result.is_err();
         if result.is_err() {
-            self.lose_certainty();
+            self.mark_unverified();
         }
         result
     }
 
-    fn try_repair(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
+    fn try_repair(&mut self, desired: &DesiredState, surplus: SurplusPolicy) -> io::Result<usize> {
         let mut certain = self.filter.is_none();
         if let Some(filter) = &mut self.filter {
             // What happens from here on is heard by the next look.
-            filter.changes.heard();
+            filter.changes.has_notifications();
             let generation = filter.socket.generation()?;
-            certain = filter.certain && generation == filter.generation;
+            certain = filter.is_verified && generation == filter.generation;
             filter.generation = generation;
         }
-        if !certain && self.is_to_be_filled(wanted)? {
-            return self.fill(wanted, surplus);
+        if !certain && self.needs_bulk_fill(desired)? {
+            return self.fill(desired, surplus);
         }
         let mut installed = 0;
         let mut observed = self.observe()?;
         let changes = if certain {
-            wanted.route_changes_from(&observed, surplus)
+            desired.route_changes_from(&observed, surplus)
         } else {
-            let made = match &mut self.filter {
-                Some(filter) => filter.install(wanted, surplus)?,
+            let created = match &mut self.filter {
+                Some(filter) => filter.install(desired, surplus)?,
                 None => CreatedTables::default(),
             };
-            installed = made.count;
-            if made.elements {
+            installed = created.count;
+            if created.elements {
                 // They were made with the table.
-                wanted.route_changes_from(&observed, surplus)
+                desired.route_changes_from(&observed, surplus)
             } else {
                 observed.elements = self.observe_elements()?;
-                wanted.changes_from(&observed, surplus)
+                desired.changes_from(&observed, surplus)
             }
         };
         if !changes.is_empty() {
@@ -414,50 +433,54 @@ impl Space {
         }
         self.try_apply(Vec::new(), &changes)?;
         if let Some(filter) = &mut self.filter {
-            filter.note_certainty();
+            filter.update_verified();
         }
         Ok(changes.len() + installed)
     }
 
     /// Returns `true` if there is no table yet, and it will have many elements.
-    fn is_to_be_filled(&mut self, wanted: &DesiredState) -> io::Result<bool> {
+    fn needs_bulk_fill(&mut self, desired: &DesiredState) -> io::Result<bool> {
         let Some(filter) = &mut self.filter else { return Ok(false) };
         let Some(first) = filter.tables.first() else { return Ok(false) };
-        let count: usize = wanted.elements.values().map(Elements::len).sum();
-        Ok(count > FILLED_MIN && !filter.socket.is_there(&first.table)?)
+        let count: usize = desired.elements.values().map(Elements::len).sum();
+        Ok(count > FILLED_MIN && !filter.socket.exists(&first.table)?)
     }
 
     /// Creates tables and routes in parallel, since the kernel has a lock for each.
-    fn fill(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
-        let Some(mut filter) = self.part()? else { return Ok(0) };
-        let (made, routed) = std::thread::scope(|scope| {
-            let made = scope.spawn(|| filter.install(wanted, surplus));
-            let routed = self.repair_routes(wanted, surplus);
-            (made.join(), routed)
+    fn fill(&mut self, desired: &DesiredState, surplus: SurplusPolicy) -> io::Result<usize> {
+        let Some(mut filter) = self.split_filter()? else { return Ok(0) };
+        let (created, routed) = std::thread::scope(|scope| {
+            let created = scope.spawn(|| filter.install(desired, surplus));
+            let routed = self.repair_routes(desired, surplus);
+            (created.join(), routed)
         });
-        filter.note_certainty();
+        filter.update_verified();
         self.join(filter)?;
-        let made = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        Ok(made?.count + routed?)
+        let created = created.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        Ok(created?.count + routed?)
     }
 
-    fn repair_routes(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
-        let changes = wanted.route_changes_from(&self.observe()?, surplus);
+    fn repair_routes(
+        &mut self,
+        desired: &DesiredState,
+        surplus: SurplusPolicy,
+    ) -> io::Result<usize> {
+        let changes = desired.route_changes_from(&self.observe()?, surplus);
         self.try_apply(Vec::new(), &changes)?;
         Ok(changes.len())
     }
 
-    fn lose_certainty(&mut self) {
+    fn mark_unverified(&mut self) {
         if let Some(filter) = &mut self.filter {
-            filter.certain = false;
+            filter.is_verified = false;
         }
     }
 
     /// Returns how the namespace differs from the desired state.
-    pub(crate) fn differences(&mut self, wanted: &DesiredState) -> io::Result<Changes> {
+    pub(crate) fn differences(&mut self, desired: &DesiredState) -> io::Result<StateChanges> {
         let mut observed = self.observe()?;
         observed.elements = self.observe_elements()?;
-        Ok(wanted.changes_from(&observed, Surplus::Remove))
+        Ok(desired.changes_from(&observed, SurplusPolicy::Remove))
     }
 
     /// Reads one set of the first table. A missing table or set is empty.
@@ -481,11 +504,11 @@ impl Space {
     /// forwarding entries.
     fn observe(&mut self) -> io::Result<DesiredState> {
         let names: BTreeMap<u32, String> =
-            self.learn_links()?.into_iter().map(|link| (link.index, link.name)).collect();
+            self.refresh_links()?.into_iter().map(|link| (link.index, link.name)).collect();
         let ours = |index: u32| {
             let name = names.get(&index)?;
             match &self.kind {
-                Kind::Host { link } if link != name => None,
+                Ownership::Host { link } if link != name => None,
                 _ => Some(name.clone()),
             }
         };
@@ -498,15 +521,15 @@ impl Space {
         for family in [V4, V6] {
             for neighbour in self.route.neighbours(family)? {
                 if let Some(name) = ours(neighbour.link).filter(|name| name != link::LOOPBACK) {
-                    seen.neighbours.insert((name, neighbour.address), neighbour.hardware);
+                    seen.neighbours.insert((name, neighbour.address), neighbour.mac);
                 }
             }
-            if matches!(self.kind, Kind::Host { .. }) {
+            if matches!(self.kind, Ownership::Host { .. }) {
                 continue;
             }
             for route in self.route.routes(family)? {
                 if self.kind.is_ours(route.protocol) {
-                    let to = netplan::RouteTo {
+                    let to = netplan::RouteTarget {
                         link: names
                             .get(&route.link)
                             .filter(|_| is_led(&route))
@@ -519,7 +542,7 @@ impl Space {
                 }
             }
         }
-        if self.kind == Kind::Own
+        if self.kind == Ownership::Own
             && let Some(index) = self.links.get(link::VXLAN)
         {
             seen.forwarding = self.route.forwarding(*index)?.into_iter().collect();
@@ -543,14 +566,14 @@ fn is_led(route: &route::Route) -> bool {
 }
 
 /// Returns all elements as additions, with the slots before whatever refers to them.
-fn all_elements(wanted: &DesiredState) -> Vec<Edit> {
+fn all_elements(desired: &DesiredState) -> Vec<ElementEdit> {
     let (mut slots, mut verdicts) = (Vec::new(), Vec::new());
-    for (set, elements) in &wanted.elements {
+    for (set, elements) in &desired.elements {
         for (key, value) in elements {
-            let edit = Edit::Put { set, key: *key, value: *value };
+            let edit = ElementEdit::Put { set, key: *key, value: *value };
             match value {
-                Value::Class(_) => verdicts.push(edit),
-                Value::Member | Value::Bytes(_) => slots.push(edit),
+                ElementValue::Class(_) => verdicts.push(edit),
+                ElementValue::Member | ElementValue::Bytes(_) => slots.push(edit),
             }
         }
     }

@@ -19,11 +19,11 @@ use nix::sys::statfs::statfs;
 
 /// The namespaces that are mounted in one directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Namespaces {
+pub(crate) struct NamespaceDir {
     dir: PathBuf,
 }
 
-impl Namespaces {
+impl NamespaceDir {
     /// Creates the directory, and makes it a shared mount if it is not one yet.
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -60,18 +60,18 @@ impl Namespaces {
     }
 
     /// Creates a namespace, and runs `inside` in it.
-    pub(crate) fn make<T>(
+    pub(crate) fn create<T>(
         &self,
         id: &str,
         inside: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         in_new(|| {
             self.adopt(id, &own_namespace()?)?;
-            let made = inside();
-            if made.is_err() {
+            let created = inside();
+            if created.is_err() {
                 self.remove(id)?;
             }
-            made
+            created
         })
     }
 
@@ -118,7 +118,7 @@ impl Namespaces {
         }
     }
 
-    /// Undoes [`Namespaces::open`]. All namespaces must have been removed.
+    /// Undoes [`NamespaceDir::open`]. All namespaces must have been removed.
     pub(crate) fn close(&self) -> io::Result<()> {
         match umount2(&self.dir, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => Ok(()),
@@ -134,7 +134,7 @@ pub(crate) fn own_namespace() -> io::Result<OwnedFd> {
 
 /// Runs `inside` in a new namespace, which is freed afterwards unless something holds it.
 pub(crate) fn in_new<T>(inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    away(|| unshare(CloneFlags::CLONE_NEWNET), inside)
+    run_elsewhere(|| unshare(CloneFlags::CLONE_NEWNET), inside)
 }
 
 /// Runs `inside` in a namespace.
@@ -142,24 +142,24 @@ pub(crate) fn enter<T>(
     namespace: &OwnedFd,
     inside: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    away(|| setns(namespace, CloneFlags::CLONE_NEWNET), inside)
+    run_elsewhere(|| setns(namespace, CloneFlags::CLONE_NEWNET), inside)
 }
 
 /// Lets the calling thread leave its namespace, and returns it afterwards. The thread must be one
 /// that may block, because nothing else may run on it meanwhile.
-fn away<T>(
+fn run_elsewhere<T>(
     leave: impl FnOnce() -> nix::Result<()>,
     work: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let _home = Home(own_namespace()?);
+    let _home = NamespaceGuard(own_namespace()?);
     leave()?;
     work()
 }
 
 /// Returns the thread to its original namespace on drop, even after a panic.
-struct Home(OwnedFd);
+struct NamespaceGuard(OwnedFd);
 
-impl Drop for Home {
+impl Drop for NamespaceGuard {
     fn drop(&mut self) {
         if let Err(error) = setns(&self.0, CloneFlags::CLONE_NEWNET) {
             tracing::error!(%error, "cannot leave a network namespace");

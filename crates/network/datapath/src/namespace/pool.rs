@@ -10,24 +10,24 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use interfaces::network::ContainerNetwork;
-use netplan::{Hardware, LocalLink, Scope};
+use netplan::{LocalLink, MacAddress, NamespaceId};
 use types::NetworkId;
 
 use crate::kernel::devices::rename_up;
 use crate::kernel::route;
 use crate::kernel::sysctl::{self, SysctlDigest};
 use crate::namespace::container::Interface;
+use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::{enter, in_new, own_namespace};
-use crate::namespace::space::{Kind, Space};
-use crate::namespace::{pair, resolver};
-use crate::node::Node;
+use crate::namespace::{dns_redirect, veth};
+use crate::state::DataPathState;
 
 /// A namespace with loopback up, a DNS redirect, and links to the networks that its container is
 /// expected to join.
 #[derive(Debug)]
-pub(crate) struct Spare {
+pub(crate) struct PooledNamespace {
     pub(crate) namespace: OwnedFd,
-    pub(crate) inside: Space,
+    pub(crate) inside: NamespaceHandle,
     pub(crate) resolver_port: u16,
     pub(crate) links: Vec<PreparedPair>,
 }
@@ -50,20 +50,20 @@ pub(crate) struct PreparedPair {
     /// The index of the container's end.
     pub(crate) far: u32,
     /// Its MAC address, which the kernel chose.
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
 }
 
 #[derive(Debug)]
-pub(crate) struct Spares {
+pub(crate) struct NamespacePool {
     host: OwnedFd,
     resolver_port: u16,
     inherited: SysctlDigest,
     /// How often the inherited sysctls have changed.
-    age: u64,
-    asked: SyncSender<Order>,
+    sysctl_generation: u64,
+    orders: SyncSender<Order>,
     delivered: Receiver<Delivery>,
     /// The namespaces that are ready or ordered, oldest first.
-    all: Vec<Waiting>,
+    all: Vec<PoolEntry>,
     /// The number of the next order.
     number: u64,
     /// The networks of the previous container.
@@ -73,13 +73,13 @@ pub(crate) struct Spares {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PoolEntry {
     number: u64,
-    age: u64,
+    sysctl_generation: u64,
     /// In the container's order. If it is empty, there is only a link to the mesh.
     networks: Vec<NetworkId>,
     links: Vec<String>,
-    spare: Option<Spare>,
+    spare: Option<PooledNamespace>,
 }
 
 #[derive(Debug)]
@@ -92,28 +92,28 @@ struct Order {
 #[derive(Debug)]
 struct Delivery {
     number: u64,
-    spare: io::Result<Spare>,
+    spare: io::Result<PooledNamespace>,
 }
 
-impl Spares {
+impl NamespacePool {
     /// Starts the thread that creates namespaces from `host`. If that fails, each is created on
     /// demand.
     pub(crate) fn start(host: OwnedFd, resolver_port: u16) -> io::Result<Self> {
-        let (made, delivered) = sync_channel(WAITING);
-        let (asked, asks) = sync_channel::<Order>(WAITING);
+        let (created, delivered) = sync_channel(POOL_SIZE);
+        let (orders, asks) = sync_channel::<Order>(POOL_SIZE);
         let place = host.try_clone()?;
         let serve = move || {
             let _ = enter(&place, || {
                 // It ends with the one who asks.
                 while let Ok(Order { number, links }) = asks.recv() {
-                    let mut spare = Spare::make(resolver_port);
+                    let mut spare = PooledNamespace::create(resolver_port);
                     // Our ends' namespaces are held no longer: they must be able to end.
                     for (planned, place) in links {
                         if let Ok(spare) = &mut spare {
                             spare.connect(planned, &place);
                         }
                     }
-                    if made.send(Delivery { number, spare }).is_err() {
+                    if created.send(Delivery { number, spare }).is_err() {
                         break;
                     }
                 }
@@ -129,8 +129,8 @@ impl Spares {
             host,
             resolver_port,
             inherited,
-            age: 0,
-            asked,
+            sysctl_generation: 0,
+            orders,
             delivered,
             all: Vec::new(),
             number: 0,
@@ -140,9 +140,9 @@ impl Spares {
     }
 
     /// Notices changes to the host's sysctls.
-    pub(crate) fn look(&mut self) -> io::Result<()> {
+    pub(crate) fn check_sysctls(&mut self) -> io::Result<()> {
         let inherited = enter(&self.host, || Ok(sysctl::inherited()))?;
-        self.age += u64::from(inherited != self.inherited);
+        self.sysctl_generation += u64::from(inherited != self.inherited);
         self.inherited = inherited;
         Ok(())
     }
@@ -150,54 +150,54 @@ impl Spares {
     /// Collects finished namespaces, and discards outdated ones.
     fn receive(&mut self) {
         while let Ok(Delivery { number, spare }) = self.delivered.try_recv() {
-            let Some(at) = self.all.iter().position(|one| one.number == number) else { continue };
+            let Some(at) = self.all.iter().position(|item| item.number == number) else { continue };
             match spare {
                 Ok(spare) => self.all[at].spare = Some(spare),
                 Err(_) => drop(self.all.remove(at)),
             }
         }
-        let age = self.age;
-        self.all.retain(|one| one.spare.is_none() || one.age == age);
+        let age = self.sysctl_generation;
+        self.all.retain(|item| item.spare.is_none() || item.sysctl_generation == age);
     }
 
     /// Returns a pooled namespace for these networks, or a generic one, or else a new one without
     /// links.
-    fn take(&mut self, networks: &[NetworkId]) -> io::Result<Spare> {
+    fn take(&mut self, networks: &[NetworkId]) -> io::Result<PooledNamespace> {
         self.receive();
         let ready = |networks: &[NetworkId]| {
-            self.all.iter().position(|one| one.spare.is_some() && one.networks == networks)
+            self.all.iter().position(|item| item.spare.is_some() && item.networks == networks)
         };
         let at = ready(networks).or_else(|| ready(&[]));
         match at.and_then(|at| self.all.remove(at).spare) {
             Some(spare) => Ok(spare),
-            None => self.make(),
+            None => self.create(),
         }
     }
 
     /// Creates a namespace without links.
-    fn make(&self) -> io::Result<Spare> {
-        enter(&self.host, || Spare::make(self.resolver_port))
+    fn create(&self) -> io::Result<PooledNamespace> {
+        enter(&self.host, || PooledNamespace::create(self.resolver_port))
     }
 
     /// Returns Shoal's ends of the links of all ready and ordered namespaces.
     pub(crate) fn links(&self) -> impl Iterator<Item = &String> {
-        self.all.iter().flat_map(|one| &one.links)
+        self.all.iter().flat_map(|item| &item.links)
     }
 
     /// Keeps only the namespaces whose networks all still exist.
-    pub(crate) fn keep(&mut self, is_there: impl Fn(NetworkId) -> bool) {
-        self.all.retain(|one| one.networks.iter().all(|network| is_there(*network)));
+    pub(crate) fn retain(&mut self, is_there: impl Fn(NetworkId) -> bool) {
+        self.all.retain(|item| item.networks.iter().all(|network| is_there(*network)));
     }
 
     /// Returns `true` if no order is outstanding.
     #[cfg(test)]
     pub(crate) fn are_ready(&mut self) -> bool {
         self.receive();
-        self.all.iter().all(|one| one.spare.is_some())
+        self.all.iter().all(|item| item.spare.is_some())
     }
 
     /// Records a container's networks. After two equal ones in a row, a third is expected.
-    fn note(&mut self, networks: Vec<NetworkId>) {
+    fn record_use(&mut self, networks: Vec<NetworkId>) {
         self.receive();
         self.repeated = networks == self.last;
         self.last = networks;
@@ -207,43 +207,48 @@ impl Spares {
     /// generic, and those for networks that were not used recently are evicted.
     fn missing(&mut self) -> Option<Vec<NetworkId>> {
         let next = if self.repeated { self.last.clone() } else { Vec::new() };
-        let others = self.all.iter().filter(|one| !one.networks.is_empty()).count();
-        let is_new = !next.is_empty() && self.all.iter().all(|one| one.networks != next);
-        if is_new && others + 1 >= WAITING {
-            let is_ready = |one: &Waiting| !one.networks.is_empty() && one.spare.is_some();
+        let others = self.all.iter().filter(|item| !item.networks.is_empty()).count();
+        let is_new = !next.is_empty() && self.all.iter().all(|item| item.networks != next);
+        if is_new && others + 1 >= POOL_SIZE {
+            let is_ready = |item: &PoolEntry| !item.networks.is_empty() && item.spare.is_some();
             self.all.iter().position(is_ready).map(|at| self.all.remove(at));
         }
-        if self.all.len() >= WAITING {
+        if self.all.len() >= POOL_SIZE {
             return None;
         }
-        let is_one_for_any = self.all.iter().any(|one| one.networks.is_empty());
+        let is_one_for_any = self.all.iter().any(|item| item.networks.is_empty());
         Some(if is_one_for_any { next } else { Vec::new() })
     }
 
     /// Orders another namespace, and returns `false` if there is no thread to create it.
-    fn ask(&mut self, networks: Vec<NetworkId>, links: Vec<(PlannedPair, OwnedFd)>) -> bool {
+    fn order(&mut self, networks: Vec<NetworkId>, links: Vec<(PlannedPair, OwnedFd)>) -> bool {
         self.number += 1;
         let near = links.iter().map(|(planned, _)| planned.near.clone()).collect();
-        let waiting =
-            Waiting { number: self.number, age: self.age, networks, links: near, spare: None };
+        let waiting = PoolEntry {
+            number: self.number,
+            sysctl_generation: self.sysctl_generation,
+            networks,
+            links: near,
+            spare: None,
+        };
         // More than it has room for are on their way only after many were given up.
-        let asked = self.asked.try_send(Order { number: self.number, links }).is_ok();
-        if asked {
+        let requested = self.orders.try_send(Order { number: self.number, links }).is_ok();
+        if requested {
             self.all.push(waiting);
         }
-        asked
+        requested
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Refills the pool after a container on these networks. This must not run while a container is
     /// waiting, because the kernel has a single lock for the links of all namespaces.
-    pub(crate) fn replace_spares(&mut self, networks: Vec<NetworkId>) {
+    pub(crate) fn refill_pool(&mut self, networks: Vec<NetworkId>) {
         // What cannot be made is asked for again after the next container only.
-        self.spares.note(networks);
-        while let Some(networks) = self.spares.missing() {
+        self.pool.record_use(networks);
+        while let Some(networks) = self.pool.missing() {
             let links = self.plan_links(&networks);
-            if !self.spares.ask(networks, links) {
+            if !self.pool.order(networks, links) {
                 break;
             }
         }
@@ -261,9 +266,9 @@ impl Node {
                 None => self.planner.ingress(),
             };
             let mtu = part.map_or_else(|| self.uplink_mtu(), |part| part.mtu);
-            let scope = network.map_or(Scope::Mesh, Scope::Overlay);
+            let scope = network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             if let Ok(place) = self.sandboxes.open_one(&Self::sandbox_name(scope)) {
-                let (near, name) = (self.new_link(), format!("eth{number}"));
+                let (near, name) = (self.new_link_name(), format!("eth{number}"));
                 links.push((PlannedPair { network, near, name, mtu }, place));
             }
         }
@@ -272,25 +277,28 @@ impl Node {
 
     /// Returns a container's networks in order, if its links can be created ahead of time.
     pub(crate) fn plannable(&self, wanted: &ContainerNetwork) -> Vec<NetworkId> {
-        let all: Vec<NetworkId> = wanted.attachments.iter().map(|one| one.network).collect();
+        let all: Vec<NetworkId> = wanted.attachments.iter().map(|item| item.network).collect();
         let once: BTreeSet<&NetworkId> = all.iter().collect();
         let is_overlay = |network: &NetworkId| {
             let part = self.planner.network(*network).filter(|part| !part.ingress);
-            part.is_some_and(|part| !part.driver.is_of_nodes())
+            part.is_some_and(|part| !part.driver.is_per_node())
         };
         let all_are = all.iter().all(is_overlay) && once.len() == all.len();
         if all_are && all.len() <= NETWORKS_MAX { all } else { Vec::new() }
     }
 
     /// Returns a namespace for a container that needs its own and has none yet.
-    pub(crate) fn new_namespace(&mut self, wanted: &ContainerNetwork) -> io::Result<Option<Spare>> {
+    pub(crate) fn new_namespace(
+        &mut self,
+        wanted: &ContainerNetwork,
+    ) -> io::Result<Option<PooledNamespace>> {
         if first_network(wanted) == Some(NetworkId::HOST) || self.containers.is_mounted(&wanted.id)
         {
             return Ok(None);
         }
         let on_mesh = first_network(wanted) != Some(NetworkId::NONE) && self.is_on_mesh(wanted);
         let networks = self.plannable(wanted);
-        let spare = if on_mesh { self.spares.take(&networks) } else { self.spares.make() };
+        let spare = if on_mesh { self.pool.take(&networks) } else { self.pool.create() };
         spare.map(Some)
     }
 
@@ -298,12 +306,12 @@ impl Node {
     pub(crate) fn ensure_namespace(
         &mut self,
         wanted: &ContainerNetwork,
-        made: Option<&Spare>,
+        created: Option<&PooledNamespace>,
     ) -> io::Result<()> {
         let id = &wanted.id;
-        if let Some(made) = made {
-            self.containers.adopt(id, &made.namespace)?;
-            self.resolvers.note(id, made.resolver_port);
+        if let Some(created) = created {
+            self.containers.adopt(id, &created.namespace)?;
+            self.resolvers.insert(id, created.resolver_port);
         } else if !self.containers.is_mounted(id) {
             self.containers.adopt(id, &self.namespace)?;
         }
@@ -317,23 +325,25 @@ impl Node {
         prepared: Vec<PreparedPair>,
         known: &[(&'a LocalLink, Interface)],
         alias: &str,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
     ) -> io::Result<Vec<&'a LocalLink>> {
         let mut claimed = Vec::new();
         for PreparedPair { planned, far, .. } in prepared {
             let PlannedPair { network, near, .. } = &planned;
             let known = known.iter().find(|(end, _)| (&end.network, &end.link) == (network, near));
-            let space = self.spaces.get_mut(&network.map_or(Scope::Mesh, Scope::Overlay));
+            let space =
+                self.handles.get_mut(&network.map_or(NamespaceId::Mesh, NamespaceId::Overlay));
             let (Some((end, interface)), Some(space)) = (known, space) else {
                 inside.route.batch(vec![route::delete_link(far)], route::ABSENT)?;
                 continue;
             };
             if interface.name != planned.name {
                 inside.route.batch(rename_up(far, &interface.name).into(), route::ABSENT)?;
-                inside.note_name(far, &interface.name);
+                inside.record_name(far, &interface.name);
             }
             if interface.mtu != planned.mtu {
-                let sized = route::dress(0, alias, interface.mtu).text(libc::IFLA_IFNAME, near);
+                let sized =
+                    route::configure_link(0, alias, interface.mtu).text(libc::IFLA_IFNAME, near);
                 space.route.batch(vec![sized], route::ABSENT)?;
                 let sized = route::set_up(far).number(libc::IFLA_MTU, interface.mtu);
                 inside.route.batch(vec![sized], route::ABSENT)?;
@@ -344,27 +354,27 @@ impl Node {
     }
 }
 
-impl Spare {
-    pub(crate) fn make(resolver_port: u16) -> io::Result<Self> {
+impl PooledNamespace {
+    pub(crate) fn create(resolver_port: u16) -> io::Result<Self> {
         in_new(|| {
             sysctl::container();
-            let mut inside = Space::open(Kind::Container)?;
+            let mut inside = NamespaceHandle::open(Ownership::Container)?;
             inside.route.request(route::set_up(LOOPBACK))?;
-            resolver::lead_to(resolver_port)?;
+            dns_redirect::redirect(resolver_port)?;
             Ok(Self { resolver_port, namespace: own_namespace()?, inside, links: Vec::new() })
         })
     }
 
     fn connect(&mut self, planned: PlannedPair, place: &OwnedFd) {
-        match pair::prepare(place, &planned, &self.namespace, &mut self.inside) {
-            Ok((far, hardware)) => self.links.push(PreparedPair { planned, far, hardware }),
+        match veth::prepare(place, &planned, &self.namespace, &mut self.inside) {
+            Ok((far, mac)) => self.links.push(PreparedPair { planned, far, mac }),
             Err(error) => tracing::debug!(%error, "no link was prepared"),
         }
     }
 
     /// Returns its link to a network, or to the mesh.
     pub(crate) fn link(&self, network: Option<NetworkId>) -> Option<&PreparedPair> {
-        self.links.iter().find(|one| one.planned.network == network)
+        self.links.iter().find(|item| item.planned.network == network)
     }
 }
 
@@ -375,7 +385,7 @@ pub(crate) fn first_network(wanted: &ContainerNetwork) -> Option<NetworkId> {
 /// The first link of every namespace.
 const LOOPBACK: u32 = 1;
 
-const WAITING: usize = 4;
+const POOL_SIZE: usize = 4;
 
 /// Links are created ahead of time only for containers with at most this many networks.
 const NETWORKS_MAX: usize = 4;
@@ -397,23 +407,27 @@ mod tests {
         in_new(own_namespace).unwrap()
     }
 
-    fn start(host: &OwnedFd) -> Spares {
-        Spares::start(host.try_clone().unwrap(), 61_053).unwrap()
+    fn start(host: &OwnedFd) -> NamespacePool {
+        NamespacePool::start(host.try_clone().unwrap(), 61_053).unwrap()
     }
 
     /// Orders a namespace with links to these namespaces, and waits for it.
-    fn ask(spares: &mut Spares, networks: &[NetworkId], places: &[(Option<NetworkId>, &OwnedFd)]) {
-        let number = spares.number + 1;
+    fn order(
+        pool: &mut NamespacePool,
+        networks: &[NetworkId],
+        places: &[(Option<NetworkId>, &OwnedFd)],
+    ) {
+        let number = pool.number + 1;
         let planned = |(at, (network, place)): (usize, &(Option<NetworkId>, &OwnedFd))| {
             let (near, name) = (format!("t{number}{at}"), format!("eth{at}"));
             let place = place.try_clone().unwrap();
             (PlannedPair { network: *network, near, name, mtu: 1400 }, place)
         };
         let links = places.iter().enumerate().map(planned).collect();
-        assert!(spares.ask(networks.to_vec(), links));
+        assert!(pool.order(networks.to_vec(), links));
         eventually(|| {
-            spares.receive();
-            spares.all.iter().all(|one| one.spare.is_some())
+            pool.receive();
+            pool.all.iter().all(|item| item.spare.is_some())
         });
     }
 
@@ -425,7 +439,7 @@ mod tests {
         }));
     }
 
-    fn near(spare: &Spare, network: Option<NetworkId>) -> Option<&str> {
+    fn near(spare: &PooledNamespace, network: Option<NetworkId>) -> Option<&str> {
         spare.link(network).map(|link| link.planned.near.as_str())
     }
 
@@ -435,94 +449,94 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_given_out_with_its_links() {
+    fn a_pooled_namespace_comes_with_its_links() {
         let (host, mesh, sandbox) = (new(), new(), new());
-        let mut spares = start(&host);
-        ask(&mut spares, &[network(1)], &[(Some(network(1)), &sandbox), (None, &mesh)]);
-        assert_eq!(spares.links().collect::<Vec<_>>(), ["t10", "t11"]);
+        let mut pool = start(&host);
+        order(&mut pool, &[network(1)], &[(Some(network(1)), &sandbox), (None, &mesh)]);
+        assert_eq!(pool.links().collect::<Vec<_>>(), ["t10", "t11"]);
         // Not to another network's, nor to one that is on none.
-        assert_eq!(near(&spares.take(&[network(2)]).unwrap(), None), None);
-        assert_eq!(near(&spares.take(&[]).unwrap(), None), None);
-        let mut spare = spares.take(&[network(1)]).unwrap();
+        assert_eq!(near(&pool.take(&[network(2)]).unwrap(), None), None);
+        assert_eq!(near(&pool.take(&[]).unwrap(), None), None);
+        let mut spare = pool.take(&[network(1)]).unwrap();
         let ours = (near(&spare, Some(network(1))), near(&spare, None));
         assert_eq!(ours, (Some("t10"), Some("t11")));
-        assert_eq!(spares.links().count(), 0);
-        let links = spare.inside.learn_links().unwrap();
-        for (at, one) in spare.links.iter().enumerate() {
-            let end = links.iter().find(|link| link.index == one.far).unwrap();
+        assert_eq!(pool.links().count(), 0);
+        let links = spare.inside.refresh_links().unwrap();
+        for (at, item) in spare.links.iter().enumerate() {
+            let end = links.iter().find(|link| link.index == item.far).unwrap();
             assert_eq!((end.kind.as_str(), end.mtu, end.up), ("veth", 1400, true));
-            assert_eq!((&end.name, end.hardware), (&format!("eth{at}"), one.hardware));
+            assert_eq!((&end.name, end.mac), (&format!("eth{at}"), item.mac));
             // Locally administered, and nobody else's.
-            assert_eq!(one.hardware[0] & 3, 2, "{:?}", one.hardware);
+            assert_eq!(item.mac[0] & 3, 2, "{:?}", item.mac);
         }
         // Without one that waits, one is made.
-        assert_eq!(near(&spares.take(&[network(1)]).unwrap(), None), None);
+        assert_eq!(near(&pool.take(&[network(1)]).unwrap(), None), None);
         drop(spare);
         eventually(|| !has_link(&mesh, "t11") && !has_link(&sandbox, "t10"));
     }
 
     #[test]
-    fn what_was_made_under_other_switches_is_not_given_out() {
+    fn a_namespace_is_discarded_after_a_sysctl_change() {
         let (host, mesh) = (new(), new());
-        let mut spares = start(&host);
-        ask(&mut spares, &[], &[(None, &mesh)]);
+        let mut pool = start(&host);
+        order(&mut pool, &[], &[(None, &mesh)]);
         let switch = "/proc/sys/net/ipv4/conf/default/arp_ignore";
         enter(&host, || std::fs::write(switch, "1")).unwrap();
-        spares.look().unwrap();
-        assert_eq!(near(&spares.take(&[]).unwrap(), None), None);
-        assert_eq!(spares.links().count(), 0);
+        pool.check_sysctls().unwrap();
+        assert_eq!(near(&pool.take(&[]).unwrap(), None), None);
+        assert_eq!(pool.links().count(), 0);
     }
 
     #[test]
-    fn what_was_made_for_a_network_that_is_gone_is_not_given_out() {
+    fn a_namespace_is_discarded_when_its_network_is_gone() {
         let (host, mesh, sandbox) = (new(), new(), new());
-        let mut spares = start(&host);
-        ask(&mut spares, &[network(1)], &[(Some(network(1)), &sandbox)]);
-        ask(&mut spares, &[], &[(None, &mesh)]);
-        spares.keep(|one| one != network(1));
-        assert_eq!(spares.links().collect::<Vec<_>>(), ["t20"]);
-        assert_eq!(near(&spares.take(&[network(1)]).unwrap(), None), Some("t20"));
+        let mut pool = start(&host);
+        order(&mut pool, &[network(1)], &[(Some(network(1)), &sandbox)]);
+        order(&mut pool, &[], &[(None, &mesh)]);
+        pool.retain(|item| item != network(1));
+        assert_eq!(pool.links().collect::<Vec<_>>(), ["t20"]);
+        assert_eq!(near(&pool.take(&[network(1)]).unwrap(), None), Some("t20"));
     }
 
     #[test]
     fn two_alike_in_a_row_are_followed_by_a_third() {
         let host = new();
-        let mut spares = start(&host);
+        let mut pool = start(&host);
         let mut after = |networks: &[u128]| {
-            spares.note(networks.iter().map(|number| network(*number)).collect());
-            while let Some(networks) = spares.missing() {
-                ask(&mut spares, &networks, &[]);
+            pool.record_use(networks.iter().map(|number| network(*number)).collect());
+            while let Some(networks) = pool.missing() {
+                order(&mut pool, &networks, &[]);
             }
-            let all = spares.all.iter().map(|one| one.networks.clone()).collect::<Vec<_>>();
-            let _ = spares.take(&networks.iter().map(|n| network(*n)).collect::<Vec<_>>());
+            let all = pool.all.iter().map(|item| item.networks.clone()).collect::<Vec<_>>();
+            let _ = pool.take(&networks.iter().map(|n| network(*n)).collect::<Vec<_>>());
             all
         };
-        let (any, one, two) = (Vec::new(), vec![network(1)], vec![network(2)]);
+        let (any, item, two) = (Vec::new(), vec![network(1)], vec![network(2)]);
         assert_eq!(after(&[1]), [&any, &any, &any, &any].map(Vec::clone));
-        assert_eq!(after(&[1]), [&any, &any, &any, &one].map(Vec::clone));
+        assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
         // That one was taken, and what is for any is left alone.
-        assert_eq!(after(&[1]), [&any, &any, &any, &one].map(Vec::clone));
+        assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
         assert_eq!(after(&[2]), [&any, &any, &any, &any].map(Vec::clone));
         assert_eq!(after(&[2]), [&any, &any, &any, &two].map(Vec::clone));
     }
 
     #[test]
-    fn others_make_room_and_one_is_always_for_any() {
+    fn unused_entries_are_evicted_and_one_stays_generic() {
         let host = new();
-        let mut spares = start(&host);
-        for _ in 0..WAITING - 1 {
-            ask(&mut spares, &[network(1)], &[]);
+        let mut pool = start(&host);
+        for _ in 0..POOL_SIZE - 1 {
+            order(&mut pool, &[network(1)], &[]);
         }
-        spares.note(vec![network(2)]);
-        assert_eq!(spares.missing(), Some(Vec::new()));
-        ask(&mut spares, &[], &[]);
-        assert_eq!(spares.missing(), None);
-        spares.note(vec![network(2)]);
-        assert_eq!(spares.missing(), Some(vec![network(2)]));
-        ask(&mut spares, &[network(2)], &[]);
-        assert_eq!(spares.missing(), None);
+        pool.record_use(vec![network(2)]);
+        assert_eq!(pool.missing(), Some(Vec::new()));
+        order(&mut pool, &[], &[]);
+        assert_eq!(pool.missing(), None);
+        pool.record_use(vec![network(2)]);
+        assert_eq!(pool.missing(), Some(vec![network(2)]));
+        order(&mut pool, &[network(2)], &[]);
+        assert_eq!(pool.missing(), None);
         let count = |networks: &[NetworkId]| {
-            spares.all.iter().filter(|one| one.networks == networks).count()
+            pool.all.iter().filter(|item| item.networks == networks).count()
         };
         assert_eq!((count(&[]), count(&[network(1)]), count(&[network(2)])), (1, 2, 1));
     }

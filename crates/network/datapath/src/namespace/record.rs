@@ -9,18 +9,18 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-use netplan::{AskedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink};
+use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink};
 use types::PortProtocol;
 
 /// The directory of all records.
 #[derive(Clone, Debug)]
-pub(crate) struct Records {
+pub(crate) struct AttachmentRecords {
     dir: PathBuf,
     /// The containers whose records were written or removed since the last call of `take_changed`.
     changed: Vec<String>,
 }
 
-impl Records {
+impl AttachmentRecords {
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         Ok(Self { dir, changed: Vec::new() })
@@ -50,7 +50,7 @@ impl Records {
         self.changed.push(id.to_owned());
         // No container's name has a dot.
         let staging = self.dir.join(format!("{id}.new"));
-        fs::write(&staging, print(container))?;
+        fs::write(&staging, encode(container))?;
         fs::rename(staging, self.dir.join(id))
     }
 
@@ -71,7 +71,7 @@ impl Records {
     }
 }
 
-fn print(container: &LocalContainer) -> String {
+fn encode(container: &LocalContainer) -> String {
     let mut text = format!("{FORMAT}\noutward {}\n", container.outward);
     for link in &container.links {
         let network = link.network.map_or("-".to_owned(), |network| network.to_string());
@@ -110,14 +110,14 @@ fn print(container: &LocalContainer) -> String {
         text += &format!("linkless {network}\n");
     }
     for (number, link) in container.links.iter().enumerate() {
-        for line in print_options(&link.options) {
+        for line in encode_options(&link.options) {
             text += &format!("on {number} {line}\n");
         }
     }
     text
 }
 
-fn print_options(options: &LinkOptions) -> Vec<String> {
+fn encode_options(options: &LinkOptions) -> Vec<String> {
     let LinkOptions { network_name, gateway_priority, link_local, peer_aliases, sysctls } = options;
     let mut lines = Vec::new();
     lines.extend((!network_name.is_empty()).then(|| format!("network {network_name}")));
@@ -166,7 +166,7 @@ fn parse(text: &str) -> Option<LocalContainer> {
                     link: optional(link)?.unwrap_or_default(),
                     v4: optional::<Ipv4Addr>(v4)?,
                     v6: optional::<Ipv6Addr>(v6)?,
-                    hardware: parse_hardware(hardware)?,
+                    hardware: parse_mac(hardware)?,
                     aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
                     options: LinkOptions::default(),
                 });
@@ -205,20 +205,20 @@ fn optional<T: std::str::FromStr>(word: &str) -> Option<Option<T>> {
     }
 }
 
-fn asked_by(by: AskedBy) -> &'static str {
+fn asked_by(by: AttachedBy) -> &'static str {
     match by {
-        AskedBy::Service => "service",
-        AskedBy::Managers => "managers",
-        AskedBy::Node => "node",
+        AttachedBy::Service => "service",
+        AttachedBy::Managers => "managers",
+        AttachedBy::Node => "node",
     }
 }
 
-fn parse_asked_by(word: &str) -> Option<AskedBy> {
-    let all = [AskedBy::Service, AskedBy::Managers, AskedBy::Node];
+fn parse_asked_by(word: &str) -> Option<AttachedBy> {
+    let all = [AttachedBy::Service, AttachedBy::Managers, AttachedBy::Node];
     all.into_iter().find(|by| asked_by(*by) == word)
 }
 
-fn parse_hardware(word: &str) -> Option<[u8; 6]> {
+fn parse_mac(word: &str) -> Option<[u8; 6]> {
     let mut bytes = [0; 6];
     if word.len() != 12 || !word.is_ascii() {
         return None;
@@ -237,25 +237,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_records_of_standalone_containers_come_back_and_cut_ones_do_no_harm() {
-        let mut ids = base::IdSource::new(30);
+    fn generated_records_round_trip_and_truncated_ones_are_harmless() {
+        let mut ids = base::IdGenerator::new(30);
         for _ in 0..200 {
             let mut container = LocalContainer { standalone: true, ..LocalContainer::default() };
-            for number in 0..ids.below(4) {
-                let pair = (ids.mint().to_string(), ids.mint().to_string());
+            for number in 0..ids.random_below(4) {
+                let pair = (ids.generate().to_string(), ids.generate().to_string());
                 let options = LinkOptions {
-                    network_name: ids.mint().to_string(),
-                    gateway_priority: ids.below(5) as i64 - 2,
-                    link_local: vec![[169, 254, 0, 1].into(); ids.below(3) as usize],
-                    peer_aliases: vec![pair.clone(); ids.below(3) as usize],
-                    sysctls: vec![pair; ids.below(3) as usize],
+                    network_name: ids.generate().to_string(),
+                    gateway_priority: ids.random_below(5) as i64 - 2,
+                    link_local: vec![[169, 254, 0, 1].into(); ids.random_below(3) as usize],
+                    peer_aliases: vec![pair.clone(); ids.random_below(3) as usize],
+                    sysctls: vec![pair; ids.random_below(3) as usize],
                 };
                 let interface = format!("eth{number}");
                 container.links.push(LocalLink { interface, options, ..LocalLink::default() });
             }
             container.linkless = container.links.is_empty().then_some(types::NetworkId::HOST);
-            let text = print(&container);
-            let cut = parse(&text[..ids.below(text.len() as u64) as usize]);
+            let text = encode(&container);
+            let cut = parse(&text[..ids.random_below(text.len() as u64) as usize]);
             assert!(cut.is_none_or(|cut| cut.links.len() == container.links.len()), "{text}");
             assert_eq!(parse(&text), Some(container));
         }
@@ -282,7 +282,7 @@ mod tests {
                 },
                 LocalLink {
                     network: Some(types::NetworkId::BRIDGE),
-                    asked_by: AskedBy::Node,
+                    asked_by: AttachedBy::Node,
                     interface: "eth7".into(),
                     aliases: vec!["db".into(), "store".into()],
                     ..LocalLink::default()
@@ -301,7 +301,7 @@ mod tests {
             }],
             ..LocalContainer::default()
         };
-        let text = print(&container);
+        let text = encode(&container);
         assert_eq!(parse(&text), Some(container.clone()));
         // As a released daemon wrote it, and what a later one may add.
         let old = &text[..text.find("search").unwrap()];

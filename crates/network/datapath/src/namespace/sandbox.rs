@@ -9,8 +9,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use netplan::{
-    HOST_HARDWARE, MARK, MARK_MASK, MESH_HARDWARE, RETURN_TABLE, Scope, link, node_hardware, set,
-    tunnel_v4,
+    HOST_MAC, MARK, MARK_MASK, MESH_MAC, NamespaceId, RETURN_TABLE, link, node_mac, set, tunnel_v4,
 };
 use types::{NetworkId, NetworkPart};
 
@@ -18,24 +17,24 @@ use crate::firewall::egress;
 use crate::firewall::tables::host::HostTable;
 use crate::firewall::tables::{self, OWN_TABLE};
 use crate::kernel::netlink::Message;
-use crate::kernel::route::{self, Elsewhere, V4, V6, Vxlan};
+use crate::kernel::route::{self, TargetDevice, V4, V6, Vxlan};
 use crate::kernel::sysctl;
-use crate::namespace::pair::{PairEnd, add_pair};
+use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::persistent::enter;
-use crate::namespace::space::{Kind, Space};
-use crate::node::{MESH, Node, TUNNEL};
+use crate::namespace::veth::{VethEnd, add_pair};
+use crate::state::{DataPathState, MESH, TUNNEL};
 
-impl Node {
+impl DataPathState {
     /// Creates a namespace, its links and its list of tables, unless they exist.
-    pub(crate) fn ensure(&mut self, scope: Scope) -> io::Result<()> {
+    pub(crate) fn ensure(&mut self, scope: NamespaceId) -> io::Result<()> {
         match scope {
-            Scope::Tunnel => self.ensure_tunnel(),
-            Scope::Host => self.ensure_host(),
-            Scope::Mesh => self.ensure_mesh(),
-            Scope::Overlay(id) => {
+            NamespaceId::Tunnel => self.ensure_tunnel(),
+            NamespaceId::Host => self.ensure_host(),
+            NamespaceId::Mesh => self.ensure_mesh(),
+            NamespaceId::Overlay(id) => {
                 let Some(part) = self.planner.network(id).cloned() else { return Ok(()) };
-                let known = self.spaces.contains_key(&scope);
-                self.ensure_space(scope)?;
+                let known = self.handles.contains_key(&scope);
+                self.ensure_handle(scope)?;
                 self.set_overlay_table(id, &part, known)?;
                 self.ensure_vxlan(scope, &part)
             }
@@ -50,16 +49,16 @@ impl Node {
         part: &NetworkPart,
         known: bool,
     ) -> io::Result<()> {
-        let Some(space) = self.spaces.get_mut(&Scope::Overlay(id)) else { return Ok(()) };
-        if !known && space.has_set(OWN_TABLE, set::CLASS)? {
+        let Some(handle) = self.handles.get_mut(&NamespaceId::Overlay(id)) else { return Ok(()) };
+        if !known && handle.has_set(OWN_TABLE, set::CLASS)? {
             self.planner.keep_balanced(id);
         }
         if !self.planner.is_balanced(id) {
-            space.set_tables("plain".to_owned(), || vec![tables::overlay::plain()]);
+            handle.set_tables("plain".to_owned(), || vec![tables::overlay::plain()]);
             return Ok(());
         }
         let gateways: Vec<IpAddr> = part.subnets.iter().map(|(_, g)| *g).collect();
-        space.set_tables(format!("{gateways:?}"), || vec![tables::overlay::balancing(&gateways)]);
+        handle.set_tables(format!("{gateways:?}"), || vec![tables::overlay::balancing(&gateways)]);
         Ok(())
     }
 
@@ -69,7 +68,7 @@ impl Node {
             gateway: &self.names.gateway,
             links: self.links,
             vxlan_port: self.vxlan_port(),
-            time_outs: self.kernel.time_outs,
+            has_timeouts: self.kernel.timeouts,
         };
         self.host.set_tables(format!("{table:?}"), || vec![table.table()]);
         self.ensure_mesh_link()?;
@@ -82,71 +81,71 @@ impl Node {
     }
 
     fn ensure_mesh(&mut self) -> io::Result<()> {
-        self.ensure_space(Scope::Mesh)?;
+        self.ensure_handle(NamespaceId::Mesh)?;
         self.ensure_mesh_link()?;
         let gateways = [self.links.gateway_v4().into(), self.links.gateway_v6().into()];
         let (ingress, port) = (self.planner.ingress().cloned(), self.vxlan_port());
         if let Some(part) = &ingress {
-            self.ensure_vxlan(Scope::Mesh, part)?;
+            self.ensure_vxlan(NamespaceId::Mesh, part)?;
         }
         let has_hook = self.kernel.egress_hook;
-        let Some(space) = self.spaces.get_mut(&Scope::Mesh) else { return Ok(()) };
+        let Some(handle) = self.handles.get_mut(&NamespaceId::Mesh) else { return Ok(()) };
         // The hook is the device's: it goes with it.
-        let device = space.index(link::VXLAN)?;
+        let device = handle.index(link::VXLAN)?;
         let hooked = device.filter(|_| has_hook);
-        space.set_tables(format!("{gateways:?} {port:?} {hooked:?}"), || {
+        handle.set_tables(format!("{gateways:?} {port:?} {hooked:?}"), || {
             let mut all = vec![tables::mesh::table(&gateways, port)];
             all.extend(hooked.map(|_| tables::mesh::return_table()));
             all
         });
         // Without it all else goes on; that it is missing was said at start.
         if let Some(device) = device.filter(|_| !has_hook)
-            && let Err(error) = egress::ensure(space, device)
+            && let Err(error) = egress::ensure(handle, device)
         {
             tracing::debug!(%error, "answers to clients of other nodes do not find back");
         }
         for family in [V4, V6] {
-            let rules = space.route.rules(family)?;
+            let rules = handle.route.rules(family)?;
             if !rules.contains(&(MARK, MARK_MASK, RETURN_TABLE)) {
                 let rule = route::add_rule(family, MARK, MARK_MASK, RETURN_TABLE);
-                space.route.batch(vec![rule], route::PRESENT)?;
+                handle.route.batch(vec![rule], route::PRESENT)?;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn sandbox_name(scope: Scope) -> String {
+    pub(crate) fn sandbox_name(scope: NamespaceId) -> String {
         match scope {
-            Scope::Overlay(id) => id.to_string(),
-            Scope::Tunnel => TUNNEL.to_owned(),
-            Scope::Mesh | Scope::Host => MESH.to_owned(),
+            NamespaceId::Overlay(id) => id.to_string(),
+            NamespaceId::Tunnel => TUNNEL.to_owned(),
+            NamespaceId::Mesh | NamespaceId::Host => MESH.to_owned(),
         }
     }
 
-    pub(crate) fn sandbox_is_there(&self, scope: Scope) -> bool {
+    pub(crate) fn sandbox_exists(&self, scope: NamespaceId) -> bool {
         self.sandboxes.is_mounted(&Self::sandbox_name(scope))
     }
 
-    pub(crate) fn ensure_space(&mut self, scope: Scope) -> io::Result<()> {
+    pub(crate) fn ensure_handle(&mut self, scope: NamespaceId) -> io::Result<()> {
         let name = Self::sandbox_name(scope);
-        let switches = if scope == Scope::Tunnel { sysctl::tunnel } else { sysctl::router };
+        let switches = if scope == NamespaceId::Tunnel { sysctl::tunnel } else { sysctl::router };
         if !self.sandboxes.is_mounted(&name) {
-            self.spaces.remove(&scope);
-            let space = self.sandboxes.make(&name, move || {
+            self.handles.remove(&scope);
+            let handle = self.sandboxes.create(&name, move || {
                 switches();
-                let mut space = Space::open(Kind::Own)?;
-                if let Some(loopback) = space.index(link::LOOPBACK)? {
-                    space.route.request(route::set_up(loopback))?;
+                let mut handle = NamespaceHandle::open(Ownership::Own)?;
+                if let Some(loopback) = handle.index(link::LOOPBACK)? {
+                    handle.route.request(route::set_up(loopback))?;
                 }
-                Ok(space)
+                Ok(handle)
             })?;
-            self.spaces.insert(scope, space);
-        } else if !self.spaces.contains_key(&scope) {
-            let space = self.sandboxes.enter(&name, move || {
+            self.handles.insert(scope, handle);
+        } else if !self.handles.contains_key(&scope) {
+            let handle = self.sandboxes.enter(&name, move || {
                 switches();
-                Space::open(Kind::Own)
+                NamespaceHandle::open(Ownership::Own)
             })?;
-            self.spaces.insert(scope, space);
+            self.handles.insert(scope, handle);
         }
         Ok(())
     }
@@ -154,54 +153,60 @@ impl Node {
     /// Ensures a network's VXLAN device, and recreates one that differs. That includes one whose
     /// underlay is in the wrong namespace: this alone guarantees that an encrypted network can only
     /// use the tunnel.
-    fn ensure_vxlan(&mut self, scope: Scope, part: &NetworkPart) -> io::Result<()> {
+    fn ensure_vxlan(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
         let Some(own) = self.planner.own() else { return Ok(()) };
         let (number, port) = (own.number, own.data_path_port);
         let local =
-            if part.encrypted { Some(tunnel_v4(number).into()) } else { self.around.address };
+            if part.encrypted { Some(tunnel_v4(number).into()) } else { self.host_info.address };
         let Some(local) = local else { return Ok(()) };
-        let hardware = node_hardware(number);
+        let hardware = node_mac(number);
         let wanted = Vxlan { vni: part.vni, port, local: Some(local) };
         let underlay = if part.encrypted {
-            self.ensure_space(Scope::Tunnel)?;
+            self.ensure_handle(NamespaceId::Tunnel)?;
             self.sandboxes.open_one(TUNNEL)?
         } else {
             self.namespace.try_clone()?
         };
-        let Some(space) = self.spaces.get_mut(&scope) else { return Ok(()) };
-        let there = space.learn_links()?.into_iter().find(|link| link.name == link::VXLAN);
+        let Some(handle) = self.handles.get_mut(&scope) else { return Ok(()) };
+        let there = handle.refresh_links()?.into_iter().find(|link| link.name == link::VXLAN);
         if let Some(link) = there {
-            let underlay = space.route.number_of(&underlay)?;
-            if (link.vxlan, link.hardware) == (Some(wanted), hardware)
+            let underlay = handle.route.namespace_id(&underlay)?;
+            if (link.vxlan, link.mac) == (Some(wanted), hardware)
                 && underlay.is_some()
                 && link.underlay == underlay
             {
                 if !link.up || link.mtu != part.mtu {
-                    space.route.request(route::dress(link.index, &part.name, part.mtu))?;
+                    handle
+                        .route
+                        .request(route::configure_link(link.index, &part.name, part.mtu))?;
                 }
                 return Ok(());
             }
-            space.route.batch(vec![route::delete_link(link.index)], route::ABSENT)?;
+            handle.route.batch(vec![route::delete_link(link.index)], route::ABSENT)?;
         }
         let namespace = self.sandboxes.open_one(&Self::sandbox_name(scope))?;
-        let device = Elsewhere { name: link::VXLAN, mtu: part.mtu, namespace: &namespace };
-        self.make_vxlan(part, || route::add_vxlan(&device, &wanted, hardware, !part.encrypted))?;
-        let Some(space) = self.spaces.get_mut(&scope) else { return Ok(()) };
-        space.learn_links()?;
-        let Some(index) = space.index(link::VXLAN)? else { return Ok(()) };
-        space.doubt();
-        space
-            .route
-            .batch(vec![route::quiet(index, false), route::dress(index, &part.name, part.mtu)], &[])
+        let device = TargetDevice { name: link::VXLAN, mtu: part.mtu, namespace: &namespace };
+        self.create_vxlan(part, || route::add_vxlan(&device, &wanted, hardware, !part.encrypted))?;
+        let Some(handle) = self.handles.get_mut(&scope) else { return Ok(()) };
+        handle.refresh_links()?;
+        let Some(index) = handle.index(link::VXLAN)? else { return Ok(()) };
+        handle.invalidate();
+        handle.route.batch(
+            vec![
+                route::harden_link(index, false),
+                route::configure_link(index, &part.name, part.mtu),
+            ],
+            &[],
+        )
     }
 
     /// Runs inside the namespace that is to carry the device's packets.
-    fn make_vxlan(&mut self, part: &NetworkPart, make: impl Fn() -> Message) -> io::Result<()> {
+    fn create_vxlan(&mut self, part: &NetworkPart, make: impl Fn() -> Message) -> io::Result<()> {
         let underlay = match part.encrypted {
-            true => self.spaces.get_mut(&Scope::Tunnel),
+            true => self.handles.get_mut(&NamespaceId::Tunnel),
             false => Some(&mut self.host),
         };
-        let limit = Instant::now() + DEVICE_PATIENCE;
+        let limit = Instant::now() + DEVICE_TIMEOUT;
         let Some(underlay) = underlay else {
             return Err(io::Error::other("the tunnel's namespace is missing"));
         };
@@ -225,8 +230,8 @@ impl Node {
     /// Ensures the veth pair between the host and the mesh.
     fn ensure_mesh_link(&mut self) -> io::Result<()> {
         let near = self.host_link()?;
-        let Some(space) = self.spaces.get_mut(&Scope::Mesh) else { return Ok(()) };
-        let far = space.learn_links()?.into_iter().find(|link| link.name == link::UP);
+        let Some(handle) = self.handles.get_mut(&NamespaceId::Mesh) else { return Ok(()) };
+        let far = handle.refresh_links()?.into_iter().find(|link| link.name == link::UP);
         if let (Some(_), Some(far)) = (near, &far)
             && far.up
         {
@@ -236,33 +241,31 @@ impl Node {
         if let Some(near) = near {
             self.host.route.batch(vec![route::delete_link(near)], route::ABSENT)?;
         } else if let Some(far) = far {
-            space.route.batch(vec![route::delete_link(far.index)], route::ABSENT)?;
+            handle.route.batch(vec![route::delete_link(far.index)], route::ABSENT)?;
         }
         let namespace = self.sandboxes.open_one(MESH)?;
-        let near = PairEnd {
-            name: &self.names.gateway,
-            hardware: HOST_HARDWARE,
-            mtu: LINK_MTU,
-            namespace: None,
-        };
-        let far = PairEnd {
-            name: link::UP,
-            hardware: MESH_HARDWARE,
-            mtu: LINK_MTU,
-            namespace: Some(&namespace),
-        };
+        let near =
+            VethEnd { name: &self.names.gateway, mac: HOST_MAC, mtu: LINK_MTU, namespace: None };
+        let far =
+            VethEnd { name: link::UP, mac: MESH_MAC, mtu: LINK_MTU, namespace: Some(&namespace) };
         self.host.route.request(add_pair(&near, &far))?;
-        space.learn_links()?;
-        self.host.learn_links()?;
-        space.doubt();
-        self.host.doubt();
+        handle.refresh_links()?;
+        self.host.refresh_links()?;
+        handle.invalidate();
+        self.host.invalidate();
         let alias = self.names.alias.clone();
-        if let Some(index) = space.index(link::UP)? {
-            let all = vec![route::quiet(index, false), route::dress(index, &alias, LINK_MTU)];
-            space.route.batch(all, &[])?;
+        if let Some(index) = handle.index(link::UP)? {
+            let all = vec![
+                route::harden_link(index, false),
+                route::configure_link(index, &alias, LINK_MTU),
+            ];
+            handle.route.batch(all, &[])?;
         }
         if let Some(index) = self.host.index(&self.names.gateway)? {
-            let all = vec![route::quiet(index, false), route::dress(index, &alias, LINK_MTU)];
+            let all = vec![
+                route::harden_link(index, false),
+                route::configure_link(index, &alias, LINK_MTU),
+            ];
             self.host.route.batch(all, &[])?;
         }
         let gateway = self.names.gateway.clone();
@@ -274,7 +277,7 @@ impl Node {
 
     /// Returns the host's end of the link to the mesh.
     pub(crate) fn host_link(&mut self) -> io::Result<Option<u32>> {
-        let links = self.host.learn_links()?;
+        let links = self.host.refresh_links()?;
         Ok(links.into_iter().find(|link| link.name == self.names.gateway).map(|link| link.index))
     }
 
@@ -283,11 +286,11 @@ impl Node {
     pub(crate) fn remove_sandbox(&mut self, name: &str) -> io::Result<()> {
         let group = self.names.group;
         let removed = self.sandboxes.enter(name, move || {
-            let mut space = Space::open(Kind::Container)?;
+            let mut handle = NamespaceHandle::open(Ownership::Container)?;
             let ours = |link: &route::Link| is_device(&link.name);
-            let devices = space.learn_links()?.into_iter().filter(ours);
+            let devices = handle.refresh_links()?.into_iter().filter(ours);
             let devices: Vec<u32> = devices.map(|link| link.index).collect();
-            space.route.delete_links(&devices, group)
+            handle.route.delete_links(&devices, group)
         });
         if let Err(error) = removed {
             tracing::debug!(name, %error, "the devices of a namespace could not be removed");
@@ -305,5 +308,5 @@ fn is_device(name: &str) -> bool {
 const LINK_MTU: u32 = 65_535;
 
 /// How long the device of a dying namespace may block the creation of a new one.
-const DEVICE_PATIENCE: Duration = Duration::from_secs(5);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 const DEVICE_RETRY: Duration = Duration::from_millis(20);

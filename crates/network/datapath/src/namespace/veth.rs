@@ -6,21 +6,21 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use netplan::{GATEWAY_HARDWARE, Hardware, LocalLink};
+use netplan::{GATEWAY_MAC, LocalLink, MacAddress};
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
 use crate::kernel::route::{self, Link, RouteSocket, link_header};
 use crate::namespace::container::Interface;
+use crate::namespace::handle::NamespaceHandle;
 use crate::namespace::persistent::enter;
-use crate::namespace::space::Space;
-use crate::namespace::spare::PlannedPair;
+use crate::namespace::pool::PlannedPair;
 
 /// One end of a pair to create.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PairEnd<'a> {
+pub(crate) struct VethEnd<'a> {
     pub(crate) name: &'a str,
     /// If it is zero, the kernel chooses.
-    pub(crate) hardware: Hardware,
+    pub(crate) mac: MacAddress,
     pub(crate) mtu: u32,
     /// `None` means the namespace of the request.
     pub(crate) namespace: Option<&'a OwnedFd>,
@@ -28,26 +28,22 @@ pub(crate) struct PairEnd<'a> {
 
 /// A container's pair.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pair<'a> {
+pub(crate) struct VethPair<'a> {
     pub(crate) end: &'a LocalLink,
     pub(crate) interface: &'a Interface,
     pub(crate) alias: &'a str,
 }
 
-impl Pair<'_> {
+impl VethPair<'_> {
     /// Creates the pair. A link with the same name is left over from an earlier namespace of the
     /// container.
-    pub(crate) fn lay(self, space: &mut Space, namespace: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn create(self, space: &mut NamespaceHandle, namespace: &OwnedFd) -> io::Result<()> {
         let Self { end, interface, alias } = self;
-        let near = PairEnd {
-            name: &end.link,
-            hardware: GATEWAY_HARDWARE,
-            mtu: interface.mtu,
-            namespace: None,
-        };
-        let far = PairEnd {
+        let near =
+            VethEnd { name: &end.link, mac: GATEWAY_MAC, mtu: interface.mtu, namespace: None };
+        let far = VethEnd {
             name: &interface.name,
-            hardware: end.hardware,
+            mac: end.hardware,
             mtu: interface.mtu,
             namespace: Some(namespace),
         };
@@ -55,8 +51,8 @@ impl Pair<'_> {
         let strict = end.network.is_some();
         let all = vec![
             add_pair(&near, &far),
-            route::quiet(0, strict).text(libc::IFLA_IFNAME, &end.link),
-            route::dress(0, alias, interface.mtu).text(libc::IFLA_IFNAME, &end.link),
+            route::harden_link(0, strict).text(libc::IFLA_IFNAME, &end.link),
+            route::configure_link(0, alias, interface.mtu).text(libc::IFLA_IFNAME, &end.link),
         ];
         match space.route.batch(all.clone(), &[]) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
@@ -76,51 +72,52 @@ pub(crate) fn prepare(
     place: &OwnedFd,
     planned: &PlannedPair,
     namespace: &OwnedFd,
-    inside: &mut Space,
-) -> io::Result<(u32, Hardware)> {
+    inside: &mut NamespaceHandle,
+) -> io::Result<(u32, MacAddress)> {
     let PlannedPair { network, near, name, mtu } = planned;
-    let ours = PairEnd { name: near, hardware: GATEWAY_HARDWARE, mtu: *mtu, namespace: None };
-    let far = PairEnd { name, hardware: KERNELS_CHOICE, namespace: Some(namespace), ..ours };
+    let ours = VethEnd { name: near, mac: GATEWAY_MAC, mtu: *mtu, namespace: None };
+    let far = VethEnd { name, mac: KERNELS_CHOICE, namespace: Some(namespace), ..ours };
     let named = |message: Message| message.text(libc::IFLA_IFNAME, near);
     let strict = network.is_some();
-    let all = vec![add_pair(&ours, &far), named(route::quiet(0, strict)), named(route::set_up(0))];
+    let all =
+        vec![add_pair(&ours, &far), named(route::harden_link(0, strict)), named(route::set_up(0))];
     let mut outside = enter(place, RouteSocket::open)?;
     outside.batch(all, &[])?;
-    let far = inside.learn_links()?.into_iter().find(|link| link.name == *name);
+    let far = inside.refresh_links()?.into_iter().find(|link| link.name == *name);
     let far = far.ok_or(io::ErrorKind::NotFound)?;
     inside.route.request(route::set_up(far.index))?;
     // The kernel sees the other end's carrier when it is asked.
     outside.index_of(near)?;
-    Ok((far.index, far.hardware))
+    Ok((far.index, far.mac))
 }
 
 /// Brings up a container's end. If Shoal's end existed before, it may need repair too.
-pub(crate) fn set_up(link: &Link, ours: Option<Hardware>, interface: &Interface) -> Message {
+pub(crate) fn set_up(link: &Link, ours: Option<MacAddress>, interface: &Interface) -> Message {
     match ours {
-        Some(hardware) if (link.mtu, link.hardware) != (interface.mtu, hardware) => {
-            dress(link.index, hardware, interface.mtu)
+        Some(mac) if (link.mtu, link.mac) != (interface.mtu, mac) => {
+            configure(link.index, mac, interface.mtu)
         }
         _ => route::set_up(link.index),
     }
 }
 
-fn dress(link: u32, hardware: Hardware, mtu: u32) -> Message {
-    route::set_up(link).number(libc::IFLA_MTU, mtu).bytes(libc::IFLA_ADDRESS, &hardware)
+fn configure(link: u32, mac: MacAddress, mtu: u32) -> Message {
+    route::set_up(link).number(libc::IFLA_MTU, mtu).bytes(libc::IFLA_ADDRESS, &mac)
 }
 
 /// Creates a veth pair. A peer in another namespace has to be brought up from inside. Each end gets
 /// a single queue, because the kernel would otherwise remove the unused ones again, and wait while
 /// doing so.
-pub(crate) fn add_pair(near: &PairEnd<'_>, far: &PairEnd<'_>) -> Message {
-    let end = |message: Message, end: &PairEnd<'_>| {
+pub(crate) fn add_pair(near: &VethEnd<'_>, far: &VethEnd<'_>) -> Message {
+    let end = |message: Message, end: &VethEnd<'_>| {
         let message = message
             .text(libc::IFLA_IFNAME, end.name)
             .number(libc::IFLA_MTU, end.mtu)
             .number(libc::IFLA_NUM_TX_QUEUES, 1)
             .number(libc::IFLA_NUM_RX_QUEUES, 1);
-        let message = match end.hardware {
+        let message = match end.mac {
             KERNELS_CHOICE => message,
-            hardware => message.bytes(libc::IFLA_ADDRESS, &hardware),
+            mac => message.bytes(libc::IFLA_ADDRESS, &mac),
         };
         match end.namespace {
             Some(fd) => message.number(libc::IFLA_NET_NS_FD, fd.as_raw_fd() as u32),
@@ -136,6 +133,6 @@ pub(crate) fn add_pair(near: &PairEnd<'_>, far: &PairEnd<'_>) -> Message {
 }
 
 /// The kernel picks a random, locally administered address.
-const KERNELS_CHOICE: Hardware = [0; 6];
+const KERNELS_CHOICE: MacAddress = [0; 6];
 
 const VETH_INFO_PEER: u16 = 1;

@@ -5,27 +5,27 @@
 use std::io;
 
 use types::limits::CONDITION_PORTS_MAX;
-use types::{Condition, ConditionCode, PortBinding};
+use types::{ConditionCode, NodeCondition, PortBinding};
 
 use crate::kernel::sysctl;
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
-impl Node {
+impl DataPathState {
     /// Returns all current problems.
-    pub(crate) fn conditions(&mut self) -> io::Result<Vec<Condition>> {
+    pub(crate) fn conditions(&mut self) -> io::Result<Vec<NodeCondition>> {
         let unavailable = self.planner.unavailable().intersection(self.planner.bindings());
         let mut ports: Vec<PortBinding> = unavailable.copied().collect();
         let held = |binding: &PortBinding| {
-            format!("port {} is held by a program of this host: not published", words(binding))
+            format!("port {} is held by a program of this host: not published", describe(binding))
         };
         let mut taken: Vec<String> = ports.iter().map(held).collect();
         let contested = self.planner.contested();
         taken.extend(contested.iter().map(|binding| {
-            let holder = self.planner.container_on(binding).and_then(|one| one.names.first());
+            let holder = self.planner.container_on(binding).and_then(|item| item.names.first());
             format!(
                 "port {} is held by container {}: not published for service {}",
-                words(binding),
+                describe(binding),
                 holder.map_or("", String::as_str),
                 self.planner.service_on(binding).unwrap_or_default(),
             )
@@ -59,15 +59,15 @@ impl Node {
             (ConditionCode::ClearText, clear),
         ];
         let found = found.into_iter().filter(|(_, texts)| !texts.is_empty());
-        let condition = |(code, texts): (ConditionCode, Vec<String>)| Condition {
+        let condition = |(code, texts): (ConditionCode, Vec<String>)| NodeCondition {
             ports: if code == ConditionCode::PortTaken { ports.clone() } else { Vec::new() },
-            ..Condition::new(code, texts.join("; "))
+            ..NodeCondition::new(code, texts.join("; "))
         };
         Ok(found.map(condition).collect())
     }
 }
 
-fn words(binding: &PortBinding) -> String {
+fn describe(binding: &PortBinding) -> String {
     let (port, protocol) = (binding.port, binding.protocol.name());
     match binding.address {
         Some(address) => format!("{address}:{port}/{protocol}"),

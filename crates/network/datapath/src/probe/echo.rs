@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
-use netplan::paths::SMALL_BYTES;
+use netplan::probes::SMALL_BYTES;
 use netplan::{link_v6, number_of};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -22,11 +22,11 @@ pub(crate) struct ProbeSocket {
     /// The index of the VXLAN device.
     link: u32,
     token: u64,
-    begun: Instant,
+    opened_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Echo {
+pub(crate) struct EchoReply {
     pub(crate) number: u32,
     /// The size of the whole packet.
     pub(crate) size: u32,
@@ -53,7 +53,7 @@ impl ProbeSocket {
         let (byte, bit) = (usize::from(ECHO_REPLY) / 32 * 4, u32::from(ECHO_REPLY) % 32);
         filter[byte..byte + 4].copy_from_slice(&(!(1u32 << bit)).to_ne_bytes());
         set_option(&fd, libc::IPPROTO_ICMPV6, ICMP6_FILTER, &filter)?;
-        Ok(Self { fd, link, token, begun: Instant::now() })
+        Ok(Self { fd, link, token, opened_at: Instant::now() })
     }
 
     /// Probes the node with this number, using a packet of `size` bytes, at least [`SMALL_BYTES`].
@@ -89,7 +89,7 @@ impl ProbeSocket {
     }
 
     /// Returns the next reply to this socket's probes, or `None` if there is none yet.
-    pub(crate) fn receive(&self) -> io::Result<Option<Echo>> {
+    pub(crate) fn receive(&self) -> io::Result<Option<EchoReply>> {
         let mut buffer = [0; 24];
         loop {
             let mut from = self.address(Ipv6Addr::UNSPECIFIED);
@@ -118,7 +118,7 @@ impl ProbeSocket {
             if let (Some(number), Some(sent)) = (number, self.parse(&buffer, count as usize)) {
                 let size = count as u32 + IP_HEADER_BYTES;
                 let round_us = self.now_us().saturating_sub(sent);
-                return Ok(Some(Echo { number, size, round_us }));
+                return Ok(Some(EchoReply { number, size, round_us }));
             }
         }
     }
@@ -131,7 +131,7 @@ impl ProbeSocket {
     }
 
     fn now_us(&self) -> u64 {
-        self.begun.elapsed().as_micros() as u64
+        self.opened_at.elapsed().as_micros() as u64
     }
 }
 
@@ -143,7 +143,7 @@ impl AsRawFd for ProbeSocket {
 
 /// A probe socket whose replies can be awaited.
 #[derive(Debug)]
-pub(crate) struct Asker(AsyncFd<ProbeSocket>);
+pub(crate) struct AsyncProbeSocket(AsyncFd<ProbeSocket>);
 
 impl AsFd for ProbeSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
@@ -151,7 +151,7 @@ impl AsFd for ProbeSocket {
     }
 }
 
-impl Asker {
+impl AsyncProbeSocket {
     pub(crate) fn new(socket: ProbeSocket) -> io::Result<Self> {
         // SAFETY: the socket owns its descriptor, and always answers the same one while it lives.
         let fd = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE)? };
@@ -163,11 +163,11 @@ impl Asker {
     }
 
     /// Waits for at least one reply.
-    pub(crate) async fn answers(&self) -> io::Result<Vec<Echo>> {
+    pub(crate) async fn replies(&self) -> io::Result<Vec<EchoReply>> {
         loop {
             let mut ready = self.0.readable().await?;
             let mut all = Vec::new();
-            while all.len() < ANSWERS_MAX {
+            while all.len() < REPLIES_MAX {
                 match ready.get_inner().receive()? {
                     Some(echo) => all.push(echo),
                     None => {
@@ -193,4 +193,4 @@ const IP_HEADER_BYTES: u32 = 40;
 const RECEIVE_BYTES: libc::c_int = 1 << 20;
 
 /// How many replies are read at once.
-const ANSWERS_MAX: usize = 256;
+const REPLIES_MAX: usize = 256;

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
-use netplan::paths::{AllPeers, MEASURE_TICK, Measure, Probe, TICK, Watch};
-use netplan::{Scope, link};
+use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, Probe, TICK};
+use netplan::{NamespaceId, link};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use types::limits::SUSPICION_PERIOD;
 use types::{BadPath, NetworkCheck, NetworkId, NetworkMapUpdate, NodeId, PathCheck};
 
-use crate::node::Node;
-use crate::probe::question::{Asker, ProbeSocket};
+use crate::probe::echo::{AsyncProbeSocket, ProbeSocket};
+use crate::state::DataPathState;
 use crate::{DataPath, failed};
 
 /// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Silence {
+pub struct SilentPeers {
     /// Their numbers.
     pub silent: BTreeSet<u32>,
     /// How many peers are watched.
@@ -32,14 +32,14 @@ pub struct Silence {
 
 /// The state that the path monitor shares with its readers.
 #[derive(Debug)]
-pub(crate) struct Paths {
+pub(crate) struct PathState {
     pub(crate) peers: watch::Sender<AllPeers>,
-    silence: watch::Sender<Silence>,
+    silence: watch::Sender<SilentPeers>,
     bad: watch::Sender<Vec<BadPath>>,
     alert: watch::Sender<bool>,
 }
 
-impl Paths {
+impl PathState {
     pub(crate) fn new() -> Self {
         Self {
             peers: watch::Sender::new(AllPeers::new()),
@@ -50,10 +50,10 @@ impl Paths {
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Opens a probe socket in a network's namespace. Returns `None` if it has no device yet.
-    fn open_probe(&mut self, scope: Scope) -> io::Result<Option<ProbeSocket>> {
-        let Some(space) = self.spaces.get_mut(&scope) else { return Ok(None) };
+    fn open_probe(&mut self, scope: NamespaceId) -> io::Result<Option<ProbeSocket>> {
+        let Some(space) = self.handles.get_mut(&scope) else { return Ok(None) };
         let Some(device) = space.index_of(link::VXLAN)? else { return Ok(None) };
         let token = self.next_token();
         let name = Self::sandbox_name(scope);
@@ -64,7 +64,7 @@ impl Node {
 impl DataPath {
     /// Watches the peers that do not reply.
     #[must_use]
-    pub fn silence(&self) -> watch::Receiver<Silence> {
+    pub fn silent_peers(&self) -> watch::Receiver<SilentPeers> {
         self.inner.paths.silence.subscribe()
     }
 
@@ -86,26 +86,27 @@ impl DataPath {
         suspected: BTreeSet<u32>,
     ) -> Result<NetworkMapUpdate, RuntimeError> {
         let step = "suspect peers";
-        let (update, departed) = self.with(step, move |node| node.set_suspected(suspected)).await?;
-        self.forget_soon(departed);
+        let (update, departed) =
+            self.with_node(step, move |node| node.set_suspected(suspected)).await?;
+        self.flush_flows_soon(departed);
         Ok(update)
     }
 
     /// Monitors the paths until shutdown.
     pub async fn watch_peers(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut watcher = Watcher {
+        let mut watcher = MonitorTask {
             path: self.clone(),
-            begun: Instant::now(),
+            started_at: Instant::now(),
             watch: Arc::default(),
-            askers: BTreeMap::new(),
+            sockets: BTreeMap::new(),
             readers: JoinSet::new(),
         };
         let mut peers = self.inner.paths.peers.subscribe();
         peers.mark_changed();
         let mut ticks = tokio::time::interval(TICK.as_duration());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in (0..TICKS_PER_JUDGEMENT).cycle() {
+        for tick in (0..TICKS_PER_EVALUATION).cycle() {
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
@@ -115,24 +116,25 @@ impl DataPath {
                 let all = peers.borrow_and_update().clone();
                 watcher.set_peers(&all);
             }
-            watcher.ask().await;
-            if tick + 1 == TICKS_PER_JUDGEMENT {
-                watcher.judge();
+            watcher.send_probes().await;
+            if tick + 1 == TICKS_PER_EVALUATION {
+                watcher.evaluate();
             }
         }
     }
 
     /// Compares one network with the plan, and measures the paths to its peers.
-    pub(crate) async fn look_at(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
+    pub(crate) async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
         let problems = self.check(network).await?;
-        let strangers = self.with("look for strangers", move |n| n.strangers(network)).await?;
-        let paths = match tokio::time::timeout(MEASURE_LIMIT, self.measure(network)).await {
+        let unknown_senders =
+            self.with_node("look for strangers", move |n| n.unknown_senders(network)).await?;
+        let paths = match tokio::time::timeout(MEASURE_TIMEOUT, self.measure(network)).await {
             Ok(paths) => paths?,
             Err(_) => return Err(failed("measure the paths", &"it takes too long")),
         };
         let step = "look at the tunnels";
-        let paths = self.with(step, move |node| node.check_tunnels(network, paths)).await?;
-        Ok(NetworkCheck { network, problems, paths, strangers })
+        let paths = self.with_node(step, move |node| node.check_tunnels(network, paths)).await?;
+        Ok(NetworkCheck { network, problems, paths, unknown_senders })
     }
 
     /// Returns the other nodes of a network.
@@ -146,17 +148,18 @@ impl DataPath {
         let peers = self.inner.paths.peers.borrow().clone();
         let peers = peers.into_iter().find(|(_, peers)| peers.network == network);
         let Some((scope, peers)) = peers else { return Ok(Vec::new()) };
-        let socket = self.with("open a socket for probes", move |n| n.open_probe(scope)).await?;
-        let asker = socket.map(Asker::new).transpose();
+        let socket =
+            self.with_node("open a socket for probes", move |n| n.open_probe(scope)).await?;
+        let asker = socket.map(AsyncProbeSocket::new).transpose();
         let asker = asker.map_err(|error| failed("open a socket for probes", &error))?;
-        let mut measure = Measure::new(&peers);
-        let begun = Instant::now();
+        let mut measure = PathMeasurement::new(&peers);
+        let started = Instant::now();
         let mut ticks = tokio::time::interval(MEASURE_TICK.as_duration());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let answers = async {
                 match &asker {
-                    Some(asker) => asker.answers().await,
+                    Some(asker) => asker.replies().await,
                     // Without a device everybody is silent.
                     None => std::future::pending().await,
                 }
@@ -169,13 +172,13 @@ impl DataPath {
             match answers {
                 Some(Ok(answers)) => {
                     for echo in answers {
-                        measure.answered(echo.number, echo.size, echo.round_us);
+                        measure.record_reply(echo.number, echo.size, echo.round_us);
                     }
                 }
                 Some(Err(error)) => return Err(failed("hear answers to probes", &error)),
                 None => {
-                    let now = Millis::from_duration(begun.elapsed());
-                    let Some(all) = measure.next(now) else { return Ok(measure.checks()) };
+                    let now = Millis::from_duration(started.elapsed());
+                    let Some(all) = measure.next(now) else { return Ok(measure.results()) };
                     for (number, size) in all {
                         // What cannot be sent is not answered, which says enough.
                         let _ = asker.as_ref().map(|asker| asker.send(number, size));
@@ -187,19 +190,19 @@ impl DataPath {
 }
 
 /// The running path monitor.
-struct Watcher {
+struct MonitorTask {
     path: DataPath,
-    begun: Instant,
-    watch: Arc<Mutex<Watch>>,
-    askers: BTreeMap<Scope, (Arc<Asker>, AbortHandle)>,
+    started_at: Instant,
+    watch: Arc<Mutex<PathMonitor>>,
+    sockets: BTreeMap<NamespaceId, (Arc<AsyncProbeSocket>, AbortHandle)>,
     /// One task per socket. They stop with the monitor.
     readers: JoinSet<()>,
 }
 
-impl Watcher {
+impl MonitorTask {
     fn set_peers(&mut self, all: &AllPeers) {
         lock(&self.watch).set_peers(all);
-        self.askers.retain(|scope, (_, reader)| {
+        self.sockets.retain(|scope, (_, reader)| {
             let stays = all.contains_key(scope);
             if !stays {
                 reader.abort();
@@ -208,19 +211,19 @@ impl Watcher {
         });
     }
 
-    async fn ask(&mut self) {
+    async fn send_probes(&mut self) {
         while self.readers.try_join_next().is_some() {}
         let probes = {
             let mut watch = lock(&self.watch);
             watch.set_alert(*self.path.inner.paths.alert.borrow());
-            watch.next(Millis::from_duration(self.begun.elapsed()))
+            watch.next(Millis::from_duration(self.started_at.elapsed()))
         };
         let mut failing = BTreeSet::new();
         for probe in probes {
-            if !failing.contains(&probe.scope) && !self.ask_one(&probe).await {
+            if !failing.contains(&probe.scope) && !self.send_probe(&probe).await {
                 // Its device may be another one by now.
                 failing.insert(probe.scope);
-                if let Some((_, reader)) = self.askers.remove(&probe.scope) {
+                if let Some((_, reader)) = self.sockets.remove(&probe.scope) {
                     reader.abort();
                 }
             }
@@ -228,12 +231,12 @@ impl Watcher {
     }
 
     /// Returns `false` if this network cannot be probed.
-    async fn ask_one(&mut self, probe: &Probe) -> bool {
-        if !self.askers.contains_key(&probe.scope) && !self.open(probe.scope).await {
+    async fn send_probe(&mut self, probe: &Probe) -> bool {
+        if !self.sockets.contains_key(&probe.scope) && !self.open(probe.scope).await {
             return false;
         }
-        let Some((asker, _)) = self.askers.get(&probe.scope) else { return false };
-        match asker.send(probe.number, probe.size) {
+        let Some((socket, _)) = self.sockets.get(&probe.scope) else { return false };
+        match socket.send(probe.number, probe.size) {
             // Larger than the device takes just now: it will not be answered.
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => true,
             // A full queue is no reason to begin anew.
@@ -242,10 +245,11 @@ impl Watcher {
         }
     }
 
-    async fn open(&mut self, scope: Scope) -> bool {
-        let opened = self.path.with("open a socket for probes", move |n| n.open_probe(scope)).await;
+    async fn open(&mut self, scope: NamespaceId) -> bool {
+        let opened =
+            self.path.with_node("open a socket for probes", move |n| n.open_probe(scope)).await;
         let asker = match opened {
-            Ok(Some(socket)) => Asker::new(socket),
+            Ok(Some(socket)) => AsyncProbeSocket::new(socket),
             Ok(None) => return false,
             Err(error) => {
                 tracing::debug!(?scope, %error, "the peers of a network are not watched");
@@ -255,34 +259,34 @@ impl Watcher {
         let Ok(asker) = asker.map(Arc::new) else { return false };
         let (watch, ears) = (Arc::clone(&self.watch), Arc::clone(&asker));
         let reader = self.readers.spawn(async move {
-            while let Ok(answers) = ears.answers().await {
+            while let Ok(answers) = ears.replies().await {
                 let mut watch = lock(&watch);
                 for echo in answers {
-                    watch.answered(scope, echo.number, echo.size);
+                    watch.record_reply(scope, echo.number, echo.size);
                 }
             }
         });
-        self.askers.insert(scope, (asker, reader));
+        self.sockets.insert(scope, (asker, reader));
         true
     }
 
-    fn judge(&self) {
-        let now = Millis::from_duration(self.begun.elapsed());
+    fn evaluate(&self) {
+        let now = Millis::from_duration(self.started_at.elapsed());
         let (silence, bad) = {
             let watch = lock(&self.watch);
             let silent = watch.silent(now, SUSPICION_PERIOD);
-            (Silence { silent, watched: watch.watched() }, watch.bad_paths(now))
+            (SilentPeers { silent, watched: watch.watched() }, watch.bad_paths(now))
         };
-        set_if_other(&self.path.inner.paths.silence, silence);
-        set_if_other(&self.path.inner.paths.bad, bad);
+        send_if_changed(&self.path.inner.paths.silence, silence);
+        send_if_changed(&self.path.inner.paths.bad, bad);
     }
 }
 
-fn lock(watch: &Mutex<Watch>) -> MutexGuard<'_, Watch> {
+fn lock(watch: &Mutex<PathMonitor>) -> MutexGuard<'_, PathMonitor> {
     watch.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn set_if_other<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
+pub(crate) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
     sender.send_if_modified(|known| {
         let other = *known != now;
         *known = now;
@@ -291,7 +295,7 @@ pub(crate) fn set_if_other<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
 }
 
 /// How many rounds of probes are sent between two evaluations.
-const TICKS_PER_JUDGEMENT: u32 = 5;
+const TICKS_PER_EVALUATION: u32 = 5;
 
 /// Covers all stages of a measurement, with a margin for a busy node.
-const MEASURE_LIMIT: Duration = Duration::from_secs(20);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -5,18 +5,18 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netplan::Scope;
+use netplan::NamespaceId;
 use types::NetworkId;
 
 use crate::firewall::tables::host::{STRANGERS4, STRANGERS6};
-use crate::node::Node;
+use crate::state::DataPathState;
 
-impl Node {
+impl DataPathState {
     /// Returns their addresses from the last minute.
-    pub(crate) fn strangers(&mut self, network: NetworkId) -> io::Result<Vec<IpAddr>> {
+    pub(crate) fn unknown_senders(&mut self, network: NetworkId) -> io::Result<Vec<IpAddr>> {
         let part = match self.scope_of(network) {
-            Scope::Overlay(id) => self.planner.network(id),
-            Scope::Mesh | Scope::Host | Scope::Tunnel => self.planner.ingress(),
+            NamespaceId::Overlay(id) => self.planner.network(id),
+            NamespaceId::Mesh | NamespaceId::Host | NamespaceId::Tunnel => self.planner.ingress(),
         };
         let Some(vni) = part.map(|part| part.vni) else { return Ok(Vec::new()) };
         let mut all = Vec::new();
@@ -24,7 +24,7 @@ impl Node {
             let found = self.host.elements_of(set)?;
             all.extend(found.keys().filter_map(|key| address_of(key, vni)));
         }
-        all.truncate(STRANGERS_MAX);
+        all.truncate(SENDERS_MAX);
         Ok(all)
     }
 }
@@ -43,4 +43,4 @@ fn address_of(key: &[u8], vni: u32) -> Option<IpAddr> {
 }
 
 /// A few are enough to see what is wrong.
-const STRANGERS_MAX: usize = 16;
+const SENDERS_MAX: usize = 16;

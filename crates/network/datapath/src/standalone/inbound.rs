@@ -8,41 +8,43 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
-use netplan::{Changes, LocalContainer, MARK, RETURN_TABLE, RouteKey, RouteTo};
+use netplan::{LocalContainer, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
 
 use crate::kernel::nft::expression::{ConntrackKey, Family, NEW, Rule};
 use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
 use crate::kernel::nft::{V4_ONLY, hook, priority};
 use crate::kernel::{route, sysctl};
+use crate::namespace::handle::NamespaceHandle;
 use crate::namespace::persistent::enter;
-use crate::namespace::space::Space;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 const REPLY: u8 = 1;
 
-impl Node {
+impl DataPathState {
     /// Does nothing for a task, or for a container without published ports.
-    pub(crate) fn lead_inbound(
+    pub(crate) fn redirect_inbound(
         &self,
         container: &LocalContainer,
-        inside: &mut Space,
+        inside: &mut NamespaceHandle,
         namespace: &OwnedFd,
     ) -> io::Result<()> {
         let has_ports = container.standalone && !container.host_ports.is_empty();
         let Some(mesh) = container.link(None).filter(|_| has_ports) else { return Ok(()) };
         let Some(own) = container.links.iter().find_map(|end| end.v4) else { return Ok(()) };
-        let back = RouteTo::via(&mesh.interface, self.links.gateway_v4());
+        let back = RouteTarget::via(&mesh.interface, self.links.gateway_v4());
         let key = RouteKey { table: RETURN_TABLE, net: ipnet::Ipv4Net::default().into() };
         let rule = route::add_rule(route::V4, MARK, u32::MAX, RETURN_TABLE);
-        let mut changes = Changes::default();
+        let mut changes = StateChanges::default();
         changes.routes.push((key, back));
         inside.apply_after(vec![rule], &changes)?;
         enter(namespace, || {
             sysctl::loose_source(&mesh.interface);
             let (mut socket, table) = (NftSocket::open()?, table(&mesh.interface, own));
             match socket.find(&table)? {
-                TableState::This(_) => Ok(()),
-                TableState::Nothing | TableState::Other => socket.install(&table, &[]).map(drop),
+                TableState::Matching(_) => Ok(()),
+                TableState::Missing | TableState::Different => {
+                    socket.install(&table, &[]).map(drop)
+                }
             }
         })
     }
@@ -50,12 +52,12 @@ impl Node {
 
 fn table(mesh: &str, own: Ipv4Addr) -> Table {
     let mark = MARK.to_ne_bytes();
-    let remember = Rule::new().in_link(mesh).state(NEW).value(0, &mark).set_tracked_mark(0);
+    let remember = Rule::new().in_link(mesh).state(NEW).value(0, &mark).set_conntrack_mark(0);
     let back = || {
-        let answer = Rule::new().tracked(ConntrackKey::Direction, 0).is(0, &[REPLY]);
-        answer.tracked(ConntrackKey::Mark, 0).is(0, &mark).set_mark(0)
+        let answer = Rule::new().load_conntrack(ConntrackKey::Direction, 0).equals(0, &[REPLY]);
+        answer.load_conntrack(ConntrackKey::Mark, 0).equals(0, &mark).set_mark(0)
     };
-    let lead = Rule::new().in_link(mesh).value(0, &own.octets()).lead_to(Family::V4, 0, None);
+    let lead = Rule::new().in_link(mesh).value(0, &own.octets()).dnat(Family::V4, 0, None);
     let chains = vec![
         Chain::base("marks", "filter", hook::PREROUTING, priority::MANGLE, vec![remember, back()]),
         Chain::base("pre", "nat", hook::PREROUTING, priority::FILTER, vec![lead]),

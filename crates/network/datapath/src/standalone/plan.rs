@@ -5,40 +5,44 @@
 
 use std::io;
 
-use netplan::{LocalContainer, LocalLink, task_hardware};
+use netplan::{LocalContainer, LocalLink, task_mac};
 use types::{ErrorCode, Fault, LocalNetwork, NetworkId};
 
-use super::{Standalone, internal};
+use super::{StandaloneNetworking, internal};
 use crate::kernel::devices;
 use crate::namespace::container::free_interface;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// Not `ethN`, because those are numbered by the container's networks, as in Docker.
 const MESH_INTERFACE: &str = "mesh0";
 
-impl Node {
-    pub(super) fn plan_standalone(&mut self, wanted: &Standalone) -> Result<LocalContainer, Fault> {
+impl DataPathState {
+    pub(super) fn plan_standalone(
+        &mut self,
+        wanted: &StandaloneNetworking,
+    ) -> Result<LocalContainer, Fault> {
         let known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
         let mut plan = LocalContainer { standalone: true, ..wanted.container.clone() };
         let name = plan.names.first().unwrap_or(&wanted.id).clone();
         name_interfaces(&mut plan, &known)?;
         for end in &mut plan.links {
-            self.place(&name, end, known.link(end.network))?;
+            self.assign_link(&name, end, known.link(end.network))?;
         }
         if let Some(network) = plan.links.first().and_then(|end| end.network) {
-            plan.host_ports = self.plan_ports(&wanted.ports, &known.host_ports).map_err(|why| {
-                let id = types::endpoint_id(&wanted.id, network);
-                let head = "driver failed programming external connectivity on endpoint";
-                Fault::new(ErrorCode::Internal, format!("{head} {name} ({id}): {why}"))
-            })?;
+            plan.host_ports =
+                self.plan_ports(&wanted.ports, &known.host_ports).map_err(|reason| {
+                    let id = types::endpoint_id(&wanted.id, network);
+                    let head = "driver failed programming external connectivity on endpoint";
+                    Fault::new(ErrorCode::Internal, format!("{head} {name} ({id}): {reason}"))
+                })?;
         }
-        self.plan_way_out(&mut plan, &known).map_err(internal)?;
+        self.plan_outbound(&mut plan, &known).map_err(internal)?;
         Ok(plan)
     }
 
     /// Adds the link to the mesh if published ports need it, or if an overlay network has the
     /// default route.
-    pub(super) fn plan_way_out(
+    pub(super) fn plan_outbound(
         &mut self,
         plan: &mut LocalContainer,
         known: &LocalContainer,
@@ -65,36 +69,37 @@ impl Node {
     }
 
     /// Fills in the addresses and the name of Shoal's end.
-    fn place(
+    fn assign_link(
         &mut self,
         name: &str,
         end: &mut LocalLink,
         known: Option<&LocalLink>,
     ) -> Result<(), Fault> {
-        let (asked, own) = (end.hardware, self.local_network(end));
+        let (requested, own) = (end.hardware, self.local_network(end));
         match &own {
             Some(network) => {
                 self.check_free(network, end, known)?;
                 let last = self.departed.last_of(network.id, name);
-                let is_free =
-                    last.addresses().all(|address| self.holder(network.id, address).is_none());
-                self.place_locally(network, end, known.or(is_free.then_some(&last)))
+                let is_free = last
+                    .addresses()
+                    .all(|address| self.address_owner(network.id, address).is_none());
+                self.assign_addresses(network, end, known.or(is_free.then_some(&last)))
                     .map_err(internal)?;
             }
             None if known.is_some() || self.is_overlay(end.network) => {
-                end.hardware = task_hardware(end.v4, end.v6);
+                end.hardware = task_mac(end.v4, end.v6);
             }
             None => {
                 let message = format!("network {} not found", end.options.network_name);
                 return Err(Fault::new(ErrorCode::NotFound, message));
             }
         }
-        if asked != [0; 6] {
-            end.hardware = asked;
+        if requested != [0; 6] {
+            end.hardware = requested;
         }
         end.link = match known.filter(|known| is_same_link(known, end)) {
             Some(known) => known.link.clone(),
-            None => self.new_end(own.as_ref()),
+            None => self.new_end_name(own.as_ref()),
         };
         Ok(())
     }
@@ -109,7 +114,7 @@ impl Node {
         end: &LocalLink,
         known: Option<&LocalLink>,
     ) -> Result<(), Fault> {
-        if end.hardware != [0; 6] && !devices::has_own_hardware(network) {
+        if end.hardware != [0; 6] && !devices::has_own_macs(network) {
             let message = format!(
                 "interfaces on network {} have the address of its parent",
                 network.spec.name
@@ -118,7 +123,9 @@ impl Node {
         }
         for address in end.addresses() {
             let is_own = known.is_some_and(|known| known.addresses().any(|own| own == address));
-            if !is_own && (!network.may_hold(address) || self.holder(network.id, address).is_some())
+            if !is_own
+                && (!network.is_assignable(address)
+                    || self.address_owner(network.id, address).is_some())
             {
                 return Err(Fault::new(ErrorCode::PermissionDenied, "Address already in use"));
             }

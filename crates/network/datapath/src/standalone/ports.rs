@@ -12,7 +12,7 @@ use types::limits::PORTS_PER_SERVICE_MAX;
 use types::{PortBinding, PortProtocol};
 
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// A container's port to publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct PortRequest {
     pub last: u16,
 }
 
-impl Node {
+impl DataPathState {
     pub(super) fn plan_ports(
         &self,
         requests: &[PortRequest],
@@ -109,9 +109,9 @@ impl Node {
             PortProtocol::Sctp => UdpSocket::bind((at.ip(), 0)).map(drop),
         });
         bound.map_err(|error| {
-            let why = nix::Error::from_raw(error.raw_os_error().unwrap_or_default()).desc();
-            let (protocol, why) = (protocol.name(), why.to_lowercase());
-            io::Error::other(format!("failed to bind host port {at}/{protocol}: {why}"))
+            let reason = nix::Error::from_raw(error.raw_os_error().unwrap_or_default()).desc();
+            let (protocol, reason) = (protocol.name(), reason.to_lowercase());
+            io::Error::other(format!("failed to bind host port {at}/{protocol}: {reason}"))
         })
     }
 }

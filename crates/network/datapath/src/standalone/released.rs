@@ -15,15 +15,15 @@ use types::NetworkId;
 
 use crate::kernel::route::RouteSocket;
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// The limit for remembered addresses and for queued links. A bridge has this many ports.
-const DEPARTED_MAX: usize = 1_024;
+const RELEASED_MAX: usize = 1_024;
 /// How long links are collected, since the kernel deletes many as fast as one.
-const GATHERING: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
-pub(crate) struct Departed {
+pub(crate) struct ReleasedAddresses {
     leases: BTreeMap<(NetworkId, IpAddr), Lease>,
     count: u64,
     /// The thread exits when this is dropped.
@@ -37,8 +37,8 @@ struct Lease {
     number: u64,
 }
 
-impl Departed {
-    pub(crate) fn had(&self, network: NetworkId, address: IpAddr) -> bool {
+impl ReleasedAddresses {
+    pub(crate) fn contains(&self, network: NetworkId, address: IpAddr) -> bool {
         self.leases.contains_key(&(network, address))
     }
 
@@ -75,7 +75,7 @@ impl Departed {
             };
             self.leases.insert((network, address), lease);
         }
-        while self.leases.len() > DEPARTED_MAX
+        while self.leases.len() > RELEASED_MAX
             && let Some((&oldest, _)) = self.leases.iter().min_by_key(|(_, lease)| lease.number)
         {
             self.leases.remove(&oldest);
@@ -83,9 +83,9 @@ impl Departed {
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Remembers a detached container's addresses, and queues its links for deletion.
-    pub(super) fn note_departure(&mut self, container: &LocalContainer) -> io::Result<()> {
+    pub(super) fn release_addresses(&mut self, container: &LocalContainer) -> io::Result<()> {
         let name = container.names.first().map_or("", String::as_str);
         for end in &container.links {
             let Some(network) = end.network.filter(|id| self.local.contains_key(id)) else {
@@ -106,7 +106,7 @@ impl Node {
             return Ok(deleter.clone());
         }
         let (socket, group) = (enter(&self.namespace, RouteSocket::open)?, self.names.group);
-        let (deleter, links) = sync_channel(DEPARTED_MAX);
+        let (deleter, links) = sync_channel(RELEASED_MAX);
         let thread = std::thread::Builder::new().name("unlink".into());
         thread.spawn(move || delete_links(socket, group, &links))?;
         Ok(self.departed.deleter.insert(deleter).clone())
@@ -115,8 +115,8 @@ impl Node {
 
 fn delete_links(mut socket: RouteSocket, group: u32, links: &Receiver<u32>) {
     while let Ok(first) = links.recv() {
-        std::thread::sleep(GATHERING);
-        let all: Vec<u32> = links.try_iter().take(DEPARTED_MAX).chain([first]).collect();
+        std::thread::sleep(BATCH_DELAY);
+        let all: Vec<u32> = links.try_iter().take(RELEASED_MAX).chain([first]).collect();
         if let Err(error) = socket.delete_links(&all, group) {
             tracing::warn!(%error, "links of stopped containers stay until their namespaces end");
         }

@@ -5,22 +5,22 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 
-use interfaces::network::Network;
+use interfaces::network::NodeNetworking;
 use types::{EndpointMode, NetworkId, NetworkMapUpdate, ServiceId};
 
 use super::lab::*;
-use crate::kernel::netlink::Socket;
-use crate::kernel::tracking;
+use crate::kernel::conntrack;
+use crate::kernel::netlink::NetlinkSocket;
 use crate::namespace::persistent::enter;
 
 fn tracks(lab: &Lab, host: usize) -> bool {
     let name = id::<NetworkId>(1001).to_string();
     let sandbox = namespace_of(&lab.hosts[host].dir.path().join("sandboxes").join(name));
-    let empty = || tracking::is_empty(&mut Socket::open(libc::NETLINK_NETFILTER)?);
+    let empty = || conntrack::is_empty(&mut NetlinkSocket::open(libc::NETLINK_NETFILTER)?);
     !enter(&sandbox, empty).unwrap()
 }
 
-fn goes_on(connection: &mut TcpStream) {
+fn assert_still_open(connection: &mut TcpStream) {
     connection.write_all(b"still there\n").unwrap();
     assert_eq!(line(connection).unwrap(), "still there");
 }
@@ -39,7 +39,7 @@ struct Talk {
 async fn talk(lab: &mut Lab, service: Option<ServiceId>) -> Talk {
     lab.add_task(1, 0, 10, None);
     lab.add_task(1, 1, 20, service);
-    lab.tell_all().await;
+    lab.update_all().await;
     let client = lab.attach(0, &wanted("client", &[1], 10)).await;
     let server = lab.attach(1, &wanted("server", &[1], 20)).await;
     Talk {
@@ -67,9 +67,9 @@ fn connections_are_tracked_from_the_first_virtual_address_on() {
         for host in &lab.hosts {
             host.path.update(only_services(lab)).await.unwrap();
         }
-        ask(client, (v4(1, 20), 80)).unwrap();
+        request(client, (v4(1, 20), 80)).unwrap();
         assert!(!tracks(lab, 0) && !tracks(lab, 1));
-        assert!(ask(client, (v4(1, 201), 80)).is_err());
+        assert!(request(client, (v4(1, 201), 80)).is_err());
 
         lab.network_map.services[0].mode = EndpointMode::Vip;
         lab.network_map.endpoints[1].service = Some(service);
@@ -78,11 +78,11 @@ fn connections_are_tracked_from_the_first_virtual_address_on() {
             host.path.update(NetworkMapUpdate { endpoints, ..only_services(lab) }).await.unwrap();
         }
         for address in [v4(1, 201), v6(1, 201)] {
-            assert!(ask(client, (address, 80)).unwrap().starts_with("server "));
+            assert!(request(client, (address, 80)).unwrap().starts_with("server "));
             // A task comes to itself, though it was there before.
-            assert!(ask(server, (address, 80)).unwrap().starts_with("server "));
+            assert!(request(server, (address, 80)).unwrap().starts_with("server "));
         }
-        early.iter_mut().for_each(goes_on);
+        early.iter_mut().for_each(assert_still_open);
         assert!(tracks(lab, 0) && tracks(lab, 1));
         assert_eq!(lab.hosts[0].path.repair().await.unwrap(), 0);
     });
@@ -99,15 +99,15 @@ fn a_new_daemon_keeps_connections_whose_virtual_address_is_gone() {
         // The service was removed, and its task is stopping.
         lab.network_map.services.clear();
         lab.network_map.endpoints[1].service = None;
-        lab.tell_all().await;
-        open.iter_mut().for_each(goes_on);
+        lab.update_all().await;
+        open.iter_mut().for_each(assert_still_open);
         let options = host_options(lab.hosts[0].dir.path(), "h1", Some(lab.hosts[0].address));
         lab.hosts[0].path = open_in(&lab.hosts[0].namespace, options).await;
-        lab.hosts[0].path.update(lab.told(0)).await.unwrap();
+        lab.hosts[0].path.update(lab.update_for(0)).await.unwrap();
         lab.hosts[0].path.repair().await.unwrap();
-        open.iter_mut().for_each(goes_on);
-        assert!(ask(client, (v4(1, 201), 80)).is_err());
-        assert!(ask(client, (v4(1, 20), 80)).is_ok());
+        open.iter_mut().for_each(assert_still_open);
+        assert!(request(client, (v4(1, 201), 80)).is_err());
+        assert!(request(client, (v4(1, 20), 80)).is_ok());
     });
 }
 
@@ -119,9 +119,9 @@ fn a_task_that_is_gone_refuses_every_connection_on_a_network_that_tracks_nothing
         let Talk { client, .. } = &talk(lab, None).await;
         for address in [v4(1, 99), v6(1, 99)] {
             for attempt in 0..40 {
-                let error = ask(client, (address, 80)).unwrap_err();
-                let refused = std::io::ErrorKind::ConnectionRefused;
-                assert_eq!(error.kind(), refused, "{address}, attempt {attempt}: {error}");
+                let error = request(client, (address, 80)).unwrap_err();
+                let rejected = std::io::ErrorKind::ConnectionRefused;
+                assert_eq!(error.kind(), rejected, "{address}, attempt {attempt}: {error}");
             }
         }
         assert!(!tracks(lab, 0));
@@ -140,7 +140,7 @@ fn two_services_that_change_places_in_one_update_are_reached_at_their_new_ones()
             lab.add_task(1, 0, address, Some(service));
             let service = lab.add_service(INGRESS, 2 + number, &[(8000 + u16::from(number), 80)]);
             lab.add_task(INGRESS, 0, address, Some(service));
-            lab.tell_all().await;
+            lab.update_all().await;
             let task = lab.attach(0, &wanted(name, &[1, INGRESS], address)).await;
             servers.push((Server::start(&task.netns, name, 80), namespace_of(&task.netns)));
         }
@@ -148,19 +148,19 @@ fn two_services_that_change_places_in_one_update_are_reached_at_their_new_ones()
         for (first, second) in [("one", "two"), ("two", "one"), ("one", "two")] {
             for (number, name) in [(1, first), (2, second)] {
                 for address in [v4(1, 200 + number), v6(1, 200 + u16::from(number))] {
-                    let answer = ask(&from, (address, 80)).unwrap();
+                    let answer = request(&from, (address, 80)).unwrap();
                     assert!(answer.starts_with(name), "{address}: {answer}");
                 }
                 let port = (lab.hosts[0].address, 8000 + u16::from(number));
-                let answer = ask(&lab.client, port).unwrap();
+                let answer = request(&lab.client, port).unwrap();
                 assert!(answer.starts_with(name), "{port:?}: {answer}");
             }
-            for [one, other] in [[0, 2], [1, 3]] {
+            for [item, other] in [[0, 2], [1, 3]] {
                 let services = &mut lab.network_map.services;
                 let (v4, v6, ports) =
-                    (services[one].v4, services[one].v6, services[one].ports.clone());
-                (services[one].v4, services[one].v6) = (services[other].v4, services[other].v6);
-                services[one].ports = std::mem::replace(&mut services[other].ports, ports);
+                    (services[item].v4, services[item].v6, services[item].ports.clone());
+                (services[item].v4, services[item].v6) = (services[other].v4, services[other].v6);
+                services[item].ports = std::mem::replace(&mut services[other].ports, ports);
                 (services[other].v4, services[other].v6) = (v4, v6);
             }
             lab.hosts[0].path.update(only_services(lab)).await.unwrap();

@@ -5,18 +5,20 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use interfaces::network::{Drain, Network};
+use interfaces::network::{DrainLimits, NodeNetworking};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
-use crate::kernel::netlink::Socket;
-use crate::kernel::tracking::{Connection, tcp_to};
+use crate::kernel::conntrack::{Connection, tcp_to};
+use crate::kernel::netlink::NetlinkSocket;
 use crate::namespace::persistent::enter;
 
 /// Lists the TCP connections in a namespace that were balanced to an address.
 fn tracked(namespace: &OwnedFd, server: IpAddr) -> Vec<Connection> {
-    enter(namespace, move || tcp_to(&mut Socket::open(libc::NETLINK_NETFILTER)?, &[server].into()))
-        .unwrap()
+    enter(namespace, move || {
+        tcp_to(&mut NetlinkSocket::open(libc::NETLINK_NETFILTER)?, &[server].into())
+    })
+    .unwrap()
 }
 
 fn sandbox(lab: &Lab, host: usize, name: &str) -> OwnedFd {
@@ -33,7 +35,7 @@ fn open_connections_are_remembered_for_a_day_in_every_table() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 20, Some(service));
         lab.add_task(INGRESS, 1, 20, Some(web));
-        lab.tell_all().await;
+        lab.update_all().await;
         for host in &lab.hosts {
             enter(&host.namespace, || {
                 let file = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established";
@@ -80,29 +82,29 @@ fn drains(balanced: bool) {
         let service = balanced.then(|| lab.add_service(1, 1, &[]));
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 20, service);
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let server = lab.attach(1, &wanted("server", &[1], 20)).await;
         let _server = Server::start(&server.netns, "server", 80);
         let address = v4(1, if balanced { 201 } else { 20 });
         let (stream, _) = connect(&namespace_of(&client.netns), (address, 80)).unwrap();
         let path = lab.hosts[1].path.clone();
-        let limit = |min, max| Drain { min: Millis(min), max: Millis(max) };
-        let begun = Instant::now();
+        let limit = |min, max| DrainLimits { min: Millis(min), max: Millis(max) };
+        let started = Instant::now();
         path.drain("server", limit(0, 400)).await;
-        assert!(begun.elapsed() >= Duration::from_millis(400), "it was open to the limit");
+        assert!(started.elapsed() >= Duration::from_millis(400), "it was open to the limit");
         let draining = tokio::spawn({
             let path = path.clone();
             async move { path.drain("server", limit(0, 60_000)).await }
         });
-        let begun = Instant::now();
+        let started = Instant::now();
         tokio::task::yield_now().await;
         drop(stream);
         draining.await.unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(30), "it ended with the connection");
-        let begun = Instant::now();
+        assert!(started.elapsed() < Duration::from_secs(30), "it ended with the connection");
+        let started = Instant::now();
         path.drain("server", limit(300, 60_000)).await;
-        assert!(begun.elapsed() >= Duration::from_millis(300), "names need their time");
+        assert!(started.elapsed() >= Duration::from_millis(300), "names need their time");
         path.drain("nobody", limit(0, 60_000)).await;
     });
 }
@@ -119,7 +121,7 @@ fn datagrams_of_an_open_socket_leave_a_backend_that_left() {
             lab.add_task(1, 1, number, Some(service));
             lab.add_task(INGRESS, 1, number, Some(web));
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let mut servers = Vec::new();
         for number in [20, 21] {
@@ -166,9 +168,9 @@ fn datagrams_of_an_open_socket_leave_a_backend_that_left() {
             update.endpoints.push(part);
             lab.hosts[0].path.update(update).await.unwrap();
             // The flow is forgotten soon after, apart from the update.
-            let begun = Instant::now();
+            let started = Instant::now();
             while who(socket) == before[index] {
-                assert!(begun.elapsed() < Duration::from_secs(5), "it still goes there");
+                assert!(started.elapsed() < Duration::from_secs(5), "it still goes there");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

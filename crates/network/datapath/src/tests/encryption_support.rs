@@ -13,37 +13,39 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use interfaces::network::Network;
-use tunnel::{Engine, EngineOptions, Lifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun};
+use interfaces::network::NodeNetworking;
+use tunnel::{
+    DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
+};
 use types::{NetworkId, NetworkKey, NetworkMapUpdate, PeerEncryption};
 
 use super::lab::*;
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 use crate::{
-    EncryptionMode, NetworkOptions, PeerObservation, Tunnel, TunnelKey, TunnelObservation,
+    DataPathOptions, EncryptionMode, PeerObservation, TunnelKey, TunnelObservation, UserSpaceTunnel,
 };
 
 /// The MTU of every encrypted network in these tests.
 pub(super) const MTU: u32 = 1370;
 
 /// One host's keys, and the engines that run its tunnels.
-pub(super) struct Keeper {
+pub(super) struct TunnelRunner {
     dir: tempfile::TempDir,
     private: BTreeMap<u32, PrivateKey>,
-    engines: BTreeMap<u32, (Engine, u64)>,
+    engines: BTreeMap<u32, (TunnelEngine, u64)>,
     /// No engine is running.
     pub(super) is_dead: bool,
 }
 
-impl Keeper {
+impl TunnelRunner {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { dir, private: BTreeMap::new(), engines: BTreeMap::new(), is_dead: false }
     }
 
     /// Generates a key of the given generation.
-    pub(super) fn make(&mut self, generation: u32) {
+    pub(super) fn generate_key(&mut self, generation: u32) {
         let key = PrivateKey::generate().unwrap();
         std::fs::write(self.path(generation), STANDARD.encode(*key.to_bytes())).unwrap();
         self.private.insert(generation, key);
@@ -74,14 +76,15 @@ impl Keeper {
     pub(super) async fn serve(&mut self, host: &Host) {
         let wanted = host.path.tunnels().borrow().clone();
         self.engines.retain(|generation, (_, inode)| {
-            let same = |t: &&Tunnel| t.generation == *generation && t.netns_inode == *inode;
+            let same =
+                |t: &&UserSpaceTunnel| t.generation == *generation && t.netns_inode == *inode;
             wanted.iter().any(|tunnel| same(&tunnel))
         });
         if self.is_dead {
             self.engines.clear();
             return;
         }
-        let broken = |engine: &Engine| engine.observe().failure.is_some();
+        let broken = |engine: &TunnelEngine| engine.status().failure.is_some();
         self.engines.retain(|_, (engine, _)| !broken(engine));
         for tunnel in &wanted {
             let (engine, _) = self.engines.entry(tunnel.generation).or_insert_with(|| {
@@ -99,39 +102,44 @@ impl Keeper {
                 .collect();
             engine.set_peers(&peers).unwrap();
         }
-        let seen = self.engines.iter().map(|(generation, (engine, _))| seen(*generation, engine));
-        host.path.set_tunnels_seen(seen.collect()).await.unwrap();
+        let seen =
+            self.engines.iter().map(|(generation, (engine, _))| observation(*generation, engine));
+        host.path.report_tunnels(seen.collect()).await.unwrap();
         // Where the kernel encrypts it is looked at by itself.
-        host.path.with("look", |node: &mut Node| node.look_at_tunnel(true)).await.unwrap();
+        host.path
+            .with_node("look", |node: &mut DataPathState| node.poll_tunnel(true))
+            .await
+            .unwrap();
     }
 }
 
 /// Call this before the host has anything to encrypt.
 pub(super) async fn force_user_space(host: &mut Host) {
     let options = host_options(host.dir.path(), &format!("h{}", host.number), Some(host.address));
-    let options = NetworkOptions { encryption: EncryptionMode::UserSpace, ..options };
+    let options = DataPathOptions { encryption: EncryptionMode::UserSpace, ..options };
     host.path = open_in(&host.namespace, options).await;
 }
 
-fn start(host: &Host, tunnel: &Tunnel, key: &PrivateKey) -> Engine {
+fn start(host: &Host, tunnel: &UserSpaceTunnel, key: &PrivateKey) -> TunnelEngine {
     let (name, address) = (tunnel.device.clone(), tunnel.address);
     let namespace = namespace_of(&tunnel.netns);
     let tun =
-        enter(&namespace, move || Tun::open(&name, Lifetime::Persistent, Offload::Tunnel)).unwrap();
+        enter(&namespace, move || Tun::open(&name, DeviceLifetime::Persistent, Offload::Tunnel))
+            .unwrap();
     let v6 = host.address.is_ipv6();
     let any: SocketAddr = if v6 { "[::]:0" } else { "0.0.0.0:0" }.parse().unwrap();
     let at = SocketAddr::new(any.ip(), tunnel.port);
     let socket = enter(&host.namespace, move || open_socket(at)).unwrap();
-    let options = EngineOptions { address, handshakes_per_second: 100 };
-    Engine::start(key, tun, socket, options).unwrap()
+    let options = TunnelOptions { address, handshakes_per_second: 100 };
+    TunnelEngine::start(key, tun, socket, options).unwrap()
 }
 
 /// The port may be held briefly by a process that another test spawns. Between its fork and its
 /// exec, it has a copy of every descriptor, including that of an engine that has just stopped.
-fn open_socket(at: SocketAddr) -> std::io::Result<tunnel::Socket> {
+fn open_socket(at: SocketAddr) -> std::io::Result<tunnel::TunnelSocket> {
     let limit = Instant::now() + Duration::from_secs(5);
     loop {
-        match tunnel::Socket::open(at) {
+        match tunnel::TunnelSocket::open(at) {
             Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < limit => {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -140,12 +148,12 @@ fn open_socket(at: SocketAddr) -> std::io::Result<tunnel::Socket> {
     }
 }
 
-fn seen(generation: u32, engine: &Engine) -> TunnelObservation {
-    let observed = engine.observe();
-    let drops = |drops: tunnel::Drops| {
+fn observation(generation: u32, engine: &TunnelEngine) -> TunnelObservation {
+    let observed = engine.status();
+    let drops = |drops: tunnel::DropCounters| {
         drops.iter().map(|(cause, count)| (cause.name().to_owned(), count)).collect()
     };
-    let peer = |peer: tunnel::PeerEngineObservation| PeerObservation {
+    let peer = |peer: tunnel::PeerStatus| PeerObservation {
         key: NetworkKey(*peer.key.as_bytes()),
         endpoint: peer.endpoint,
         handshake_age: peer.handshake_age,
@@ -170,41 +178,41 @@ pub(super) fn add_encrypted(lab: &mut Lab, number: u8) -> NetworkId {
 }
 
 /// Returns the update for one host, with everyone's keys.
-pub(super) fn told(lab: &Lab, keepers: &[Keeper], host: usize) -> NetworkMapUpdate {
-    let mut update = lab.told(host);
+pub(super) fn update_for(lab: &Lab, runners: &[TunnelRunner], host: usize) -> NetworkMapUpdate {
+    let mut update = lab.update_for(host);
     for peer in &mut update.peers {
         let index = lab.hosts.iter().position(|host| host.number == peer.number).unwrap();
         let sends_with = lab.hosts[index].path.rotation().borrow().sends_with;
-        peer.encryption = Some(PeerEncryption { keys: keepers[index].public(), sends_with });
+        peer.encryption = Some(PeerEncryption { keys: runners[index].public(), sends_with });
     }
     update
 }
 
 /// Updates all hosts, runs their tunnels, and waits until each knows the others.
-pub(super) async fn settle(lab: &Lab, keepers: &mut [Keeper]) {
+pub(super) async fn settle(lab: &Lab, runners: &mut [TunnelRunner]) {
     for (index, host) in lab.hosts.iter().enumerate() {
-        host.path.set_keys(keepers[index].keys()).await.unwrap();
+        host.path.set_keys(runners[index].keys()).await.unwrap();
     }
     for (index, host) in lab.hosts.iter().enumerate() {
-        host.path.update(told(lab, keepers, index)).await.unwrap();
+        host.path.update(update_for(lab, runners, index)).await.unwrap();
     }
-    connect_all(lab, keepers).await;
+    connect_all(lab, runners).await;
 }
 
 /// Serves until each host has had a handshake with each of its peers.
-pub(super) async fn connect_all(lab: &Lab, keepers: &mut [Keeper]) {
+pub(super) async fn connect_all(lab: &Lab, runners: &mut [TunnelRunner]) {
     let limit = Instant::now() + Duration::from_secs(20);
     loop {
         let mut connected = true;
-        for (host, keeper) in lab.hosts.iter().zip(keepers.iter_mut()) {
+        for (host, runner) in lab.hosts.iter().zip(runners.iter_mut()) {
             // Twice: it may be told of its device by the first.
-            keeper.serve(host).await;
-            keeper.serve(host).await;
-            let tunnels = host.path.encryption_seen().tunnels;
+            runner.serve(host).await;
+            runner.serve(host).await;
+            let tunnels = host.path.observe_encryption().tunnels;
             let shaken = |tunnel: &TunnelObservation| {
                 tunnel.peers.iter().all(|peer| peer.handshake_age.is_some())
             };
-            connected &= keeper.is_dead || (!tunnels.is_empty() && tunnels.iter().all(shaken));
+            connected &= runner.is_dead || (!tunnels.is_empty() && tunnels.iter().all(shaken));
         }
         if connected {
             return;
@@ -213,26 +221,27 @@ pub(super) async fn connect_all(lab: &Lab, keepers: &mut [Keeper]) {
         // lost, the next says it, as those do by which nodes look at their paths.
         if limit.saturating_duration_since(Instant::now()) < Duration::from_secs(15) {
             for host in &lab.hosts {
-                let _ = host.path.examine(network(1)).await;
+                let _ = host.path.diagnose(network(1)).await;
             }
         }
-        let seen = || lab.hosts.iter().map(|host| host.path.encryption_seen()).collect::<Vec<_>>();
+        let seen =
+            || lab.hosts.iter().map(|host| host.path.observe_encryption()).collect::<Vec<_>>();
         assert!(Instant::now() < limit, "no handshakes within 20 s: {:?}", seen());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-pub(super) fn keepers(lab: &Lab) -> Vec<Keeper> {
-    let keeper = |_| {
-        let mut keeper = Keeper::new();
-        keeper.make(1);
-        keeper
+pub(super) fn tunnel_runners(lab: &Lab) -> Vec<TunnelRunner> {
+    let runner = |_| {
+        let mut runner = TunnelRunner::new();
+        runner.generate_key(1);
+        runner
     };
-    lab.hosts.iter().map(keeper).collect()
+    lab.hosts.iter().map(runner).collect()
 }
 
 /// Captures all traffic on the link until it is dropped.
-pub(super) struct Ear {
+pub(super) struct Capture {
     stop: Arc<AtomicBool>,
     heard: Arc<Mutex<CapturedTraffic>>,
     thread: Option<JoinHandle<()>>,
@@ -251,7 +260,7 @@ pub(super) struct CapturedTraffic {
 }
 
 impl CapturedTraffic {
-    pub(super) fn says(&self, word: &str) -> bool {
+    pub(super) fn contains(&self, word: &str) -> bool {
         self.bytes.windows(word.len()).any(|window| window == word.as_bytes())
     }
 
@@ -277,7 +286,7 @@ impl CapturedTraffic {
     }
 }
 
-impl Ear {
+impl Capture {
     /// Captures on every link of a namespace.
     pub(super) fn start(namespace: &OwnedFd) -> Self {
         let socket = enter(namespace, || {
@@ -307,9 +316,9 @@ impl Ear {
             Ok(socket)
         })
         .unwrap();
-        let (stop, heard) =
+        let (stop, received) =
             (Arc::new(AtomicBool::new(false)), Arc::<Mutex<CapturedTraffic>>::default());
-        let (stopped, into) = (Arc::clone(&stop), Arc::clone(&heard));
+        let (stopped, into) = (Arc::clone(&stop), Arc::clone(&received));
         let thread = std::thread::spawn(move || {
             let mut buffer = vec![0; 70_000];
             while !stopped.load(Ordering::Relaxed) {
@@ -323,7 +332,7 @@ impl Ear {
                 }
             }
         });
-        Self { stop, heard, thread: Some(thread) }
+        Self { stop, heard: received, thread: Some(thread) }
     }
 
     /// Returns the capture so far; waits for frames that are under way.
@@ -341,7 +350,7 @@ impl Ear {
     }
 }
 
-impl Drop for Ear {
+impl Drop for Capture {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
@@ -371,13 +380,13 @@ pub(super) struct Pair {
     _servers: Vec<Server>,
 }
 
-pub(super) async fn pair(lab: &mut Lab, keepers: &mut [Keeper]) -> Pair {
+pub(super) async fn pair(lab: &mut Lab, runners: &mut [TunnelRunner]) -> Pair {
     add_encrypted(lab, 1);
     lab.add_network(2);
     for (network, host, number) in [(1, 0, 10), (2, 0, 10), (1, 1, 12), (2, 1, 13)] {
         lab.add_task(network, host, number, None);
     }
-    settle(lab, keepers).await;
+    settle(lab, runners).await;
     let client = lab.attach(0, &wanted("client", &[1, 2], 10)).await;
     let far = lab.attach(1, &wanted("far", &[1], 12)).await;
     let plain = lab.attach(1, &wanted("plain", &[2], 13)).await;
@@ -388,12 +397,12 @@ pub(super) async fn pair(lab: &mut Lab, keepers: &mut [Keeper]) -> Pair {
 
 impl Pair {
     pub(super) fn passes(&self) -> bool {
-        let answer = ask(&self.client, (v4(1, 12), 80));
+        let answer = request(&self.client, (v4(1, 12), 80));
         answer.as_deref().ok() == Some(&format!("{WORD} 10.0.1.10"))
     }
 
     pub(super) fn plain_passes(&self) -> bool {
-        let answer = ask(&self.client, (v4(2, 13), 80));
+        let answer = request(&self.client, (v4(2, 13), 80));
         answer.as_deref().ok() == Some(&format!("{PLAIN_WORD} 10.0.2.10"))
     }
 
@@ -401,21 +410,21 @@ impl Pair {
     pub(super) fn nothing_passes(&self) -> bool {
         (0..3).all(|_| {
             let from = self.client.try_clone().unwrap();
-            let heard = enter(&from, || {
+            let received = enter(&from, || {
                 let socket = UdpSocket::bind("0.0.0.0:0")?;
                 socket.set_read_timeout(Some(Duration::from_millis(200)))?;
                 let sent = socket.send_to(WORD.as_bytes(), (v4(1, 12), 80));
                 Ok(sent.is_ok() && socket.recv(&mut [0; 64]).is_ok())
             });
-            !heard.unwrap()
+            !received.unwrap()
         })
     }
 }
 
-pub(super) fn assert_silence(ear: &Ear, number: u8) {
-    let heard = ear.heard();
-    assert_eq!(heard.clear.get(&vni(number)), None, "in clear");
-    assert!(!heard.says(WORD), "in clear");
+pub(super) fn assert_silence(capture: &Capture, number: u8) {
+    let received = capture.heard();
+    assert_eq!(received.clear.get(&vni(number)), None, "in clear");
+    assert!(!received.contains(WORD), "in clear");
 }
 
 /// Numbered datagrams from one container to another.
@@ -430,8 +439,8 @@ impl Flow {
     pub(super) fn start(from: &OwnedFd, to: &Path, at: IpAddr) -> Self {
         let [sent, received] = [0; 2].map(|_| Arc::new(AtomicUsize::new(0)));
         let stop = Arc::new(AtomicBool::new(false));
-        let ear = enter(&namespace_of(to), || UdpSocket::bind("0.0.0.0:7777")).unwrap();
-        ear.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+        let capture = enter(&namespace_of(to), || UdpSocket::bind("0.0.0.0:7777")).unwrap();
+        capture.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         let mouth = enter(from, || UdpSocket::bind("0.0.0.0:0")).unwrap();
         let (count, ended) = (Arc::clone(&sent), Arc::clone(&stop));
         let sender = std::thread::spawn(move || {
@@ -444,7 +453,7 @@ impl Flow {
         let (count, ended) = (Arc::clone(&received), Arc::clone(&stop));
         let receiver = std::thread::spawn(move || {
             loop {
-                match ear.recv(&mut [0; 2000]) {
+                match capture.recv(&mut [0; 2000]) {
                     Ok(_) => drop(count.fetch_add(1, Ordering::Relaxed)),
                     Err(_) if ended.load(Ordering::Relaxed) => return,
                     Err(_) => {}
@@ -459,7 +468,7 @@ impl Flow {
     }
 
     /// Returns how many datagrams were sent and received.
-    pub(super) fn end(mut self) -> (usize, usize) {
+    pub(super) fn finish(mut self) -> (usize, usize) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             thread.join().unwrap();
@@ -470,34 +479,34 @@ impl Flow {
 
 /// Gives the new keys to one host after another, and then drops old keys as soon as that is
 /// allowed.
-pub(super) async fn rotate(lab: &Lab, keepers: &mut [Keeper], skew: Duration) {
-    for index in 0..keepers.len() {
-        keepers[index].make(2);
-        lab.hosts[index].path.set_keys(keepers[index].keys()).await.unwrap();
+pub(super) async fn rotate(lab: &Lab, runners: &mut [TunnelRunner], skew: Duration) {
+    for index in 0..runners.len() {
+        runners[index].generate_key(2);
+        lab.hosts[index].path.set_keys(runners[index].keys()).await.unwrap();
         // It is published before anybody has it.
-        for host in 0..keepers.len() {
-            lab.hosts[host].path.update(told(lab, keepers, host)).await.unwrap();
+        for host in 0..runners.len() {
+            lab.hosts[host].path.update(update_for(lab, runners, host)).await.unwrap();
         }
         let until = Instant::now() + skew;
         while Instant::now() < until {
-            for (host, keeper) in lab.hosts.iter().zip(keepers.iter_mut()) {
-                keeper.serve(host).await;
+            for (host, runner) in lab.hosts.iter().zip(runners.iter_mut()) {
+                runner.serve(host).await;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-    connect_all(lab, keepers).await;
+    connect_all(lab, runners).await;
     let limit = Instant::now() + Duration::from_secs(20);
-    while keepers.iter().any(|keeper| keeper.keys().len() > 1) {
+    while runners.iter().any(|runner| runner.keys().len() > 1) {
         assert!(Instant::now() < limit, "the old keys stay");
-        for index in 0..keepers.len() {
-            keepers[index].serve(&lab.hosts[index]).await;
-            lab.hosts[index].path.update(told(lab, keepers, index)).await.unwrap();
+        for index in 0..runners.len() {
+            runners[index].serve(&lab.hosts[index]).await;
+            lab.hosts[index].path.update(update_for(lab, runners, index)).await.unwrap();
             let rotation = lab.hosts[index].path.rotation().borrow().clone();
             if rotation.droppable.contains(&1) {
                 assert_eq!(rotation.sends_with, 2);
-                keepers[index].drop_key(1);
-                lab.hosts[index].path.set_keys(keepers[index].keys()).await.unwrap();
+                runners[index].drop_key(1);
+                lab.hosts[index].path.set_keys(runners[index].keys()).await.unwrap();
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use std::os::fd::OwnedFd;
 
-use interfaces::network::Network;
-use netplan::{Bytes, Edit, Value, set};
+use interfaces::network::NodeNetworking;
+use netplan::{ElementBytes, ElementEdit, ElementValue, set};
 
-use super::encrypted::{add_encrypted, keepers, network, settle};
+use super::encryption_support::{add_encrypted, network, settle, tunnel_runners};
 use super::lab::*;
 use crate::firewall::tables::overlay;
-use crate::kernel::nft::expression::{Base, Rule};
-use crate::kernel::nft::foreign::{ChainName, Foreign};
+use crate::kernel::nft::expression::{PayloadBase, Rule};
+use crate::kernel::nft::foreign::{ChainName, RulePlacement};
 use crate::kernel::nft::table::{Chain, NftSocket, Table, UNKNOWN};
 use crate::kernel::nft::{INET, hook};
 use crate::namespace::persistent::{enter, in_new};
@@ -36,38 +36,38 @@ fn a_final_drop_is_passed_and_an_explicit_one_is_obeyed() {
         lab.add_network(INGRESS);
         let service = lab.add_service(INGRESS, 1, &[(8080, 80), (8081, 80)]);
         lab.add_task(INGRESS, 0, 20, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let web = lab.attach(0, &wanted("web", &[INGRESS], 20)).await;
         let _web = Server::start(&web.netns, "web", 80);
         let host = &lab.hosts[0];
         let to = |port| (host.address, port);
-        assert!(ask(&lab.client, to(8080)).is_ok());
+        assert!(request(&lab.client, to(8080)).is_ok());
         firewall(&host.namespace, vec![Rule::new().drop()]);
-        assert!(ask(&lab.client, to(8080)).is_err(), "a drop anywhere wins");
+        assert!(request(&lab.client, to(8080)).is_err(), "a drop anywhere wins");
         assert_eq!(host.path.repair().await.unwrap(), 2);
-        assert!(ask(&lab.client, to(8080)).is_ok());
+        assert!(request(&lab.client, to(8080)).is_ok());
         assert_eq!(comments(&host.namespace), ["shoal-h1", "shoal-h1", ""]);
         assert_eq!(host.path.repair().await.unwrap(), 0);
 
         // The administrator's word is before ours, also when it comes later.
-        let target = Rule::new().protocol(6).load(Base::Transport, 2, 2, 0);
-        let denied = target.is(0, &8081u16.to_be_bytes()).drop();
+        let target = Rule::new().protocol(6).load(PayloadBase::Transport, 2, 2, 0);
+        let denied = target.equals(0, &8081u16.to_be_bytes()).drop();
         let (denied, namespace) = (denied.clone(), host.namespace.try_clone().unwrap());
         enter(&namespace, move || {
             let chain = others();
             let mut socket = NftSocket::open()?;
             let last = socket.foreign_rules(&chain)?.last().map(|rule| rule.handle);
-            socket.add_foreign(&Foreign { chain: &chain, comment: "", before: last }, &denied)
+            socket.add_foreign(&RulePlacement { chain: &chain, comment: "", before: last }, &denied)
         })
         .unwrap();
         assert_eq!(host.path.repair().await.unwrap(), 2);
         assert_eq!(comments(&host.namespace), ["", "shoal-h1", "shoal-h1", ""]);
-        assert!(ask(&lab.client, to(8080)).is_ok());
+        assert!(request(&lab.client, to(8080)).is_ok());
 
         // A reload that forgets ours is mended; a firewall without a final drop needs none.
         firewall(&host.namespace, vec![Rule::new().reject()]);
         host.path.repair().await.unwrap();
-        assert!(ask(&lab.client, to(8080)).is_ok());
+        assert!(request(&lab.client, to(8080)).is_ok());
         firewall(&host.namespace, Vec::new());
         host.path.repair().await.unwrap();
         assert_eq!(comments(&host.namespace), Vec::<String>::new());
@@ -77,7 +77,7 @@ fn a_final_drop_is_passed_and_an_explicit_one_is_obeyed() {
 #[test]
 fn the_tunnels_ports_pass_a_firewall_while_there_is_an_encrypted_network() {
     in_lab(2, async |lab| {
-        let mut keepers = keepers(lab);
+        let mut keepers = tunnel_runners(lab);
         for host in &lab.hosts {
             enter(&host.namespace, || {
                 let hook = Chain::base("input", "filter", hook::INPUT, 0, vec![Rule::new().drop()]);
@@ -122,18 +122,18 @@ fn what_the_administrators_own_chain_drops_is_dropped() {
         let _beyond = Server::start_in(&lab.client, "beyond", 80);
         let from = namespace_of(&attached.netns);
         let beyond = ("192.0.2.100".parse().unwrap(), 80);
-        assert!(ask(&from, beyond).is_ok());
+        assert!(request(&from, beyond).is_ok());
         let find = || {
             let chains = enter(&host.namespace, || NftSocket::open()?.base_chains()).unwrap();
             chains.into_iter().find(|chain| chain.name == "shoal_user").unwrap().chain_name()
         };
         let chain = find();
         enter(&host.namespace, move || {
-            let place = Foreign { chain: &chain, comment: "", before: None };
+            let place = RulePlacement { chain: &chain, comment: "", before: None };
             NftSocket::open()?.add_foreign(&place, &Rule::new().drop())
         })
         .unwrap();
-        assert!(ask(&from, beyond).is_err());
+        assert!(request(&from, beyond).is_err());
         host.path.repair().await.unwrap();
         let chain = find();
         let rules = enter(&host.namespace, move || NftSocket::open()?.foreign_rules(&chain));
@@ -143,10 +143,10 @@ fn what_the_administrators_own_chain_drops_is_dropped() {
 
 /// nft lists nothing at all where one table says something that it cannot read.
 #[test]
-fn nft_lists_our_tables_with_what_they_say_of_themselves() {
+fn nft_lists_our_tables_with_their_comments() {
     in_lab(1, async |lab| {
         lab.add_network(INGRESS);
-        lab.tell_all().await;
+        lab.update_all().await;
         let mesh = namespace_of(&lab.hosts[0].dir.path().join("sandboxes/mesh"));
         for (place, tables) in [(&lab.hosts[0].namespace, 1), (&mesh, 1)] {
             let listed = run_in(place, "nft list ruleset");
@@ -156,10 +156,10 @@ fn nft_lists_our_tables_with_what_they_say_of_themselves() {
 }
 
 #[test]
-fn an_edit_after_somebody_elses_change_is_made_and_the_change_is_known() {
+fn an_edit_after_a_concurrent_change_succeeds_and_reports_it() {
     let put = |last| {
-        let key = Bytes::new(&[10, 0, 0, last]).unwrap();
-        [Edit::Put { set: set::VIP4, key, value: Value::Class(1) }]
+        let key = ElementBytes::new(&[10, 0, 0, last]).unwrap();
+        [ElementEdit::Put { set: set::VIP4, key, value: ElementValue::Class(1) }]
     };
     let table = overlay::balancing(&[]);
     in_new(|| {

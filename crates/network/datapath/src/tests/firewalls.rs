@@ -3,14 +3,14 @@
 
 use std::os::fd::OwnedFd;
 
-use interfaces::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
 use types::ConditionCode;
 
 use super::lab::*;
 use crate::kernel::netlink::{APPEND, CREATE, Message, attribute, attributes};
 use crate::kernel::nft::table::NftSocket;
 use crate::namespace::persistent::enter;
-use crate::node::Node;
+use crate::state::DataPathState;
 
 /// firewalld 1.3.3, of Debian 12, with its default zone.
 const FIREWALLD: &str = include_str!("firewalls/firewalld-1.3");
@@ -42,7 +42,7 @@ fn hex(text: &str) -> Vec<u8> {
 /// Returns the protocol of a rule's iptables match, which the kernel has to be told.
 fn protocol_of(expressions: &[u8]) -> u32 {
     let all = attributes(expressions).into_iter();
-    let modules = all.filter_map(|(_, one)| attribute(attribute(one, 2)?, 1));
+    let modules = all.filter_map(|(_, item)| attribute(attribute(item, 2)?, 1));
     let protocol = |name: &[u8]| match name {
         b"icmp\0" => Some(1),
         b"tcp\0" => Some(6),
@@ -109,9 +109,9 @@ pub(super) fn load(namespace: &OwnedFd, recording: &'static str) -> NftSocket {
 }
 
 async fn conditions(host: &Host) -> String {
-    let all = host.path.with("look", Node::conditions).await.unwrap();
-    let drops = all.iter().find(|one| one.code == ConditionCode::FirewallDrops);
-    drops.map_or_else(String::new, |one| one.message.clone())
+    let all = host.path.with_node("look", DataPathState::conditions).await.unwrap();
+    let drops = all.iter().find(|item| item.code == ConditionCode::FirewallDrops);
+    drops.map_or_else(String::new, |item| item.message.clone())
 }
 
 /// Sets up two hosts with a network, a published port on the second, and a client on the first.
@@ -122,7 +122,7 @@ async fn begin(lab: &mut Lab) -> (OwnedFd, Server) {
     lab.add_task(1, 0, 10, None);
     lab.add_task(1, 1, 11, None);
     lab.add_task(INGRESS, 1, 21, Some(service));
-    lab.tell_all().await;
+    lab.update_all().await;
     let near = lab.attach(0, &wanted("near", &[1], 10)).await;
     let far = ContainerNetwork { mesh: wanted("", &[INGRESS], 21).mesh, ..wanted("far", &[1], 11) };
     let far = lab.attach(1, &far).await;
@@ -135,9 +135,9 @@ fn check_passes(recording: &'static str) {
         let _beyond = Server::start_in(&lab.client, "beyond", 80);
         let (beyond, published) = ("192.0.2.100".parse().unwrap(), lab.hosts[0].address);
         let all = || {
-            let over = ask_udp(&near, (v4(1, 11), 80)).is_ok();
-            let to_port = ask(&lab.client, (published, 8080)).is_ok();
-            (over, to_port, ask(&near, (beyond, 80)).is_ok())
+            let over = request_udp(&near, (v4(1, 11), 80)).is_ok();
+            let to_port = request(&lab.client, (published, 8080)).is_ok();
+            (over, to_port, request(&near, (beyond, 80)).is_ok())
         };
         assert_eq!(all(), (true, true, true));
         let _walls = [0, 1].map(|host| load(&lab.hosts[host].namespace, recording));
@@ -148,9 +148,12 @@ fn check_passes(recording: &'static str) {
         }
         assert_eq!(all(), (true, true, true));
         for host in &lab.hosts {
-            let said = conditions(host).await;
-            assert!(said.contains("by rules of ours") && !said.contains("let it pass"), "{said}");
-            host.path.with("leave", Node::leave_firewalls).await.unwrap();
+            let output = conditions(host).await;
+            assert!(
+                output.contains("by rules of ours") && !output.contains("let it pass"),
+                "{output}"
+            );
+            host.path.with_node("leave", DataPathState::remove_firewall_rules).await.unwrap();
         }
         assert_ne!(all(), (true, true, true), "nothing of ours is left");
     });
@@ -177,27 +180,28 @@ fn docker_drops_what_it_does_not_know_and_the_mesh_passes() {
 }
 
 #[test]
-fn a_table_that_is_somebodys_own_stops_nothing_and_is_named_with_the_remedy() {
+fn an_owned_table_stops_nothing_and_is_reported_with_the_fix() {
     in_lab(2, async |lab| {
         let (near, _far) = begin(lab).await;
         let wall = load(&lab.hosts[1].namespace, FIREWALLD_OWNED);
-        assert!(ask_udp(&near, (v4(1, 11), 80)).is_err());
+        assert!(request_udp(&near, (v4(1, 11), 80)).is_err());
         let host = &lab.hosts[1];
         host.path.repair().await.unwrap();
-        host.path.update(lab.told(1)).await.unwrap();
-        let said = conditions(host).await;
+        host.path.update(lab.update_for(1)).await.unwrap();
+        let output = conditions(host).await;
         for words in ["table firewalld", "`firewall-cmd --permanent --add-port=4789/udp`"] {
-            assert!(said.contains(words), "{said}");
+            assert!(output.contains(words), "{output}");
         }
-        let gateway = host.path.with("look", |node| Ok(node.names.gateway.clone())).await.unwrap();
-        assert!(said.contains(&format!("--zone=trusted --add-interface={gateway}`")), "{said}");
+        let gateway =
+            host.path.with_node("look", |node| Ok(node.names.gateway.clone())).await.unwrap();
+        assert!(output.contains(&format!("--zone=trusted --add-interface={gateway}`")), "{output}");
 
         // A daemon begins beside it, too.
         let dir = tempfile::tempdir().unwrap();
         let other = open_in(&host.namespace, host_options(dir.path(), "other", None)).await;
         other.remove_all().await.unwrap();
         drop(wall);
-        eventually("its table goes with it", || ask_udp(&near, (v4(1, 11), 80)).is_ok()).await;
+        eventually("its table goes with it", || request_udp(&near, (v4(1, 11), 80)).is_ok()).await;
         host.path.repair().await.unwrap();
         assert_eq!(conditions(host).await, "");
     });
@@ -212,8 +216,9 @@ fn iptables_reads_back_the_port_that_is_let_in() {
         0800020000000000140003000000ffffb512b5120000000000000000";
     let expressions = hex(PORT);
     let kinds = |list: &[u8]| -> Vec<(Vec<u8>, Vec<u8>)> {
-        let one = |one| (attribute(one, 1).unwrap().to_vec(), attribute(one, 2).unwrap().to_vec());
-        let all = attributes(list).into_iter().map(|(_, expression)| one(expression));
+        let item =
+            |item| (attribute(item, 1).unwrap().to_vec(), attribute(item, 2).unwrap().to_vec());
+        let all = attributes(list).into_iter().map(|(_, expression)| item(expression));
         all.filter(|(name, _)| name == b"match\0").collect()
     };
     let ours = crate::kernel::nft::expression::Rule::new().legacy_udp_port(4789);

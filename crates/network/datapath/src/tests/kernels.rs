@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use interfaces::network::{ContainerNetwork, HostPort, Network};
+use interfaces::network::{ContainerNetwork, HostPort, NodeNetworking};
 use nix::sys::socket::{
     self, AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, sockopt,
 };
@@ -24,7 +24,7 @@ use types::{
     PortProtocol, PublishMode,
 };
 
-use super::encrypted::*;
+use super::encryption_support::*;
 use super::lab::*;
 use crate::namespace::persistent::enter;
 
@@ -124,7 +124,7 @@ fn sctp_comes_through_every_node_to_a_published_port_with_the_clients_address() 
             host: String::new(),
         });
         lab.add_task(INGRESS, 1, 20, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let web = lab.attach(1, &wanted("web", &[INGRESS], 20)).await;
         let _web = SctpServer::start(&web.netns, "web", ANY, 80);
         for number in [11, 12] {
@@ -139,7 +139,7 @@ fn sctp_comes_through_every_node_to_a_published_port_with_the_clients_address() 
         let near = lab.attach(0, &plain("near")).await;
         let answer = ask_sctp(&namespace_of(&near.netns), (on_wire(12)[0], 8080)).unwrap();
         assert!(answer.starts_with("web "), "{answer}");
-        assert!(ask(&lab.client, (on_wire(11)[0], 8080)).is_err(), "TCP is not published");
+        assert!(request(&lab.client, (on_wire(11)[0], 8080)).is_err(), "TCP is not published");
     });
 }
 
@@ -154,7 +154,7 @@ fn sctp_comes_to_a_tasks_own_port_and_to_a_virtual_address() {
         let service = lab.add_service(1, 1, &[]);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 11, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let port = |published, host: &str| HostPort {
             protocol: PortProtocol::Sctp,
             target: 80,
@@ -211,39 +211,42 @@ fn shape(lab: &Lab, host: usize, words: &str) -> Result<(), String> {
 fn loss_and_delay_of_a_link_are_measured() {
     in_lab(3, async |lab| {
         let network = lab.add_network(1);
-        lab.tell_all().await;
+        lab.update_all().await;
         if let Err(problem) = shape(lab, 1, "delay 150ms") {
             testkit::skip(format!("this kernel has no netem: {problem}"));
             return;
         }
-        let check = lab.hosts[0].path.examine(network).await.unwrap();
+        let check = lab.hosts[0].path.diagnose(network).await.unwrap();
         let [slow, other] = [lab.node(1), lab.node(2)]
             .map(|node| check.paths.iter().find(|path| path.node == node).unwrap().clone());
-        assert_eq!((slow.loss_percent(), slow.passes), (0, 1450), "{slow:?}");
+        assert_eq!((slow.loss_percent(), slow.measured_mtu), (0, 1450), "{slow:?}");
         assert!(slow.round_trip_us >= 150_000, "{slow:?}");
         // An emulated machine that is busy takes tens of milliseconds for the other.
         assert!(slow.round_trip_us >= other.round_trip_us + 20_000, "{slow:?} {other:?}");
 
         shape(lab, 1, "loss 30%").unwrap();
-        let check = lab.hosts[0].path.examine(network).await.unwrap();
+        let check = lab.hosts[0].path.diagnose(network).await.unwrap();
         let lossy = check.paths.iter().find(|path| path.node == lab.node(1)).unwrap();
         assert!((5..=70).contains(&lossy.loss_percent()), "{lossy:?}");
-        assert_eq!(lossy.passes, 1450, "what is lost by chance is no matter of size: {lossy:?}");
-        let back = lab.hosts[1].path.examine(network).await.unwrap();
+        assert_eq!(
+            lossy.measured_mtu, 1450,
+            "what is lost by chance is no matter of size: {lossy:?}"
+        );
+        let back = lab.hosts[1].path.diagnose(network).await.unwrap();
         let same = back.paths.iter().find(|path| path.node == lab.node(0)).unwrap();
         assert!(same.loss_percent() >= 5, "the other end sees it, too: {same:?}");
 
         shape(lab, 1, "loss 100%").unwrap();
-        let check = lab.hosts[0].path.examine(network).await.unwrap();
+        let check = lab.hosts[0].path.diagnose(network).await.unwrap();
         let dead = check.paths.iter().find(|path| path.node == lab.node(1)).unwrap();
-        assert_eq!((dead.answered, dead.passes), (0, 0));
+        assert_eq!((dead.answered, dead.measured_mtu), (0, 0));
     });
 }
 
 /// `true` if this kernel has no WireGuard; then prints why the test is skipped.
 #[track_caller]
 fn without_wireguard() -> bool {
-    let found = crate::tunnel::interface::wireguard::probe().unwrap();
+    let found = crate::tunnel::controller::wireguard::probe().unwrap();
     assert!(found || std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_none(), "it has to be here");
     if !found {
         testkit::skip("this kernel has no WireGuard");
@@ -252,23 +255,23 @@ fn without_wireguard() -> bool {
 }
 
 #[test]
-fn the_kernel_encrypts_to_itself_and_what_a_hand_changed_is_mended() {
+fn kernel_wireguard_works_and_manual_changes_are_repaired() {
     if without_wireguard() {
         return;
     }
     in_lab(2, async |lab| {
-        let mut keepers = keepers(lab);
-        let ear = Ear::start(lab.wire());
+        let mut keepers = tunnel_runners(lab);
+        let ear = Capture::start(lab.wire());
         let pair = pair(lab, &mut keepers).await;
         assert!(pair.passes() && pair.plain_passes());
         let path = lab.hosts[0].path.clone();
-        assert_eq!(path.encryption_seen().backend, Some(EncryptionBackend::Kernel));
+        assert_eq!(path.observe_encryption().backend, Some(EncryptionBackend::Kernel));
         assert!(path.tunnels().borrow().is_empty(), "nobody else is to serve them");
-        let check = path.examine(network(1)).await.unwrap();
+        let check = path.diagnose(network(1)).await.unwrap();
         assert_eq!(check.problems, Vec::<String>::new());
-        assert_eq!((check.paths[0].loss_percent(), check.paths[0].passes), (0, MTU));
+        assert_eq!((check.paths[0].loss_percent(), check.paths[0].measured_mtu), (0, MTU));
         let seen = check.paths[0].tunnel.clone().unwrap();
-        assert_eq!((seen.backend, seen.trouble.as_str()), (EncryptionBackend::Kernel, ""));
+        assert_eq!((seen.backend, seen.problem.as_str()), (EncryptionBackend::Kernel, ""));
         assert!(seen.handshake_age.is_some() && seen.received_bytes > 0, "{seen:?}");
         let tunnel = sandbox(lab, 0, "enc");
         let peer = run_in(&tunnel, "wg show wg1 peers").trim().to_owned();
@@ -293,8 +296,8 @@ fn the_kernel_encrypts_to_itself_and_what_a_hand_changed_is_mended() {
         // A device that is gone, with what was to be encrypted.
         run_in(&tunnel, "ip link del wg1");
         assert!(pair.nothing_passes());
-        let heard = ear.heard();
-        assert!(!heard.clear.contains_key(&vni(1)) && !heard.says(WORD));
+        let received = ear.heard();
+        assert!(!received.clear.contains_key(&vni(1)) && !received.contains(WORD));
     });
 }
 
@@ -305,26 +308,26 @@ fn the_kernel_and_user_space_encrypt_to_each_other_and_change_keys_under_load() 
     }
     in_lab(2, async |lab| {
         force_user_space(&mut lab.hosts[1]).await;
-        let mut keepers = keepers(lab);
-        let ear = Ear::start(lab.wire());
+        let mut keepers = tunnel_runners(lab);
+        let ear = Capture::start(lab.wire());
         let pair = pair(lab, &mut keepers).await;
         assert!(pair.passes() && pair.plain_passes());
         for (host, backend) in [(0, EncryptionBackend::Kernel), (1, EncryptionBackend::UserSpace)] {
-            let seen = lab.hosts[host].path.encryption_seen();
+            let seen = lab.hosts[host].path.observe_encryption();
             assert_eq!(seen.backend, Some(backend));
         }
         for (host, keeper) in lab.hosts.iter().zip(&mut keepers) {
             keeper.serve(host).await;
-            let check = host.path.examine(network(1)).await.unwrap();
-            assert_eq!((check.paths[0].loss_percent(), check.paths[0].passes), (0, MTU));
-            assert_eq!(check.paths[0].tunnel.clone().unwrap().trouble, "");
+            let check = host.path.diagnose(network(1)).await.unwrap();
+            assert_eq!((check.paths[0].loss_percent(), check.paths[0].measured_mtu), (0, MTU));
+            assert_eq!(check.paths[0].tunnel.clone().unwrap().problem, "");
         }
         let flow = Flow::start(&pair.client, &pair.far, v4(1, 12));
         eventually("packets come", || flow.received() > 20).await;
         rotate(lab, &mut keepers, Duration::from_millis(300)).await;
         let before = flow.received();
         eventually("packets come with the new keys", || flow.received() > before + 20).await;
-        let (sent, received) = flow.end();
+        let (sent, received) = flow.finish();
         println!("{sent} sent, {} lost", sent - received);
         assert_eq!(sent, received);
         assert_silence(&ear, 1);
@@ -338,19 +341,19 @@ fn loss_and_delay_do_not_end_a_tunnel() {
     }
     in_lab(2, async |lab| {
         force_user_space(&mut lab.hosts[1]).await;
-        let mut keepers = keepers(lab);
+        let mut keepers = tunnel_runners(lab);
         if let Err(problem) = shape(lab, 1, "delay 30ms loss 10%") {
             testkit::skip(format!("this kernel has no netem: {problem}"));
             return;
         }
-        let ear = Ear::start(lab.wire());
+        let ear = Capture::start(lab.wire());
         let pair = pair(lab, &mut keepers).await;
         eventually("it passes all the same", || pair.passes()).await;
         keepers[0].serve(&lab.hosts[0]).await;
-        let check = lab.hosts[0].path.examine(network(1)).await.unwrap();
+        let check = lab.hosts[0].path.diagnose(network(1)).await.unwrap();
         let path = &check.paths[0];
         assert!(path.answered > 0 && path.round_trip_us >= 30_000, "{path:?}");
-        assert_eq!(path.tunnel.clone().unwrap().trouble, "");
+        assert_eq!(path.tunnel.clone().unwrap().problem, "");
         rotate(lab, &mut keepers, Duration::from_millis(300)).await;
         eventually("it passes after a change of keys", || pair.passes()).await;
         assert_silence(&ear, 1);
@@ -358,16 +361,16 @@ fn loss_and_delay_do_not_end_a_tunnel() {
 }
 
 #[test]
-fn the_kernel_has_a_thousand_peers_and_is_told_of_what_differs() {
+fn kernel_wireguard_takes_a_thousand_peers_and_incremental_changes() {
     if without_wireguard() {
         return;
     }
     in_lab(1, async |lab| {
-        let keepers = keepers(lab);
+        let keepers = tunnel_runners(lab);
         add_encrypted(lab, 1);
         let path = lab.hosts[0].path.clone();
         path.set_keys(keepers[0].keys()).await.unwrap();
-        let mut update = told(lab, &keepers, 0);
+        let mut update = update_for(lab, &keepers, 0);
         let peer = |number: u32| PeerPart {
             network: network(1),
             node: id(10_000 + u128::from(number)),
@@ -386,14 +389,14 @@ fn the_kernel_has_a_thousand_peers_and_is_told_of_what_differs() {
         path.update(update).await.unwrap();
         println!("1,000 peers: {:?}", begin.elapsed());
         let peers = |seen: crate::EncryptionObservation| seen.tunnels[0].peers.len();
-        assert_eq!(peers(path.encryption_seen()), 1_000);
+        assert_eq!(peers(path.observe_encryption()), 1_000);
         assert_eq!(path.repair().await.unwrap(), 0);
         let gone = NetworkMapUpdate {
             removed_peers: (100..600u128).map(|n| (network(1), id(10_000 + n))).collect(),
             ..NetworkMapUpdate::default()
         };
         path.update(gone).await.unwrap();
-        assert_eq!(peers(path.encryption_seen()), 500);
+        assert_eq!(peers(path.observe_encryption()), 500);
         let tunnel = sandbox(lab, 0, "enc");
         let allowed = run_in(&tunnel, "wg show wg1 allowed-ips");
         assert_eq!(allowed.lines().count(), 500);

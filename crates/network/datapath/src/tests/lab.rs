@@ -12,20 +12,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::Id;
-use interfaces::network::{ContainerNetwork, ContainerSetup, Network};
+use interfaces::network::{ContainerNetwork, NetworkSandbox, NodeNetworking};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use types::{
-    Attachment, EndpointMode, EndpointPart, NetworkDriver, NetworkId, NetworkMapUpdate,
-    NetworkPart, NodeId, OwnEncryption, OwnPart, PeerPart, PortPart, PortProtocol, PublishMode,
-    ServiceId, ServicePart,
+    Attachment, EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver,
+    NetworkId, NetworkMapUpdate, NetworkPart, NodeId, PeerPart, PortPart, PortProtocol,
+    PublishMode, ServiceId, ServicePart,
 };
 
 use crate::kernel::nft::table::NftSocket;
 use crate::kernel::route::RouteSocket;
-use crate::namespace::pair::{PairEnd, add_pair};
 use crate::namespace::persistent::{enter, own_namespace};
-use crate::{DataPath, EncryptionMode, NetworkOptions};
+use crate::namespace::veth::{VethEnd, add_pair};
+use crate::{DataPath, DataPathOptions, EncryptionMode};
 
 pub(super) fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number).unwrap())
@@ -92,8 +92,8 @@ pub(super) fn flush(namespace: &OwnedFd) {
     enter(namespace, || NftSocket::open()?.flush()).unwrap();
 }
 
-pub(super) fn host_options(dir: &Path, instance: &str, address: Option<IpAddr>) -> NetworkOptions {
-    NetworkOptions {
+pub(super) fn host_options(dir: &Path, instance: &str, address: Option<IpAddr>) -> DataPathOptions {
+    DataPathOptions {
         resolver_port: 61_053,
         run_dir: dir.to_owned(),
         instance_id: instance.into(),
@@ -103,7 +103,7 @@ pub(super) fn host_options(dir: &Path, instance: &str, address: Option<IpAddr>) 
     }
 }
 
-pub(super) async fn open_in(namespace: &OwnedFd, options: NetworkOptions) -> DataPath {
+pub(super) async fn open_in(namespace: &OwnedFd, options: DataPathOptions) -> DataPath {
     let back = own_namespace().unwrap();
     setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
     let path = DataPath::open(options).await;
@@ -242,13 +242,13 @@ impl Lab {
         id(1 + u128::from(self.hosts[host].number))
     }
 
-    pub(super) fn told(&self, host: usize) -> NetworkMapUpdate {
+    pub(super) fn update_for(&self, host: usize) -> NetworkMapUpdate {
         let mut update = self.network_map.clone();
-        update.own = Some(OwnPart {
+        update.own = Some(LocalNodePart {
             node: self.node(host),
             number: self.hosts[host].number,
             data_path_port: 4789,
-            encryption: OwnEncryption::default(),
+            encryption: LocalEncryption::default(),
         });
         for network in &self.network_map.networks {
             for (index, peer) in self.hosts.iter().enumerate().filter(|(index, _)| *index != host) {
@@ -266,9 +266,9 @@ impl Lab {
         update
     }
 
-    pub(super) async fn tell_all(&self) {
+    pub(super) async fn update_all(&self) {
         for (index, host) in self.hosts.iter().enumerate() {
-            host.path.update(self.told(index)).await.unwrap();
+            host.path.update(self.update_for(index)).await.unwrap();
         }
     }
 
@@ -295,7 +295,7 @@ impl Lab {
         format!("p{}", 10 + self.hosts[host].number)
     }
 
-    pub(super) async fn attach(&self, host: usize, wanted: &ContainerNetwork) -> ContainerSetup {
+    pub(super) async fn attach(&self, host: usize, wanted: &ContainerNetwork) -> NetworkSandbox {
         self.hosts[host].path.attach(wanted).await.unwrap()
     }
 }
@@ -309,9 +309,8 @@ fn plugged(wire: &OwnedFd, number: u32) -> OwnedFd {
     enter(wire, move || {
         let mut socket = RouteSocket::open()?;
         let hardware = |side| [2, 0, 0, 0, side, number as u8];
-        let wired = PairEnd { name: &near, hardware: hardware(1), mtu: 1500, namespace: None };
-        let inner =
-            PairEnd { name: "eth0", hardware: hardware(2), mtu: 1500, namespace: Some(&fd) };
+        let wired = VethEnd { name: &near, mac: hardware(1), mtu: 1500, namespace: None };
+        let inner = VethEnd { name: "eth0", mac: hardware(2), mtu: 1500, namespace: Some(&fd) };
         socket.request(add_pair(&wired, &inner))
     })
     .unwrap();
@@ -448,11 +447,11 @@ pub(super) fn namespace_of(path: &Path) -> OwnedFd {
 }
 
 /// Connects and reads the first line.
-pub(super) fn ask(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
+pub(super) fn request(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
     let to = SocketAddr::from(to);
     enter(from, move || {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         line(&mut stream)
     })
 }
@@ -461,8 +460,8 @@ pub(super) fn ask(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
 pub(super) fn connect(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<(TcpStream, String)> {
     let to = SocketAddr::from(to);
     enter(from, move || {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let text = line(&mut stream)?;
         Ok((stream, text))
     })
@@ -476,12 +475,12 @@ pub(super) fn line(stream: &mut TcpStream) -> io::Result<String> {
     String::from_utf8(text).map_err(io::Error::other)
 }
 
-pub(super) fn ask_udp(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
+pub(super) fn request_udp(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
     let to = SocketAddr::from(to);
     enter(from, move || {
         let any: SocketAddr = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse().unwrap();
         let socket = UdpSocket::bind(any)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.connect(to)?;
         socket.send(b"?")?;
         let mut buffer = [0; 128];
@@ -492,7 +491,7 @@ pub(super) fn ask_udp(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
 
 /// Sends one datagram with the given source address. The kernel chooses the port, because a fixed
 /// one could still be held by another test's child between its fork and its exec.
-pub(super) fn say(from: &OwnedFd, own: IpAddr, to: (IpAddr, u16)) {
+pub(super) fn send_from(from: &OwnedFd, own: IpAddr, to: (IpAddr, u16)) {
     enter(from, move || {
         let socket = UdpSocket::bind((own, 0))?;
         socket.send_to(b"!", SocketAddr::from(to))?;
@@ -547,12 +546,12 @@ pub(super) async fn eventually(what: &str, mut so: impl FnMut() -> bool) {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An Ethernet frame between two nodes: a datagram to port 9 of a container.
 pub(super) fn frame(from: u32, to: u32, source: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
-    let mut frame = netplan::node_hardware(to).to_vec();
-    frame.extend(netplan::node_hardware(from));
+    let mut frame = netplan::node_mac(to).to_vec();
+    frame.extend(netplan::node_mac(from));
     frame.extend([8, 0]);
     let mut ip = vec![0x45, 0, 0, 29, 0, 1, 0, 0, 64, 17, 0, 0];
     ip.extend(source.octets());

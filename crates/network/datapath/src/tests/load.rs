@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use interfaces::network::Network;
-use netplan::{Scope, set};
+use interfaces::network::NodeNetworking;
+use netplan::{NamespaceId, set};
 use types::{EndpointPart, NetworkId, NetworkMapUpdate, ServicePart};
 
 use super::lab::*;
@@ -89,13 +89,13 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
         let service = lab.add_service(1, 1, &[]);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 12, Some(service));
-        let small = lab.told(0);
-        let mut told = small.clone();
-        told.full = true;
-        add_crowd(&mut told, lab, 1);
-        add_crowd(&mut told, lab, INGRESS);
+        let small = lab.update_for(0);
+        let mut reported = small.clone();
+        reported.full = true;
+        add_crowd(&mut reported, lab, 1);
+        add_crowd(&mut reported, lab, INGRESS);
         let path = lab.hosts[0].path.clone();
-        path.update(told.clone()).await.unwrap();
+        path.update(reported.clone()).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0, "as the plan, without comparing");
         for (name, more) in [(&*name, 2), ("mesh", 0)] {
             assert_eq!(routes(&sandbox(lab, name)), CROWD as usize * 2 / 3 * 2 + more, "{name}");
@@ -107,39 +107,39 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
         assert!(!known(0) && known(1) && known(CROWD - 1));
         let spread = {
             let mut node = path.inner.node();
-            let space = node.spaces.get_mut(&Scope::Overlay(network)).unwrap();
+            let space = node.handles.get_mut(&NamespaceId::Overlay(network)).unwrap();
             space.elements_of(set::VIP4).unwrap().len()
         };
         assert_eq!(spread, SERVICES as usize + 1);
         // It works as any other.
-        lab.hosts[1].path.update(lab.told(1)).await.unwrap();
+        lab.hosts[1].path.update(lab.update_for(1)).await.unwrap();
         let near = lab.attach(0, &wanted("near", &[1], 10)).await;
         let far = lab.attach(1, &wanted("far", &[1], 12)).await;
         let _far = Server::start(&far.netns, "far", 80);
         let from = namespace_of(&near.netns);
         for to in [v4(1, 12), v6(1, 12), v4(1, 201), v6(1, 201)] {
-            assert!(ask(&from, (to, 80)).unwrap().starts_with("far "), "{to}");
+            assert!(request(&from, (to, 80)).unwrap().starts_with("far "), "{to}");
         }
         // The same again changes nothing, and without the crowd it goes.
-        path.update(told).await.unwrap();
+        path.update(reported).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0);
         path.update(NetworkMapUpdate { full: true, ..small }).await.unwrap();
         assert_eq!(routes(&sandbox(lab, &name)), 2);
         assert_eq!(path.repair().await.unwrap(), 0);
-        assert!(ask(&from, (v4(1, 12), 80)).unwrap().starts_with("far "));
+        assert!(request(&from, (v4(1, 12), 80)).unwrap().starts_with("far "));
     });
 }
 
 /// Whatever happens to a network while it is loaded, the load leaves it whole or a repair does.
 #[test]
-fn a_load_that_is_disturbed_ends_as_any_other() {
+fn a_disturbed_load_reaches_the_same_state() {
     in_lab(2, async |lab| {
         let network: NetworkId = lab.add_network(1);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 12, None);
-        let mut told = lab.told(0);
-        told.full = true;
-        add_crowd(&mut told, lab, 1);
+        let mut reported = lab.update_for(0);
+        reported.full = true;
+        add_crowd(&mut reported, lab, 1);
         let path = lab.hosts[0].path.clone();
         let namespaces = lab.hosts[0].dir.path().join("sandboxes");
         for laid in [0, 100, 3_000] {
@@ -163,7 +163,7 @@ fn a_load_that_is_disturbed_ends_as_any_other() {
                 }
                 false
             });
-            let loaded = path.update(told.clone()).await;
+            let loaded = path.update(reported.clone()).await;
             let _ = stop.send(());
             let disturbed = disturber.join().unwrap();
             assert!(loaded.is_ok() || disturbed, "{loaded:?}");
@@ -174,7 +174,8 @@ fn a_load_that_is_disturbed_ends_as_any_other() {
             }
             let sandbox = sandbox(lab, &network.to_string());
             assert_eq!(routes(&sandbox), CROWD as usize * 2 / 3 * 2 + 2, "{laid}");
-            let left = NetworkMapUpdate { full: true, own: told.own.clone(), ..Default::default() };
+            let left =
+                NetworkMapUpdate { full: true, own: reported.own.clone(), ..Default::default() };
             path.update(left).await.unwrap();
             assert!(!namespaces.join(network.to_string()).exists());
         }

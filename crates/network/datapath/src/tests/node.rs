@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use interfaces::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
 use nix::sched::{CloneFlags, setns, unshare};
 use types::{NetworkId, NetworkMapUpdate};
 
@@ -39,7 +39,7 @@ fn serve(lab: &Lab) -> JoinHandle<()> {
 fn reaches_the_world(lab: &Lab, netns: &std::path::Path) {
     let server = serve(lab);
     let beyond = "192.0.2.100".parse().unwrap();
-    assert_eq!(ask(&namespace_of(netns), (beyond, 80)).unwrap(), "192.0.2.11");
+    assert_eq!(request(&namespace_of(netns), (beyond, 80)).unwrap(), "192.0.2.11");
     server.join().unwrap();
 }
 
@@ -65,10 +65,10 @@ fn tasks_reach_the_world_with_the_hosts_address_and_not_each_other() {
         assert_eq!(addresses_of(path).len(), 2);
         let _server = Server::start(&other.netns, "task2", 8080);
         let to = other.hosts[0].0;
-        let refusal = ask(&namespace_of(&attached.netns), (to, 8080)).unwrap_err();
-        assert_ne!(refusal.kind(), std::io::ErrorKind::TimedOut, "refused, not left waiting");
+        let rejection = request(&namespace_of(&attached.netns), (to, 8080)).unwrap_err();
+        assert_ne!(rejection.kind(), std::io::ErrorKind::TimedOut, "refused, not left waiting");
         let loopback = Ipv4Addr::LOCALHOST.into();
-        let itself = ask(&namespace_of(&other.netns), (loopback, 8080)).unwrap();
+        let itself = request(&namespace_of(&other.netns), (loopback, 8080)).unwrap();
         assert_eq!(itself, "task2 127.0.0.1");
     });
 }
@@ -91,7 +91,7 @@ fn a_new_daemon_keeps_and_repairs() {
         drop(path);
 
         let path = open_in(&lab.hosts[0].namespace, options()).await;
-        assert_eq!(path.observe().await.unwrap(), ["gone", "kept"]);
+        assert_eq!(path.list_attached().await.unwrap(), ["gone", "kept"]);
         assert_eq!(addresses_of(&path), before);
         reaches_the_world(lab, &kept.netns);
         // A hand removes the table, the forwarding and a link.
@@ -115,9 +115,9 @@ fn a_new_daemon_keeps_and_repairs() {
 fn is_connected(lab: &Lab, netns: &std::path::Path, networks: &[u8], number: u8) {
     let inside = namespace_of(netns);
     for network in networks {
-        let answer = ask(&inside, (v4(*network, 100), 80)).unwrap();
+        let answer = request(&inside, (v4(*network, 100), 80)).unwrap();
         assert_eq!(answer, format!("far {}", v4(*network, number)));
-        let answer = ask(&inside, (v6(*network, 100), 80)).unwrap();
+        let answer = request(&inside, (v6(*network, 100), 80)).unwrap();
         assert_eq!(answer, format!("far {}", v6(*network, u16::from(number))));
     }
     reaches_the_world(lab, netns);
@@ -144,15 +144,15 @@ fn containers_that_follow_each_other_are_connected_alike() {
                 (0..4).for_each(|at| lab.add_task(network, 0, number(row, at), None));
             }
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let far = lab.attach(1, &wanted("far", &[1, 2], 100)).await;
         let _far = Server::start(&far.netns, "far", 80);
         let path = lab.hosts[0].path.clone();
         for (row, networks) in rows.iter().enumerate() {
             for at in 0..4 {
                 let (name, number) = (format!("c{row}{at}"), number(row, at));
-                let one = lab.attach(0, &wanted(&name, networks, number)).await;
-                is_connected(lab, &one.netns, networks, number);
+                let item = lab.attach(0, &wanted(&name, networks, number)).await;
+                is_connected(lab, &item.netns, networks, number);
                 assert_eq!(path.repair().await.unwrap(), 0, "after {name}");
                 // Asked for again it keeps its links, whoever chose what they are like.
                 let plan = || path.inner.node().planner.containers()[&name].clone();
@@ -167,10 +167,10 @@ fn containers_that_follow_each_other_are_connected_alike() {
         let gone =
             NetworkMapUpdate { removed_networks: vec![id(1001)], ..NetworkMapUpdate::default() };
         path.update(gone).await.unwrap();
-        lab.tell_all().await;
+        lab.update_all().await;
         let last = lab.attach(0, &wanted("last", &[1, 2], 90)).await;
         is_connected(lab, &last.netns, &[1, 2], 90);
-        for id in path.observe().await.unwrap() {
+        for id in path.list_attached().await.unwrap() {
             path.detach(&id).await.unwrap();
         }
     });
@@ -178,12 +178,12 @@ fn containers_that_follow_each_other_are_connected_alike() {
 
 /// On the network, in the mesh, or both.
 #[test]
-fn a_link_that_was_made_before_and_went_is_laid_anew() {
+fn a_prepared_link_that_vanished_is_recreated() {
     in_lab(2, async |lab| {
         lab.add_network(1);
         lab.add_task(1, 1, 100, None);
         (10..20).for_each(|number| lab.add_task(1, 0, number, None));
-        lab.tell_all().await;
+        lab.update_all().await;
         let far = lab.attach(1, &wanted("far", &[1], 100)).await;
         let _far = Server::start(&far.netns, "far", 80);
         let path = lab.hosts[0].path.clone();
@@ -193,7 +193,7 @@ fn a_link_that_was_made_before_and_went_is_laid_anew() {
         for (number, gone) in
             (10..).zip([&places[..0], &places[..0], &places[..1], &places[1..], &places])
         {
-            eventually("spare namespaces", || path.inner.node().spares.are_ready()).await;
+            eventually("spare namespaces", || path.inner.node().pool.are_ready()).await;
             for place in gone {
                 let place = namespace_of(&sandboxes.join(place));
                 for link in enter(&place, || RouteSocket::open()?.links()).unwrap() {
@@ -204,8 +204,8 @@ fn a_link_that_was_made_before_and_went_is_laid_anew() {
                 }
             }
             let name = format!("c{number}");
-            let one = lab.attach(0, &wanted(&name, &[1], number)).await;
-            is_connected(lab, &one.netns, &[1], number);
+            let item = lab.attach(0, &wanted(&name, &[1], number)).await;
+            is_connected(lab, &item.netns, &[1], number);
             assert_eq!(path.repair().await.unwrap(), 0, "after {name}");
             for place in &places {
                 let place = namespace_of(&sandboxes.join(place));
@@ -233,15 +233,15 @@ fn removal_leaves_nothing_and_spares_others() {
         a.detach("same").await.unwrap();
         assert!(!first.exists());
         assert!(addresses_of(a).is_empty());
-        assert_eq!(b.observe().await.unwrap(), ["same"]);
+        assert_eq!(b.list_attached().await.unwrap(), ["same"]);
         reaches_the_world(lab, &second);
         let tables = || {
             let table = |path: &DataPath| path.inner.node().names.table.clone();
-            let (one, two) = (table(a), table(&b));
+            let (item, two) = (table(a), table(&b));
             enter(&host.namespace, move || {
                 let mut socket = NftSocket::open()?;
                 let chains = socket.base_chains()?;
-                Ok([one, two].map(|name| chains.iter().any(|chain| chain.table == name)))
+                Ok([item, two].map(|name| chains.iter().any(|chain| chain.table == name)))
             })
             .unwrap()
         };
@@ -275,7 +275,7 @@ fn a_link_without_a_namespace_is_removed() {
             links.iter().filter(|link| link.name == name).count()
         };
         assert_eq!((addresses_of(path).len(), links()), (1, 1));
-        assert!(path.observe().await.unwrap().is_empty());
+        assert!(path.list_attached().await.unwrap().is_empty());
         assert_eq!((addresses_of(path).len(), links()), (0, 0));
         drop(held);
     });
@@ -330,6 +330,6 @@ fn many_tasks_are_attached_and_removed() {
             task.await.unwrap().unwrap();
         }
         println!("40 tasks: {attached:?} to attach, {:?} in all", begin.elapsed());
-        assert!(network.observe().await.unwrap().is_empty());
+        assert!(network.list_attached().await.unwrap().is_empty());
     });
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use interfaces::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;
@@ -20,28 +20,28 @@ fn tasks_of_two_hosts_talk_and_a_virtual_address_is_spread() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 0, 11, Some(service));
         lab.add_task(1, 1, 12, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let near = lab.attach(0, &wanted("near", &[1], 11)).await;
         let far = lab.attach(1, &wanted("far", &[1], 12)).await;
         let _near = Server::start(&near.netns, "near", 80);
         let _far = Server::start(&far.netns, "far", 80);
         let client = namespace_of(&client.netns);
-        assert_eq!(ask(&client, (v4(1, 11), 80)).unwrap(), "near 10.0.1.10");
-        assert_eq!(ask(&client, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
+        assert_eq!(request(&client, (v4(1, 11), 80)).unwrap(), "near 10.0.1.10");
+        assert_eq!(request(&client, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
         run_in(&client, "ping -c 1 -W 2 10.0.1.12");
         let mut seen = BTreeSet::new();
         for _ in 0..40 {
-            seen.insert(ask(&client, (v4(1, 201), 80)).unwrap());
+            seen.insert(request(&client, (v4(1, 201), 80)).unwrap());
         }
         assert_eq!(seen.len(), 2, "{seen:?}");
-        assert_eq!(ask_udp(&client, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
-        assert_eq!(ask(&client, (v6(1, 11), 80)).unwrap(), "near fd99:0:0:1::a");
-        assert_eq!(ask_udp(&client, (v6(1, 12), 80)).unwrap(), "far fd99:0:0:1::a");
-        assert!(ask(&client, (v6(1, 201), 80)).unwrap().ends_with(" fd99:0:0:1::a"));
+        assert_eq!(request_udp(&client, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
+        assert_eq!(request(&client, (v6(1, 11), 80)).unwrap(), "near fd99:0:0:1::a");
+        assert_eq!(request_udp(&client, (v6(1, 12), 80)).unwrap(), "far fd99:0:0:1::a");
+        assert!(request(&client, (v6(1, 201), 80)).unwrap().ends_with(" fd99:0:0:1::a"));
         // What is not there is said at once.
-        let refusal = ask(&client, (v4(1, 77), 80)).unwrap_err();
-        assert_ne!(refusal.kind(), io::ErrorKind::TimedOut, "{refusal}");
+        let rejection = request(&client, (v4(1, 77), 80)).unwrap_err();
+        assert_ne!(rejection.kind(), io::ErrorKind::TimedOut, "{rejection}");
     });
 }
 
@@ -52,7 +52,7 @@ fn a_service_without_tasks_refuses_every_connection_at_once() {
         lab.add_network(1);
         let _empty = lab.add_service(1, 1, &[]);
         lab.add_task(1, 0, 10, None);
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let from = namespace_of(&client.netns);
         // A retransmission takes a second. Busy cores may delay a few answers as much.
@@ -60,7 +60,7 @@ fn a_service_without_tasks_refuses_every_connection_at_once() {
         for round in 0..40 {
             for to in [v4(1, 201), v6(1, 201), v4(1, 12), v6(1, 12)] {
                 let begin = Instant::now();
-                assert!(ask(&from, (to, 80)).is_err());
+                assert!(request(&from, (to, 80)).is_err());
                 let took = begin.elapsed();
                 if took >= Duration::from_millis(900) {
                     slow.push((round, to, took));
@@ -77,18 +77,18 @@ fn a_published_port_is_reached_through_a_node_without_tasks() {
         lab.add_network(INGRESS);
         let service = lab.add_service(INGRESS, 1, &[(8080, 80)]);
         lab.add_task(INGRESS, 1, 20, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let web = lab.attach(1, &wanted("web", &[INGRESS], 20)).await;
         let _web = Server::start(&web.netns, "web", 80);
         for host in [&lab.hosts[0], &lab.hosts[1]] {
-            let answer = ask(&lab.client, (host.address, 8080)).unwrap();
+            let answer = request(&lab.client, (host.address, 8080)).unwrap();
             assert_eq!(answer, "web 192.0.2.100", "through {}", host.address);
         }
     });
 }
 
 #[test]
-fn what_a_hand_removed_comes_back() {
+fn manually_removed_state_is_restored() {
     in_lab(2, async |lab| {
         lab.add_network(1);
         lab.add_network(INGRESS);
@@ -97,14 +97,14 @@ fn what_a_hand_removed_comes_back() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 12, Some(service));
         lab.add_task(INGRESS, 1, 12, Some(published));
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let far = lab.attach(1, &wanted("far", &[1, INGRESS], 12)).await;
         let _far = Server::start(&far.netns, "far", 80);
         let client = namespace_of(&client.netns);
         let works = |lab: &Lab| {
-            assert_eq!(ask(&client, (v4(1, 201), 80)).unwrap(), "far 10.0.1.10");
-            let answer = ask(&lab.client, (lab.hosts[0].address, 8080)).unwrap();
+            assert_eq!(request(&client, (v4(1, 201), 80)).unwrap(), "far 10.0.1.10");
+            let answer = request(&lab.client, (lab.hosts[0].address, 8080)).unwrap();
             assert_eq!(answer, "far 192.0.2.100");
         };
         works(lab);
@@ -125,7 +125,9 @@ fn what_a_hand_removed_comes_back() {
         }
         works(lab);
         for (host, id) in [(0, "client"), (1, "far")] {
-            let gateway = crate::names::Names::of(&format!("h{}", host + 1)).unwrap().gateway;
+            let gateway = crate::instance_names::InstanceNames::new(&format!("h{}", host + 1))
+                .unwrap()
+                .gateway;
             run_in(&lab.hosts[host].namespace, &format!("ip link del {gateway}"));
             let overlay = sandbox(host, network.to_string());
             run_in(&overlay, "ip route flush proto static");
@@ -135,7 +137,7 @@ fn what_a_hand_removed_comes_back() {
             assert!(lab.hosts[host].path.repair().await.unwrap() > 0);
         }
         works(lab);
-        assert_eq!(lab.hosts[0].path.observe().await.unwrap(), ["client"]);
+        assert_eq!(lab.hosts[0].path.list_attached().await.unwrap(), ["client"]);
     });
 }
 
@@ -147,7 +149,7 @@ fn open_connections_survive_a_change_of_backends() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 0, 11, Some(service));
         lab.add_task(1, 1, 12, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let near = lab.attach(0, &wanted("near", &[1], 11)).await;
         let far = lab.attach(1, &wanted("far", &[1], 12)).await;
@@ -164,7 +166,7 @@ fn open_connections_survive_a_change_of_backends() {
         update.endpoints.push(lab.network_map.endpoints[2].clone());
         lab.hosts[0].path.update(update).await.unwrap();
         for _ in 0..20 {
-            assert_eq!(ask(&client, (v4(1, 201), 80)).unwrap(), "near 10.0.1.10");
+            assert_eq!(request(&client, (v4(1, 201), 80)).unwrap(), "near 10.0.1.10");
         }
         stream.write_all(b"still here\n").unwrap();
         assert_eq!(line(&mut stream).unwrap(), "still here");
@@ -172,11 +174,11 @@ fn open_connections_survive_a_change_of_backends() {
 }
 
 #[test]
-fn the_loop_mends_without_being_asked() {
+fn the_loop_repairs_automatically() {
     in_lab(1, async |lab| {
         lab.add_network(1);
         lab.add_service(1, 1, &[]);
-        lab.tell_all().await;
+        lab.update_all().await;
         let path = lab.hosts[0].path.clone();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let running = tokio::spawn({
@@ -204,18 +206,18 @@ fn the_loop_mends_without_being_asked() {
 }
 
 #[test]
-fn a_task_comes_to_itself_by_its_services_address() {
+fn a_task_reaches_itself_through_its_virtual_ip() {
     in_lab(1, async |lab| {
         lab.add_network(1);
         let service = lab.add_service(1, 1, &[]);
         lab.add_task(1, 0, 11, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let own = lab.attach(0, &wanted("own", &[1], 11)).await;
         let _own = Server::start(&own.netns, "own", 80);
         let from = namespace_of(&own.netns);
-        assert_eq!(ask(&from, (v4(1, 201), 80)).unwrap(), "own 10.0.1.1");
-        assert_eq!(ask(&from, (v6(1, 201), 80)).unwrap(), "own fd99:0:0:1::1");
-        assert_eq!(ask_udp(&from, (v4(1, 201), 80)).unwrap(), "own 10.0.1.1");
+        assert_eq!(request(&from, (v4(1, 201), 80)).unwrap(), "own 10.0.1.1");
+        assert_eq!(request(&from, (v6(1, 201), 80)).unwrap(), "own fd99:0:0:1::1");
+        assert_eq!(request_udp(&from, (v4(1, 201), 80)).unwrap(), "own 10.0.1.1");
     });
 }
 
@@ -228,7 +230,7 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
             lab.add_task(network, 0, 10 + network, None);
             lab.add_task(network, 1, 20 + network, None);
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let both = ContainerNetwork {
             hosts: vec!["db:10.1.2.3".into(), "me=host-gateway".into(), "six:[fd00::1]".into()],
             ..wanted("both", &[2, 1], 11)
@@ -237,12 +239,13 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
         both.attachments[0].v4 = "10.0.2.12".parse().ok();
         both.attachments[0].v6 = "fd99:0:0:2::c".parse().ok();
         let attached = lab.attach(0, &both).await;
-        let one = lab.attach(1, &wanted("one", &[1], 21)).await;
+        let item = lab.attach(1, &wanted("one", &[1], 21)).await;
         let two = lab.attach(1, &wanted("two", &[2], 22)).await;
-        let _servers = [Server::start(&one.netns, "one", 80), Server::start(&two.netns, "two", 80)];
+        let _servers =
+            [Server::start(&item.netns, "one", 80), Server::start(&two.netns, "two", 80)];
         let from = namespace_of(&attached.netns);
-        assert_eq!(ask(&from, (v4(1, 21), 80)).unwrap(), "one 10.0.1.11");
-        assert_eq!(ask(&from, (v4(2, 22), 80)).unwrap(), "two 10.0.2.12");
+        assert_eq!(request(&from, (v4(1, 21), 80)).unwrap(), "one 10.0.1.11");
+        assert_eq!(request(&from, (v4(2, 22), 80)).unwrap(), "two 10.0.2.12");
         let text = |line: &str| run_in(&from, line);
         assert!(text("ip -4 -o addr show dev eth0").contains("10.0.2.12/24"));
         assert!(text("ip -4 -o addr show dev eth0").contains("noprefixroute"));
@@ -257,7 +260,7 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
         assert_eq!(attached.hosts[2], ("10.1.2.3".parse().unwrap(), "db".to_owned()));
         assert_eq!(attached.hosts[4], ("fd00::1".parse().unwrap(), "six".to_owned()));
         let _host = Server::start_in(&lab.hosts[0].namespace, "host", 7000);
-        assert!(ask(&from, (gateway, 7000)).unwrap().starts_with("host "));
+        assert!(request(&from, (gateway, 7000)).unwrap().starts_with("host "));
     });
 }
 
@@ -270,7 +273,7 @@ fn more_backends_than_a_class_of_its_own_are_all_reached() {
         for number in 20..100 {
             lab.add_task(1, 0, number, Some(service));
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         // One container with all the addresses stands for eighty.
         let all = lab.attach(0, &wanted("all", &[1], 20)).await;
@@ -290,7 +293,7 @@ fn more_backends_than_a_class_of_its_own_are_all_reached() {
         let _server = Server::start(&all.netns, "all", 80);
         let client = namespace_of(&client.netns);
         for _ in 0..300 {
-            assert_eq!(ask(&client, (v4(1, 201), 80)).unwrap(), "all 10.0.1.10");
+            assert_eq!(request(&client, (v4(1, 201), 80)).unwrap(), "all 10.0.1.10");
         }
         assert!(lab.hosts[0].path.repair().await.unwrap() >= 79, "what a hand added goes");
     });
@@ -305,7 +308,7 @@ fn every_backend_of_several_blocks_is_reached() {
         for number in 20..32 {
             lab.add_task(1, 0, number, Some(service));
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let mut servers = Vec::new();
         for number in 20..32 {
@@ -317,7 +320,7 @@ fn every_backend_of_several_blocks_is_reached() {
         for address in [v4(1, 201), v6(1, 201)] {
             let mut seen: BTreeSet<String> = BTreeSet::new();
             for _ in 0..400 {
-                let answer = ask(&client, (address, 80)).unwrap();
+                let answer = request(&client, (address, 80)).unwrap();
                 seen.insert(answer.split(' ').next().unwrap().to_owned());
             }
             assert_eq!(seen.len(), 12, "{seen:?}");
@@ -334,7 +337,7 @@ fn many_endpoints_of_a_node_share_a_next_hop_and_a_route_is_as_any_other() {
         for number in 20..180 {
             lab.add_task(1, 1, number, None);
         }
-        lab.tell_all().await;
+        lab.update_all().await;
         let near = lab.attach(0, &wanted("near", &[1], 10)).await;
         let _far = lab.attach(1, &wanted("far", &[1], 20)).await;
         let from = namespace_of(&near.netns);
@@ -358,15 +361,15 @@ fn many_endpoints_of_a_node_share_a_next_hop_and_a_route_is_as_any_other() {
         assert_eq!(path.repair().await.unwrap(), 0);
         run_in(&from, "ping -c 1 -W 2 10.0.1.20");
         // One of them goes, and one gets another size.
-        let all = lab.told(0).endpoints;
-        let part = all.iter().find(|one| one.v4 == "10.0.1.21".parse().ok()).unwrap();
+        let all = lab.update_for(0).endpoints;
+        let part = all.iter().find(|item| item.v4 == "10.0.1.21".parse().ok()).unwrap();
         let update = NetworkMapUpdate {
             removed_endpoints: vec![(part.network, part.task)],
             ..NetworkMapUpdate::default()
         };
         path.update(update).await.unwrap();
         assert_eq!(run_in(&sandbox, "ip route show 10.0.1.21"), "");
-        let mut peer = lab.told(0).peers[0].clone();
+        let mut peer = lab.update_for(0).peers[0].clone();
         peer.mtu = 1300;
         let update = NetworkMapUpdate { peers: vec![peer], ..NetworkMapUpdate::default() };
         path.update(update).await.unwrap();
@@ -377,24 +380,24 @@ fn many_endpoints_of_a_node_share_a_next_hop_and_a_route_is_as_any_other() {
 }
 
 #[test]
-fn a_dead_task_is_said_at_once_across_hosts_and_a_smaller_peer_is_respected() {
+fn a_dead_task_is_refused_at_once_across_hosts_and_a_peers_mtu_is_respected() {
     in_lab(2, async |lab| {
         lab.add_network(1);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 12, None);
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let _far = lab.attach(1, &wanted("far", &[1], 12)).await;
         let from = namespace_of(&client.netns);
         run_in(&from, "ping -c 1 -W 2 10.0.1.12");
         lab.hosts[1].path.detach("far").await.unwrap();
         for to in [v4(1, 12), v6(1, 12)] {
-            let refusal = ask(&from, (to, 80)).unwrap_err();
-            assert_ne!(refusal.kind(), io::ErrorKind::TimedOut, "{to}: {refusal}");
+            let rejection = request(&from, (to, 80)).unwrap_err();
+            assert_ne!(rejection.kind(), io::ErrorKind::TimedOut, "{to}: {rejection}");
         }
         // A peer that takes less has its own size on its routes.
         let mut update = NetworkMapUpdate::default();
-        let mut peer = lab.told(0).peers[0].clone();
+        let mut peer = lab.update_for(0).peers[0].clone();
         peer.mtu = 1300;
         update.peers.push(peer.clone());
         lab.hosts[0].path.update(update.clone()).await.unwrap();
@@ -413,7 +416,7 @@ fn a_peer_moves_to_another_address() {
         lab.add_network(1);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 12, None);
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let far = lab.attach(1, &wanted("far", &[1], 12)).await;
         let _far = Server::start(&far.netns, "far", 80);
@@ -424,10 +427,10 @@ fn a_peer_moves_to_another_address() {
         run_in(&lab.hosts[1].namespace, "ip addr replace 192.0.2.60/24 dev eth0");
         lab.hosts[1].address = "192.0.2.60".parse().unwrap();
         lab.hosts[1].path.set_address(Some(lab.hosts[1].address)).await.unwrap();
-        lab.tell_all().await;
+        lab.update_all().await;
         stream.write_all(b"still here\n").unwrap();
         assert_eq!(line(&mut stream).unwrap(), "still here");
-        assert_eq!(ask(&from, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
+        assert_eq!(request(&from, (v4(1, 12), 80)).unwrap(), "far 10.0.1.10");
     });
 }
 
@@ -439,32 +442,32 @@ fn a_network_that_goes_leaves_nothing_of_it() {
         let service = lab.add_service(INGRESS, 1, &[(8080, 80)]);
         lab.add_task(1, 1, 12, None);
         lab.add_task(INGRESS, 1, 20, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let web = lab.attach(1, &wanted("web", &[INGRESS], 20)).await;
         let _web = Server::start(&web.netns, "web", 80);
-        let full = lab.told(0);
+        let full = lab.update_for(0);
         let mut empty = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
         empty.own.clone_from(&full.own);
         let host = &lab.hosts[0];
         host.path.update(empty).await.unwrap();
         let sandboxes = host.dir.path().join("sandboxes");
         assert!(!sandboxes.join(id::<NetworkId>(1001).to_string()).exists());
-        assert!(ask(&lab.client, (host.address, 8080)).is_err());
+        assert!(request(&lab.client, (host.address, 8080)).is_err());
         assert!(host.path.reservations().borrow().is_empty());
         assert_eq!(host.path.repair().await.unwrap(), 0);
         let mesh = namespace_of(&sandboxes.join("mesh"));
         assert!(!run_in(&mesh, "ip route show table all").contains("10.0.9."));
         // And it comes again.
         host.path.update(full).await.unwrap();
-        assert_eq!(ask(&lab.client, (host.address, 8080)).unwrap(), "web 192.0.2.100");
+        assert_eq!(request(&lab.client, (host.address, 8080)).unwrap(), "web 192.0.2.100");
     });
 }
 
 #[test]
-fn services_take_time_that_grows_as_they_do() {
+fn update_time_grows_linearly_with_services() {
     in_lab(1, async |lab| {
         lab.add_network(1);
-        let mut told = lab.told(0);
+        let mut reported = lab.update_for(0);
         let add = |from: u32, to: u32, update: &mut NetworkMapUpdate| {
             for number in from..to {
                 let service = id(50_000 + u128::from(number));
@@ -495,7 +498,7 @@ fn services_take_time_that_grows_as_they_do() {
             }
         };
         let path = &lab.hosts[0].path;
-        path.update(told.clone()).await.unwrap();
+        path.update(reported.clone()).await.unwrap();
         let mut times = Vec::new();
         // One by one, as a stack of them comes up.
         for number in 0..500 {
@@ -512,8 +515,8 @@ fn services_take_time_that_grows_as_they_do() {
         assert!(last < first * 4, "{first:?} {last:?}");
         assert_eq!(path.repair().await.unwrap(), 0);
         // A new daemon that is told the same finds nothing to do but what it cannot know.
-        add(0, 500, &mut told);
-        path.update(told).await.unwrap();
+        add(0, 500, &mut reported);
+        path.update(reported).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0);
         // All of it at once, and routes beside it, where there is no table any more.
         let name = id::<NetworkId>(1001).to_string();
@@ -529,26 +532,26 @@ fn services_take_time_that_grows_as_they_do() {
 }
 
 #[test]
-fn what_a_hand_removed_inside_a_container_comes_back() {
+fn state_removed_inside_a_container_is_restored() {
     in_lab(1, async |lab| {
         lab.add_network(1);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 0, 11, None);
-        lab.tell_all().await;
+        lab.update_all().await;
         let path = &lab.hosts[0].path;
-        let one = lab.attach(0, &wanted("one", &[1], 10)).await;
+        let item = lab.attach(0, &wanted("one", &[1], 10)).await;
         let two = lab.attach(0, &wanted("two", &[1], 11)).await;
         path.set_resolver("one", 5353).await.unwrap();
         let _two = Server::start(&two.netns, "two", 80);
-        let from = namespace_of(&one.netns);
+        let from = namespace_of(&item.netns);
         assert_eq!(path.repair().await.unwrap(), 0);
         flush(&from);
         run_in(&from, "ip addr flush dev eth0");
         run_in(&from, "ip route del default");
         assert!(path.repair().await.unwrap() > 2);
         assert_eq!(path.repair().await.unwrap(), 0);
-        assert_eq!(ask(&from, (v4(1, 11), 80)).unwrap(), "two 10.0.1.10");
-        assert_eq!(ask(&from, (v6(1, 11), 80)).unwrap(), "two fd99:0:0:1::a");
+        assert_eq!(request(&from, (v4(1, 11), 80)).unwrap(), "two 10.0.1.10");
+        assert_eq!(request(&from, (v6(1, 11), 80)).unwrap(), "two fd99:0:0:1::a");
         let chains = enter(&from, || NftSocket::open()?.base_chains()).unwrap();
         assert_eq!(chains.len(), 1, "the way to the resolver");
     });

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use interfaces::network::Network;
-use types::{NetworkId, PathTrouble};
+use interfaces::network::NodeNetworking;
+use types::{NetworkId, PathProblem};
 
 use super::lab::*;
 use crate::DataPath;
@@ -36,15 +36,18 @@ fn three_hosts(lab: &mut Lab) -> NetworkId {
 fn peers_answer_inside_the_networks_and_their_paths_are_measured() {
     in_lab(3, async |lab| {
         let network = three_hosts(lab);
-        lab.tell_all().await;
+        lab.update_all().await;
         for id in [network, id(1000 + u128::from(INGRESS))] {
-            let check = lab.hosts[0].path.examine(id).await.unwrap();
+            let check = lab.hosts[0].path.diagnose(id).await.unwrap();
             assert_eq!(check.problems, Vec::<String>::new());
-            assert!(check.strangers.is_empty());
+            assert!(check.unknown_senders.is_empty());
             let nodes: Vec<_> = check.paths.iter().map(|path| path.node).collect();
             assert_eq!(nodes, [lab.node(1), lab.node(2)]);
             for path in check.paths {
-                assert_eq!((path.loss_percent(), path.passes, path.wanted), (0, 1450, 1450));
+                assert_eq!(
+                    (path.loss_percent(), path.measured_mtu, path.wanted_mtu),
+                    (0, 1450, 1450)
+                );
                 assert!(path.sent >= 20 && path.round_trip_us < 500_000, "{path:?}");
             }
         }
@@ -55,18 +58,19 @@ fn peers_answer_inside_the_networks_and_their_paths_are_measured() {
 fn a_link_that_takes_only_smaller_packets_is_measured_to_the_byte() {
     in_lab(3, async |lab| {
         let network = three_hosts(lab);
-        lab.tell_all().await;
+        lab.update_all().await;
         // The wire drops what is larger, and says nothing.
         lab.shrink(1, 1400);
-        let check = lab.hosts[0].path.examine(network).await.unwrap();
-        let found: Vec<_> = check.paths.iter().map(|p| (p.loss_percent(), p.passes)).collect();
+        let check = lab.hosts[0].path.diagnose(network).await.unwrap();
+        let found: Vec<_> =
+            check.paths.iter().map(|p| (p.loss_percent(), p.measured_mtu)).collect();
         // 50 bytes are VXLAN's; a bridge lets pass four more than it should, for a VLAN's tag.
         assert_eq!(found, [(0, 1354), (0, 1450)]);
         let _watching = Watching::start(&lab.hosts[0].path);
         let bad = lab.hosts[0].path.bad_paths();
         eventually("the path is named", || !bad.borrow().is_empty()).await;
-        let bad: Vec<_> = bad.borrow().iter().map(|bad| (bad.node, bad.trouble)).collect();
-        assert!(bad.iter().all(|bad| *bad == (lab.node(1), PathTrouble::TooLarge(1450))));
+        let bad: Vec<_> = bad.borrow().iter().map(|bad| (bad.node, bad.problem)).collect();
+        assert!(bad.iter().all(|bad| *bad == (lab.node(1), PathProblem::TooLarge(1450))));
     });
 }
 
@@ -78,7 +82,7 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 11, Some(service));
         lab.add_task(1, 2, 12, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let dead = lab.attach(1, &wanted("dead", &[1], 11)).await;
         let alive = lab.attach(2, &wanted("alive", &[1], 12)).await;
@@ -88,7 +92,7 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         let path = lab.hosts[0].path.clone();
         path.set_alert(true);
         let _watching = Watching::start(&path);
-        let silence = path.silence();
+        let silence = path.silent_peers();
         eventually("both are watched", || silence.borrow().watched == 2).await;
         assert!(silence.borrow().silent.is_empty());
         lab.unplug(1);
@@ -100,7 +104,7 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         assert_eq!(update.endpoints.len(), 1);
         assert!(!update.endpoints[0].serving);
         for _ in 0..20 {
-            assert_eq!(ask(&client, (v4(1, 201), 80)).unwrap(), "alive 10.0.1.10");
+            assert_eq!(request(&client, (v4(1, 201), 80)).unwrap(), "alive 10.0.1.10");
         }
         assert_eq!(path.repair().await.unwrap(), 0, "that is what is wanted");
         lab.plug(1);
@@ -109,20 +113,20 @@ fn a_silent_peer_is_noticed_and_gets_no_connections_until_it_answers() {
         assert!(update.endpoints[0].serving);
         let mut seen = BTreeSet::new();
         for _ in 0..40 {
-            seen.insert(ask(&client, (v4(1, 201), 80)).unwrap());
+            seen.insert(request(&client, (v4(1, 201), 80)).unwrap());
         }
         assert_eq!(seen.len(), 2, "{seen:?}");
     });
 }
 
 #[test]
-fn probes_go_on_when_a_hand_removed_the_device() {
+fn probes_continue_after_the_device_was_removed() {
     in_lab(2, async |lab| {
         three_hosts(lab);
-        lab.tell_all().await;
+        lab.update_all().await;
         let path = lab.hosts[0].path.clone();
         let _watching = Watching::start(&path);
-        let silence = path.silence();
+        let silence = path.silent_peers();
         eventually("it is watched", || silence.borrow().watched == 1).await;
         let mesh = namespace_of(&lab.hosts[0].dir.path().join("sandboxes/mesh"));
         run_in(&mesh, "ip link del vx");
@@ -134,21 +138,21 @@ fn probes_go_on_when_a_hand_removed_the_device() {
 }
 
 #[test]
-fn a_peer_behind_another_address_is_seen_as_a_stranger() {
+fn a_peer_behind_another_address_is_an_unknown_sender() {
     in_lab(2, async |lab| {
         let network = three_hosts(lab);
-        lab.tell_all().await;
+        lab.update_all().await;
         // What the second sends comes from where nobody expects it, as behind a translation.
         run_in(&lab.hosts[1].namespace, "ip addr add 192.0.2.77/24 dev eth0");
         let elsewhere: IpAddr = [192, 0, 2, 77].into();
         lab.hosts[1].path.set_address(Some(elsewhere)).await.unwrap();
         let (near, far) = (&lab.hosts[0].path, &lab.hosts[1].path);
         let (near, far) =
-            (near.examine(network).await.unwrap(), far.examine(network).await.unwrap());
+            (near.diagnose(network).await.unwrap(), far.diagnose(network).await.unwrap());
         assert_eq!(near.paths[0].loss_percent(), 100);
         assert_eq!(far.paths[0].loss_percent(), 100);
-        let seen = lab.hosts[0].path.examine(network).await.unwrap();
-        assert_eq!(seen.strangers, [elsewhere]);
+        let seen = lab.hosts[0].path.diagnose(network).await.unwrap();
+        assert_eq!(seen.unknown_senders, [elsewhere]);
     });
 }
 
@@ -161,25 +165,27 @@ fn hosts_with_ipv6_addresses_only_carry_networks_of_both_families() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 1, 11, Some(service));
         lab.add_task(INGRESS, 1, 11, Some(published));
-        lab.tell_all().await;
+        lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let far = lab.attach(1, &wanted("far", &[1, INGRESS], 11)).await;
         let _far = Server::start(&far.netns, "far", 80);
         let client = namespace_of(&client.netns);
         for (to, own) in [(v4(1, 11), "10.0.1.10"), (v6(1, 11), "fd99:0:0:1::a")] {
-            assert_eq!(ask(&client, (to, 80)).unwrap(), format!("far {own}"));
-            assert_eq!(ask_udp(&client, (to, 80)).unwrap(), format!("far {own}"));
+            assert_eq!(request(&client, (to, 80)).unwrap(), format!("far {own}"));
+            assert_eq!(request_udp(&client, (to, 80)).unwrap(), format!("far {own}"));
         }
         for vip in [v4(1, 201), v6(1, 201)] {
-            assert!(ask(&client, (vip, 80)).unwrap().starts_with("far "));
+            assert!(request(&client, (vip, 80)).unwrap().starts_with("far "));
         }
         // The mesh, through a node without tasks; the client has IPv6 on the wire.
         let edge = lab.hosts[2].address;
-        assert_eq!(ask(&lab.client, (edge, 8080)).unwrap(), "far fd12::100");
+        assert_eq!(request(&lab.client, (edge, 8080)).unwrap(), "far fd12::100");
         run_in(&client, "ping -c 1 -W 2 -M do -s 1402 10.0.1.11");
-        let check = lab.hosts[0].path.examine(network).await.unwrap();
+        let check = lab.hosts[0].path.diagnose(network).await.unwrap();
         assert_eq!(check.problems, Vec::<String>::new());
-        assert!(check.paths.iter().all(|path| (path.loss_percent(), path.passes) == (0, 1430)));
+        assert!(
+            check.paths.iter().all(|path| (path.loss_percent(), path.measured_mtu) == (0, 1430))
+        );
         // Packets of the network from elsewhere are dropped, and seen.
         let stranger = &lab.client;
         run_in(
@@ -192,12 +198,12 @@ fn hosts_with_ipv6_addresses_only_carry_networks_of_both_families() {
         let seen = "fd12::100".parse::<IpAddr>().unwrap();
         let limit = Instant::now() + Duration::from_secs(20);
         loop {
-            let _ = ask_udp(stranger, ([10, 9, 9, 8].into(), 9));
-            let check = lab.hosts[0].path.examine(network).await.unwrap();
-            if check.strangers == [seen] {
+            let _ = request_udp(stranger, ([10, 9, 9, 8].into(), 9));
+            let check = lab.hosts[0].path.diagnose(network).await.unwrap();
+            if check.unknown_senders == [seen] {
                 break;
             }
-            assert!(Instant::now() < limit, "{:?}", check.strangers);
+            assert!(Instant::now() < limit, "{:?}", check.unknown_senders);
         }
     });
 }
@@ -210,12 +216,12 @@ fn a_container_sends_with_its_own_addresses_only() {
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 0, 11, None);
         lab.add_task(1, 1, 12, Some(service));
-        lab.tell_all().await;
+        lab.update_all().await;
         let liar = lab.attach(0, &wanted("liar", &[1], 10)).await;
         let _honest = lab.attach(0, &wanted("honest", &[1], 11)).await;
         let server = lab.attach(1, &wanted("server", &[1], 12)).await;
         let _server = Server::start(&server.netns, "server", 80);
-        let heard = SourceRecorder::start(&server.netns, 81);
+        let received = SourceRecorder::start(&server.netns, 81);
         let liar = namespace_of(&liar.netns);
         for (own, others, to) in [
             (v4(1, 10), [v4(1, 11), v4(1, 12), v4(1, 99)], [v4(1, 12), v4(1, 201)]),
@@ -226,18 +232,18 @@ fn a_container_sends_with_its_own_addresses_only() {
                 let nodad = if other.is_ipv4() { "" } else { " nodad" };
                 run_in(&liar, &format!("ip addr add {other}/{prefix} dev eth0{nodad}"));
                 for to in to {
-                    say(&liar, other, (to, 81));
+                    send_from(&liar, other, (to, 81));
                 }
                 run_in(&liar, &format!("ip addr del {other}/{prefix} dev eth0"));
             }
             // What is its own comes through, after all the others.
             for to in to {
-                say(&liar, own, (to, 81));
-                assert!(ask(&liar, (to, 80)).is_ok());
+                send_from(&liar, own, (to, 81));
+                assert!(request(&liar, (to, 80)).is_ok());
             }
-            eventually("its own is heard", || heard.sources().contains(&own)).await;
+            eventually("its own is heard", || received.sources().contains(&own)).await;
         }
-        assert_eq!(heard.sources(), BTreeSet::from([v4(1, 10), v6(1, 10)]));
+        assert_eq!(received.sources(), BTreeSet::from([v4(1, 10), v6(1, 10)]));
         assert_eq!(lab.hosts[0].path.repair().await.unwrap(), 0);
     });
 }

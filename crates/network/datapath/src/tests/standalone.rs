@@ -3,35 +3,35 @@
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
-use interfaces::network::Network;
+use interfaces::network::NodeNetworking;
 use types::{NetworkDriver, NetworkId, PortProtocol};
 
 use super::firewalls::{IPTABLES, load};
 use super::lab::*;
-use super::local::{bridge, make, network};
+use super::local::{bridge, create, network};
 use crate::namespace::persistent::enter;
-use crate::{AskedBy, DataPath, LocalContainer, LocalLink, PortRequest, Standalone};
+use crate::{AttachedBy, DataPath, LocalContainer, LocalLink, PortRequest, StandaloneNetworking};
 
-fn on(name: &str, networks: &[NetworkId]) -> Standalone {
+fn on(name: &str, networks: &[NetworkId]) -> StandaloneNetworking {
     let link = |id: &NetworkId| LocalLink {
         network: Some(*id),
-        asked_by: AskedBy::Node,
+        asked_by: AttachedBy::Node,
         ..LocalLink::default()
     };
     let links = networks.iter().map(link).collect();
     let container = LocalContainer { names: vec![name.into()], links, ..LocalContainer::default() };
-    Standalone { id: name.into(), container, ports: Vec::new() }
+    StandaloneNetworking { id: name.into(), container, ports: Vec::new() }
 }
 
 fn port(first: u16, last: u16) -> PortRequest {
     PortRequest { protocol: PortProtocol::Tcp, target: 80, host: None, first, last }
 }
 
-fn publishing(name: &str, first: u16, last: u16) -> Standalone {
-    Standalone { ports: vec![port(first, last)], ..on(name, &[NetworkId::BRIDGE]) }
+fn publishing(name: &str, first: u16, last: u16) -> StandaloneNetworking {
+    StandaloneNetworking { ports: vec![port(first, last)], ..on(name, &[NetworkId::BRIDGE]) }
 }
 
-async fn attach(path: &DataPath, wanted: &Standalone) -> (OwnedFd, IpAddr) {
+async fn attach(path: &DataPath, wanted: &StandaloneNetworking) -> (OwnedFd, IpAddr) {
     let container = path.attach_standalone(wanted.clone()).await.unwrap();
     (namespace_of(&path.netns(&wanted.id)), container.links[0].v4.unwrap().into())
 }
@@ -48,11 +48,11 @@ fn a_published_port_arrives_at_the_containers_own_address_from_everywhere() {
         assert_eq!(answer, "web 192.0.2.100");
         let sockets = run_in(&web, "ss -Htn");
         assert!(sockets.contains(&own.to_string()), "{sockets}");
-        assert_eq!(ask(&other, (*address, 8080)).unwrap(), "web 172.17.0.3");
-        ask(namespace, ([127, 0, 0, 1].into(), 8080)).unwrap();
-        ask(&web, (*address, 8080)).expect("from itself");
+        assert_eq!(request(&other, (*address, 8080)).unwrap(), "web 172.17.0.3");
+        request(namespace, ([127, 0, 0, 1].into(), 8080)).unwrap();
+        request(&web, (*address, 8080)).expect("from itself");
         assert_eq!(path.repair().await.unwrap(), 0);
-        assert!(path.observe().await.unwrap().is_empty(), "no task has them");
+        assert!(path.list_attached().await.unwrap().is_empty(), "no task has them");
     });
 }
 
@@ -66,10 +66,11 @@ fn a_range_gives_its_first_free_port_and_a_refusal_leaves_nothing() {
             let attached = path.attach_standalone(publishing(name, 8080, 8082)).await.unwrap();
             assert_eq!(attached.host_ports[0].published, port);
         }
-        for (last, why) in [(8081, "8081/tcp: address already in use"), (8082, "already allocated")]
+        for (last, reason) in
+            [(8081, "8081/tcp: address already in use"), (8082, "already allocated")]
         {
             let fault = path.attach_standalone(publishing("c", 8080, last)).await.unwrap_err();
-            assert!(fault.message.ends_with(why), "{fault}");
+            assert!(fault.message.ends_with(reason), "{fault}");
         }
         assert!(path.container("c").is_none() && !path.netns("c").exists());
     });
@@ -81,7 +82,7 @@ fn networks_come_and_go_while_it_runs_and_a_failure_changes_nothing() {
         let path = &lab.hosts[0].path;
         let first = bridge(path).await.id;
         let second = network(1, NetworkDriver::Bridge, "10.77.0.0/24", &[]);
-        let second = make(path, second).await.unwrap().id;
+        let second = create(path, second).await.unwrap().id;
         let (inside, own) = attach(path, &on("web", &[first])).await;
         let state = || (run_in(&inside, "ip -4 -o addr"), run_in(&inside, "ip route"));
         let (before, mut both) = (state(), on("web", &[first, second]));
@@ -110,7 +111,7 @@ fn an_address_waits_for_its_name_and_links_go_though_the_namespace_stays() {
     in_lab(1, async |lab| {
         let path = &lab.hosts[0].path;
         let small = network(1, NetworkDriver::Bridge, "10.77.0.0/29", &[]);
-        let small = [make(path, small).await.unwrap().id];
+        let small = [create(path, small).await.unwrap().id];
         let mut given = Vec::new();
         for name in ["a", "b", "a", "c", "d", "e", "f"] {
             let (inside, address) = attach(path, &on(name, &small)).await;
@@ -132,6 +133,6 @@ fn a_port_that_the_firewall_closes_is_warned_of() {
         assert!(path.firewall_warnings(&ports).await.unwrap().is_empty());
         load(namespace, IPTABLES);
         let warnings = path.firewall_warnings(&ports).await.unwrap();
-        assert!(matches!(&warnings[..], [one] if one.contains("8080:80/tcp")), "{warnings:?}");
+        assert!(matches!(&warnings[..], [item] if item.contains("8080:80/tcp")), "{warnings:?}");
     });
 }

@@ -5,8 +5,8 @@
 //! set, because an earlier daemon's may be in use.
 
 mod device;
+mod diagnose;
 mod status;
-mod trouble;
 pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,70 +16,71 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
 use base::Millis;
-use netplan::rotation::{self, KeyDecision, PeerReport};
+use netplan::key_rotation::{self, KeyDecision, PeerKeyReport};
 use netplan::{TunnelNode, link, tunnel_v4};
 use types::{
-    EncryptionBackend, NetworkKey, NetworkMapUpdate, NodeEncryption, OwnEncryption, encryption_port,
+    EncryptionBackend, LocalEncryption, NetworkKey, NetworkMapUpdate, NodeEncryption,
+    encryption_port,
 };
 
 use self::wireguard::{WireGuard, probe};
-use crate::node::{Node, TUNNEL};
+use crate::state::{DataPathState, TUNNEL};
 use crate::tunnel::encryption::{
-    EncryptionMode, EncryptionObservation, PeerObservation, Rotation, Tunnel, TunnelKey,
-    TunnelObservation, TunnelPeer,
+    EncryptionMode, EncryptionObservation, PeerObservation, RotationProgress, TunnelKey,
+    TunnelObservation, TunnelPeer, UserSpaceTunnel,
 };
 
 /// The node's keys, peers and tunnel state.
 #[derive(Debug)]
-pub(crate) struct Encryption {
+pub(crate) struct EncryptionState {
     pub(crate) mode: EncryptionMode,
     /// The backend, once encryption has been needed.
     backend: Option<EncryptionBackend>,
     /// `None` until they have been set.
     keys: Option<BTreeMap<u32, TunnelKey>>,
     nodes: BTreeMap<u32, TunnelNode>,
-    rotation: rotation::Rotation,
-    judged: KeyDecision,
-    seen: Vec<TunnelObservation>,
-    seen_at: Instant,
+    rotation: key_rotation::KeyRotation,
+    decision: KeyDecision,
+    observed: Vec<TunnelObservation>,
+    observed_at: Instant,
     /// The endpoints that were last given to the kernel, by generation and key.
-    told: BTreeMap<(u32, NetworkKey), SocketAddr>,
+    configured_endpoints: BTreeMap<(u32, NetworkKey), SocketAddr>,
     /// A netlink connection in the tunnel's namespace.
     kernel: Option<WireGuard>,
     /// The size of the largest packet that is encrypted.
     mtu: u32,
-    begun: Instant,
+    started_at: Instant,
     /// Last value of each counter of packets that should not occur, and when it last rose.
     counted: BTreeMap<&'static str, (u64, Option<Instant>)>,
 }
 
-impl Default for Encryption {
+impl Default for EncryptionState {
     fn default() -> Self {
         Self {
             mode: EncryptionMode::Auto,
             backend: None,
             keys: None,
             nodes: BTreeMap::new(),
-            rotation: rotation::Rotation::default(),
-            judged: KeyDecision::default(),
-            seen: Vec::new(),
-            seen_at: Instant::now(),
-            told: BTreeMap::new(),
+            rotation: key_rotation::KeyRotation::default(),
+            decision: KeyDecision::default(),
+            observed: Vec::new(),
+            observed_at: Instant::now(),
+            configured_endpoints: BTreeMap::new(),
             kernel: None,
             mtu: 0,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             counted: BTreeMap::new(),
         }
     }
 }
 
-impl Encryption {
-    fn see(&mut self, seen: Vec<TunnelObservation>) {
-        (self.seen, self.seen_at) = (seen, Instant::now());
+impl EncryptionState {
+    fn record_observation(&mut self, seen: Vec<TunnelObservation>) {
+        (self.observed, self.observed_at) = (seen, Instant::now());
     }
 
     fn now(&self) -> Millis {
-        Millis::from_duration(self.begun.elapsed())
+        Millis::from_duration(self.started_at.elapsed())
     }
 
     /// Replaces the nodes. A handshake with a key that a node no longer has does not count.
@@ -92,16 +93,16 @@ impl Encryption {
                 }
             }
         }
-        let said = |node: &TunnelNode| PeerReport {
+        let output = |node: &TunnelNode| PeerKeyReport {
             keys: node.encryption.keys.keys().copied().collect(),
             sends_with: node.encryption.sends_with,
         };
-        self.rotation.set_peers(nodes.iter().map(|(n, node)| (*n, said(node))).collect());
+        self.rotation.set_peers(nodes.iter().map(|(n, node)| (*n, output(node))).collect());
         self.nodes = nodes;
     }
 }
 
-impl Node {
+impl DataPathState {
     pub(crate) fn set_keys(&mut self, keys: BTreeMap<u32, TunnelKey>) -> io::Result<()> {
         if self.encryption.keys.as_ref() == Some(&keys) {
             return Ok(());
@@ -110,27 +111,27 @@ impl Node {
         let now = self.encryption.now();
         self.encryption.rotation.set_own(&generations, now);
         self.encryption.keys = Some(keys);
-        self.follow_tunnel(true)
+        self.sync_tunnel(true)
     }
 
-    pub(crate) fn set_tunnels_seen(&mut self, seen: Vec<TunnelObservation>) -> io::Result<()> {
+    pub(crate) fn report_tunnels(&mut self, seen: Vec<TunnelObservation>) -> io::Result<()> {
         if self.encryption.backend == Some(EncryptionBackend::Kernel) {
             return Ok(());
         }
-        self.encryption.see(seen);
+        self.encryption.record_observation(seen);
         // A device that has just been made has no routes yet.
-        if let Some(space) = self.spaces.get_mut(&netplan::Scope::Tunnel)
-            && space.is_doubtful()
+        if let Some(space) = self.handles.get_mut(&netplan::NamespaceId::Tunnel)
+            && space.may_have_changed()
         {
-            self.repair_scope(netplan::Scope::Tunnel)?;
+            self.repair_scope(netplan::NamespaceId::Tunnel)?;
         }
-        self.note_handshakes()
+        self.record_handshakes()
     }
 
     /// Returns the observed state of the tunnels.
-    pub(crate) fn encryption_seen(&self) -> EncryptionObservation {
-        let Encryption { backend, seen, .. } = &self.encryption;
-        EncryptionObservation { backend: *backend, tunnels: seen.clone() }
+    pub(crate) fn observe_encryption(&self) -> EncryptionObservation {
+        let EncryptionState { backend, observed, .. } = &self.encryption;
+        EncryptionObservation { backend: *backend, tunnels: observed.clone() }
     }
 
     /// Describes this node's end of encrypted networks for the managers.
@@ -153,7 +154,7 @@ impl Node {
             })
         };
         let udp_segmentation = link.is_some_and(|link| segments(link).unwrap_or_default());
-        let sends_with = self.encryption.judged.sends_with;
+        let sends_with = self.encryption.decision.sends_with;
         Ok(Some(NodeEncryption { backend, keys, sends_with, udp_segmentation }))
     }
 
@@ -168,12 +169,12 @@ impl Node {
         Ok(backend)
     }
 
-    fn own_encryption(&self) -> Option<OwnEncryption> {
+    fn own_encryption(&self) -> Option<LocalEncryption> {
         self.planner.own().map(|own| own.encryption.clone())
     }
 
     /// Updates the peers after an update from the managers.
-    pub(crate) fn note_tunnel_nodes(&mut self, update: &NetworkMapUpdate) -> io::Result<()> {
+    pub(crate) fn update_tunnel_nodes(&mut self, update: &NetworkMapUpdate) -> io::Result<()> {
         let touched = update.full
             || update.own.is_some()
             || !(update.networks.is_empty()
@@ -191,41 +192,41 @@ impl Node {
         if same && update.own.is_none() && self.planner.is_tunnelled() == self.has_tunnel() {
             return Ok(());
         }
-        self.follow_tunnel(false)
+        self.sync_tunnel(false)
     }
 
     /// Returns `true` if this daemon has opened the tunnel's namespace.
     fn has_tunnel(&self) -> bool {
-        self.spaces.contains_key(&netplan::Scope::Tunnel)
+        self.handles.contains_key(&netplan::NamespaceId::Tunnel)
     }
 
     /// Updates the devices and their peers, and decides on the keys again. `anew` says that the
     /// keys have changed.
-    pub(crate) fn follow_tunnel(&mut self, anew: bool) -> io::Result<()> {
+    pub(crate) fn sync_tunnel(&mut self, anew: bool) -> io::Result<()> {
         if self.planner.is_tunnelled() {
             if anew {
                 // What leads to a peer already goes on to do so.
-                self.judge()?;
-                self.repair_scope(netplan::Scope::Tunnel)?;
+                self.decide_keys()?;
+                self.repair_scope(netplan::NamespaceId::Tunnel)?;
             } else {
-                self.fill_devices()?;
+                self.configure_devices()?;
             }
         } else {
-            self.encryption.seen.clear();
-            self.encryption.told.clear();
+            self.encryption.observed.clear();
+            self.encryption.configured_endpoints.clear();
             self.encryption.kernel = None;
         }
-        self.judge()
+        self.decide_keys()
     }
 
-    fn note_handshakes(&mut self) -> io::Result<()> {
-        let Encryption { seen, nodes, rotation, .. } = &mut self.encryption;
+    fn record_handshakes(&mut self) -> io::Result<()> {
+        let EncryptionState { observed, nodes, rotation, .. } = &mut self.encryption;
         let mut keys: BTreeMap<(u32, NetworkKey), u32> = BTreeMap::new();
         for (number, node) in nodes.iter() {
             let all = node.encryption.keys.iter();
             keys.extend(all.map(|(generation, key)| ((*generation, *key), *number)));
         }
-        for tunnel in seen.iter() {
+        for tunnel in observed.iter() {
             let shaken = tunnel.peers.iter().filter(|peer| peer.handshake_age.is_some());
             for peer in shaken {
                 if let Some(number) = keys.get(&(tunnel.generation, peer.key)) {
@@ -233,32 +234,32 @@ impl Node {
                 }
             }
         }
-        self.judge()
+        self.decide_keys()
     }
 
-    fn judge(&mut self) -> io::Result<()> {
+    fn decide_keys(&mut self) -> io::Result<()> {
         let now = self.encryption.now();
-        let judged = self.encryption.rotation.judge(now);
-        let switched = judged.uses != self.encryption.judged.uses;
-        self.encryption.judged = judged;
+        let judged = self.encryption.rotation.decide(now);
+        let switched = judged.uses != self.encryption.decision.uses;
+        self.encryption.decision = judged;
         if switched {
-            let uses = self.encryption.judged.uses.clone();
+            let uses = self.encryption.decision.uses.clone();
             let changes = self.planner.set_generations(uses);
-            self.carry_out(changes, &BTreeSet::new())?;
+            self.apply_changes(changes, &BTreeSet::new())?;
         }
         Ok(())
     }
 
     /// Call this periodically, to handle deadlines and the kernel's handshakes.
-    pub(crate) fn look_at_tunnel(&mut self, thoroughly: bool) -> io::Result<()> {
+    pub(crate) fn poll_tunnel(&mut self, thoroughly: bool) -> io::Result<()> {
         if !self.planner.is_tunnelled() {
-            return self.judge();
+            return self.decide_keys();
         }
         let kernel = self.encryption.backend == Some(EncryptionBackend::Kernel);
         if kernel && (thoroughly || self.encryption.rotation.awaits_any()) {
-            self.fill_devices()?;
+            self.configure_devices()?;
         }
-        self.note_handshakes()
+        self.record_handshakes()
     }
 
     /// Returns `true` once it is known which of an earlier daemon's devices and routes are
@@ -268,14 +269,14 @@ impl Node {
     }
 
     /// Returns the progress of a key rotation. No key is dropped before all peers are known.
-    pub(crate) fn rotation(&self) -> Rotation {
-        let KeyDecision { sends_with, droppable, .. } = &self.encryption.judged;
-        let droppable = if self.has_heard() { droppable.clone() } else { BTreeSet::new() };
-        Rotation { sends_with: *sends_with, droppable }
+    pub(crate) fn rotation(&self) -> RotationProgress {
+        let KeyDecision { sends_with, droppable, .. } = &self.encryption.decision;
+        let droppable = if self.has_network_map() { droppable.clone() } else { BTreeSet::new() };
+        RotationProgress { sends_with: *sends_with, droppable }
     }
 
     /// Returns the tunnels that user space should serve.
-    pub(crate) fn tunnels(&self) -> Vec<Tunnel> {
+    pub(crate) fn tunnels(&self) -> Vec<UserSpaceTunnel> {
         let serves = self.encryption.backend == Some(EncryptionBackend::UserSpace);
         let (true, true, Some(own)) = (serves, self.has_tunnel(), self.planner.own()) else {
             return Vec::new();
@@ -288,7 +289,7 @@ impl Node {
             return Vec::new();
         };
         let generations = self.encryption.keys.iter().flat_map(BTreeMap::keys);
-        let tunnel = |generation: &u32| Tunnel {
+        let tunnel = |generation: &u32| UserSpaceTunnel {
             generation: *generation,
             netns: netns.clone(),
             netns_inode: inode,
@@ -302,7 +303,7 @@ impl Node {
     }
 
     /// Returns the peers that have a key of this generation.
-    fn tunnel_peers(&self, generation: u32, own: &OwnEncryption) -> Vec<TunnelPeer> {
+    fn tunnel_peers(&self, generation: u32, own: &LocalEncryption) -> Vec<TunnelPeer> {
         let public = self.encryption.keys.iter().filter_map(|keys| keys.get(&generation));
         let public: Vec<NetworkKey> = public.map(|key| key.public).collect();
         let port = encryption_port(own.ports, generation);
@@ -321,7 +322,7 @@ impl Node {
 }
 
 /// Converts the state of a peer that the kernel reports.
-fn seen(key: NetworkKey, peer: &wireguard::Peer) -> PeerObservation {
+fn peer_observation(key: NetworkKey, peer: &wireguard::Peer) -> PeerObservation {
     PeerObservation {
         key,
         endpoint: peer.endpoint,

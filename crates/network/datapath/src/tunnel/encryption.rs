@@ -26,7 +26,7 @@ pub enum EncryptionMode {
 
 /// A tunnel for netd to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tunnel {
+pub struct UserSpaceTunnel {
     pub generation: u32,
     /// Where the device is to be; the datagrams come and go in the daemon's own namespace.
     pub netns: PathBuf,
@@ -119,12 +119,12 @@ pub struct PeerStatus {
     /// Packets to it are sent with this generation's key.
     pub used: bool,
     /// Its handshake age is adjusted to the present.
-    pub seen: PeerObservation,
+    pub observation: PeerObservation,
 }
 
 /// The state of the tunnel from this node to another node of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TunnelTo {
+pub struct TunnelCheckResult {
     pub node: NodeId,
     pub name: String,
     pub address: IpAddr,
@@ -141,7 +141,7 @@ pub struct TunnelKey {
 
 /// The progress of a key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rotation {
+pub struct RotationProgress {
     /// The newest generation that is used towards every peer; zero: there is no key.
     pub sends_with: u32,
     /// The keys that nobody needs any more.
@@ -151,41 +151,44 @@ pub struct Rotation {
 impl DataPath {
     /// Watches the tunnels that netd should run. There are none if the kernel encrypts.
     #[must_use]
-    pub fn tunnels(&self) -> watch::Receiver<Vec<Tunnel>> {
+    pub fn tunnels(&self) -> watch::Receiver<Vec<UserSpaceTunnel>> {
         self.inner.tunnels.subscribe()
     }
 
     /// Watches which generation is used for all peers, and which keys may be dropped.
     #[must_use]
-    pub fn rotation(&self) -> watch::Receiver<Rotation> {
+    pub fn rotation(&self) -> watch::Receiver<RotationProgress> {
         self.inner.rotation.subscribe()
     }
 
     /// Sets all of this node's keys, by generation.
     pub async fn set_keys(&self, keys: BTreeMap<u32, TunnelKey>) -> Result<(), RuntimeError> {
-        self.with("take the keys of encrypted networks", move |node| node.set_keys(keys)).await
+        self.with_node("take the keys of encrypted networks", move |node| node.set_keys(keys)).await
     }
 
     /// Reports the state of netd's tunnels. Call this about once a second, and whenever the tunnels
     /// have changed. It has no effect if the kernel encrypts.
-    pub async fn set_tunnels_seen(&self, seen: Vec<TunnelObservation>) -> Result<(), RuntimeError> {
-        self.with("look at the tunnels", move |node| node.set_tunnels_seen(seen)).await
+    pub async fn report_tunnels(&self, seen: Vec<TunnelObservation>) -> Result<(), RuntimeError> {
+        self.with_node("look at the tunnels", move |node| node.report_tunnels(seen)).await
     }
 
     /// Returns the current state of the tunnels, whichever backend runs them.
     #[must_use]
-    pub fn encryption_seen(&self) -> EncryptionObservation {
-        self.inner.node().encryption_seen()
+    pub fn observe_encryption(&self) -> EncryptionObservation {
+        self.inner.node().observe_encryption()
     }
 
     /// Returns the last known state of all tunnels, without querying the kernel.
     pub async fn encryption_status(&self) -> Result<EncryptionStatus, RuntimeError> {
-        self.with("look at the tunnels", |node| Ok(node.encryption_status())).await
+        self.with_node("look at the tunnels", |node| Ok(node.encryption_status())).await
     }
 
     /// Checks the tunnels to the other nodes of a network. An unencrypted network has none.
-    pub async fn tunnels_to(&self, network: NetworkId) -> Result<Vec<TunnelTo>, RuntimeError> {
+    pub async fn tunnels_to(
+        &self,
+        network: NetworkId,
+    ) -> Result<Vec<TunnelCheckResult>, RuntimeError> {
         let peers = self.peers_of(network);
-        self.with("look at the tunnels", move |node| node.tunnels_to(network, peers)).await
+        self.with_node("look at the tunnels", move |node| node.tunnels_to(network, peers)).await
     }
 }

@@ -13,9 +13,9 @@ use types::{
 };
 
 use super::*;
-use crate::names::NetworkMap;
-use crate::part::Change;
+use crate::part::MapChange;
 use crate::tunnels::{TunnelPeer, TunnelPeerStatus, TunnelTraffic};
+use crate::zones::NetworkMap;
 
 const TAG: u32 = 0x0403_0201;
 
@@ -24,14 +24,14 @@ fn id(number: u128) -> Id {
 }
 
 fn requests_v1() -> Vec<(&'static str, Request)> {
-    let upstream = |text: &str, from| Upstream { address: text.parse().unwrap(), from };
+    let upstream = |text: &str, from| UpstreamServer { address: text.parse().unwrap(), from };
     let scoped = SocketAddrV6::new("fe80::1".parse().unwrap(), 53, 0, 2);
     let servers = vec![
-        upstream("192.0.2.1:53", Origin::Container),
-        upstream("127.0.0.53:5353", Origin::Host),
-        Upstream { address: scoped.into(), from: Origin::Host },
+        upstream("192.0.2.1:53", QueryOrigin::Container),
+        upstream("127.0.0.53:5353", QueryOrigin::Host),
+        UpstreamServer { address: scoped.into(), from: QueryOrigin::Host },
     ];
-    let container = |networks: &[u128], forward| Container {
+    let container = |networks: &[u128], forward| DnsClient {
         id: "c1".into(),
         netns: "/n/1".into(),
         networks: networks.iter().map(|number| NetworkId(id(*number))).collect(),
@@ -43,7 +43,7 @@ fn requests_v1() -> Vec<(&'static str, Request)> {
         (
             "17000000 01 01 01020304 0001000201000000000000020000000708",
             Request::NetworkMap {
-                scope: Scope::Cluster,
+                scope: MapSource::Cluster,
                 full: true,
                 more: false,
                 index: 258,
@@ -53,7 +53,7 @@ fn requests_v1() -> Vec<(&'static str, Request)> {
         (
             "15000000 01 01 01020304 010001000000000000000000000000",
             Request::NetworkMap {
-                scope: Scope::Node,
+                scope: MapSource::Node,
                 full: false,
                 more: true,
                 index: 0,
@@ -63,20 +63,20 @@ fn requests_v1() -> Vec<(&'static str, Request)> {
         (
             "3d000000 01 02 01020304 020000006331040000002f6e2f310200000000000000000000000000\
              000000000001000000000000000000000000000000020000000000",
-            Request::Serve(container(&[1, 2], Forward::None)),
+            Request::Serve(container(&[1, 2], Forwarding::None)),
         ),
         (
             "4d000000 01 02 01020304 020000006331040000002f6e2f3100000000010300000004c0000201\
              35000000000000047f000035e914000000000110fe80000000000000000000000000000135000200\
              000001",
-            Request::Serve(container(&[], Forward::Servers(servers))),
+            Request::Serve(container(&[], Forwarding::Servers(servers))),
         ),
         (
             "26000000 01 02 01020304 020000006331040000002f6e2f3100000000000000000002000161\
              04622e6364",
-            Request::Serve(Container {
+            Request::Serve(DnsClient {
                 search: vec!["a".into(), "b.cd".into()],
-                ..container(&[], Forward::None)
+                ..container(&[], Forwarding::None)
             }),
         ),
         ("0c000000 01 03 01020304 020000006331", Request::Release("c1".into())),
@@ -98,7 +98,7 @@ fn tunnel_requests_v1() -> Vec<(&'static str, Request)> {
         address: [10, 0, 0, number].into(),
         keepalive: number == 2,
     };
-    let tunnel = Tunnel {
+    let tunnel = TunnelConfig {
         generation: 1,
         netns: "/n/e".into(),
         device: "wg1".into(),
@@ -126,7 +126,7 @@ fn tunnel_requests_v1() -> Vec<(&'static str, Request)> {
             "0b000000 01 09 01020304 0000000000",
             Request::Tunnels { more: false, tunnels: Vec::new() },
         ),
-        ("06000000 01 0a 01020304", Request::TunnelsSeen),
+        ("06000000 01 0a 01020304", Request::TunnelStatus),
     ]
 }
 
@@ -231,7 +231,7 @@ fn replies_v1() -> Vec<(&'static str, Reply)> {
 }
 
 /// Returns chunks of network maps, and the updates that they encode.
-fn pieces_v1() -> Vec<(&'static str, NetworkMapUpdate)> {
+fn chunks_v1() -> Vec<(&'static str, NetworkMapUpdate)> {
     vec![
         (
             "01000000000000000000000000000000013600000001000000000000000000000000000000000500\
@@ -361,19 +361,19 @@ fn recorded_frames_of_version_1_are_read_and_written() {
 
 #[test]
 fn recorded_parts_of_version_1_are_read_and_written() {
-    for (hex, update) in pieces_v1() {
-        let pieces: Vec<Vec<u8>> = Change::of(&update).pieces(PIECE_BYTES_MAX).collect();
+    for (hex, update) in chunks_v1() {
+        let pieces: Vec<Vec<u8>> = MapChange::of(&update).chunks(CHUNK_BYTES_MAX).collect();
         assert_eq!(pieces, [bytes(hex)], "{update:?}");
-        let mut change = Change::default();
-        change.take_piece(&bytes(hex)).unwrap();
-        assert_eq!(change, Change::of(&update));
+        let mut change = MapChange::default();
+        change.add_chunk(&bytes(hex)).unwrap();
+        assert_eq!(change, MapChange::of(&update));
     }
-    let [(parts, update), (removals, _)] = <[_; 2]>::try_from(pieces_v1()).unwrap();
+    let [(parts, update), (removals, _)] = <[_; 2]>::try_from(chunks_v1()).unwrap();
     let mut network_map = NetworkMap::default();
-    assert_eq!(network_map.take_piece(&bytes(parts)), Ok(0), "none is unreadable");
+    assert_eq!(network_map.apply_chunk(&bytes(parts)), Ok(0), "none is unreadable");
     let count = update.networks.len() + update.services.len() + update.endpoints.len();
     assert_eq!(network_map.len(), count);
-    network_map.take_piece(&bytes(removals)).unwrap();
+    network_map.apply_chunk(&bytes(removals)).unwrap();
     assert_eq!(network_map.len(), 0);
 }
 
@@ -387,7 +387,7 @@ fn a_later_version_may_add_fields_and_kinds() {
     let unknown = one_frame(&stop);
     assert_eq!((Request::decode(&unknown), Reply::decode(&unknown)), (Ok(None), Ok(None)));
 
-    let (parts, _) = &pieces_v1()[0];
+    let (parts, _) = &chunks_v1()[0];
     let network = bytes("00000000000000000000000000000001");
     // A part of kind 9, and an endpoint with two bytes more.
     let object = bytes("00000000000000000000000000000007");
@@ -396,12 +396,12 @@ fn a_later_version_may_add_fields_and_kinds() {
         [&[1], &network[..], &[22, 0, 0, 0], &[3], &object, &[0, 0, 0, 0xbe, 0xef]].concat();
     let mut network_map = NetworkMap::default();
     let piece = [bytes(parts), later, longer].concat();
-    assert_eq!(network_map.take_piece(&piece), Ok(0), "none is unreadable");
+    assert_eq!(network_map.apply_chunk(&piece), Ok(0), "none is unreadable");
     assert_eq!(network_map.len(), 6);
 }
 
 #[test]
-fn what_is_no_frame_is_refused() {
+fn invalid_frames_are_rejected() {
     let mut decoder = Decoder::default();
     decoder.push(&bytes("ffffffff"));
     let length = 0xffff_ffff;
@@ -409,7 +409,7 @@ fn what_is_no_frame_is_refused() {
     let mut decoder = Decoder::default();
     decoder.push(&bytes("05000000 01 06 000000"));
     assert_eq!(decoder.next_frame().unwrap_err(), FrameError::Length { length: 5 });
-    let refused = |hex: &str| Request::decode(&one_frame(&bytes(hex))).unwrap_err();
+    let rejected = |hex: &str| Request::decode(&one_frame(&bytes(hex))).unwrap_err();
     for (hex, kind, source) in [
         // A text that ends early, one that is none, a scope, and a protocol.
         ("0b000000 01 03 01020304 02000000 63", 3, CodecError::Short),
@@ -417,15 +417,15 @@ fn what_is_no_frame_is_refused() {
         ("07000000 01 01 01020304 05", 1, CodecError::Value("a scope")),
         ("0c000000 01 04 01020304 00 01000000 07", 4, CodecError::Value("a protocol")),
     ] {
-        assert_eq!(refused(hex), FrameError::Payload { kind, source }, "{hex}");
+        assert_eq!(rejected(hex), FrameError::Payload { kind, source }, "{hex}");
     }
     // As many as that cannot be in so few bytes, and nothing is set aside for them.
     let many = "0b000000 01 04 01020304 00 ffffffff";
-    assert_eq!(refused(many), FrameError::Payload { kind: 4, source: CodecError::Short });
+    assert_eq!(rejected(many), FrameError::Payload { kind: 4, source: CodecError::Short });
 }
 
 #[test]
-fn frames_come_in_any_pieces() {
+fn frames_are_decoded_however_they_are_split() {
     let mut decoder = Decoder::default();
     let mut seen = Vec::new();
     for (hex, _) in requests_v1() {

@@ -14,14 +14,14 @@ use nix::fcntl::OFlag;
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt,
 };
-use tunnel::{Lifetime, Offload, PrivateKey, Socket, Tun, TunnelError};
+use tunnel::{DeviceLifetime, Offload, PrivateKey, Tun, TunnelError, TunnelSocket};
 use zeroize::Zeroizing;
 
-use crate::spaces::Spaces;
+use crate::netns::NamespaceRunner;
 
 /// Why a tunnel cannot run.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TunnelFault {
+pub(crate) enum TunnelSetupError {
     /// The key file is missing or unreadable.
     #[error("the key file {path} cannot be read")]
     KeyFile {
@@ -66,8 +66,8 @@ pub(crate) enum TunnelFault {
 }
 
 /// Reads a private key from a file.
-pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelFault> {
-    let fault = |source| TunnelFault::KeyFile { path: path.to_owned(), source };
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelSetupError> {
+    let fault = |source| TunnelSetupError::KeyFile { path: path.to_owned(), source };
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     let mut file =
         OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).map_err(fault)?;
@@ -77,7 +77,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelFault> {
     }
     let (mode, owner) = (meta.mode() & 0o7777, meta.uid());
     if mode & 0o077 != 0 || owner != nix::unistd::geteuid().as_raw() {
-        return Err(TunnelFault::KeyAccess { path: path.to_owned(), mode, owner });
+        return Err(TunnelSetupError::KeyAccess { path: path.to_owned(), mode, owner });
     }
     let mut bytes = Zeroizing::new([0; KEY_BYTES_MAX]);
     let mut length = 0;
@@ -90,11 +90,11 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelFault> {
     // What is no text is no key either.
     let text = std::str::from_utf8(&bytes[..length]).unwrap_or_default();
     PrivateKey::from_text(text)
-        .map_err(|source| TunnelFault::KeyText { path: path.to_owned(), source })
+        .map_err(|source| TunnelSetupError::KeyText { path: path.to_owned(), source })
 }
 
 /// Binds the port, for both families if the host has both.
-pub(crate) fn open_socket(port: u16) -> Result<Socket, TunnelFault> {
+pub(crate) fn open_socket(port: u16) -> Result<TunnelSocket, TunnelSetupError> {
     let opened = match bound(AddressFamily::Inet6, (Ipv6Addr::UNSPECIFIED, port).into()) {
         Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) => {
             bound(AddressFamily::Inet, (Ipv4Addr::UNSPECIFIED, port).into())
@@ -103,8 +103,8 @@ pub(crate) fn open_socket(port: u16) -> Result<Socket, TunnelFault> {
     };
     opened
         .map_err(io::Error::from)
-        .and_then(Socket::adopt)
-        .map_err(|source| TunnelFault::Socket { port, source })
+        .and_then(TunnelSocket::adopt)
+        .map_err(|source| TunnelSetupError::Socket { port, source })
 }
 
 fn bound(family: AddressFamily, address: SocketAddr) -> nix::Result<std::net::UdpSocket> {
@@ -119,20 +119,20 @@ fn bound(family: AddressFamily, address: SocketAddr) -> nix::Result<std::net::Ud
 
 /// Opens the device, and creates it if necessary.
 pub(crate) async fn open_device(
-    spaces: &Spaces,
+    namespaces: &NamespaceRunner,
     netns: &Path,
     device: &str,
     mtu: u32,
-) -> Result<Tun, TunnelFault> {
+) -> Result<Tun, TunnelSetupError> {
     let name = device.to_owned();
-    let opened = spaces.run(netns, move || {
-        let tun = Tun::open(&name, Lifetime::Persistent, Offload::Tunnel)?;
+    let opened = namespaces.run(netns, move || {
+        let tun = Tun::open(&name, DeviceLifetime::Persistent, Offload::Tunnel)?;
         tun.set_queue_length(QUEUE_PACKETS)?;
         tun.set_mtu(mtu)?;
         tun.set_up()?;
         Ok(tun)
     });
-    opened.await.map_err(|source| TunnelFault::Device {
+    opened.await.map_err(|source| TunnelSetupError::Device {
         device: device.to_owned(),
         netns: netns.to_owned(),
         source,

@@ -8,66 +8,73 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
-use tunnel::{Drops, Engine, EngineOptions, Lifetime, Offload, PeerConfig, PublicKey, Traffic};
+use tunnel::{
+    DeviceLifetime, DropCounters, Offload, PeerConfig, PublicKey, TrafficCounters, TunnelEngine,
+    TunnelOptions,
+};
 use types::NetworkKey;
 
-use super::device::{TunnelFault, open_device, open_socket, read_key};
-use super::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
-use crate::spaces::{SpaceId, Spaces, space_id};
+use super::device::{TunnelSetupError, open_device, open_socket, read_key};
+use super::{TunnelConfig, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
+use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
 
 /// A tunnel that is carrying packets.
 #[derive(Debug)]
-pub(super) struct Serving {
-    tunnel: Rc<Tunnel>,
-    engine: Arc<Engine>,
-    space: SpaceId,
+pub(super) struct RunningTunnel {
+    tunnel: Rc<TunnelConfig>,
+    engine: Arc<TunnelEngine>,
+    namespace: NamespaceId,
     /// The peers that had to be left out.
-    refused: Option<String>,
+    rejected_peers: Option<String>,
 }
 
 /// A handle for reading a running tunnel's status.
 #[derive(Clone, Debug)]
-pub(super) struct Sight {
-    engine: Arc<Engine>,
-    refused: Option<String>,
+pub(super) struct TunnelObserver {
+    engine: Arc<TunnelEngine>,
+    rejected_peers: Option<String>,
 }
 
-impl Serving {
-    pub(super) async fn begin(spaces: &Spaces, tunnel: Rc<Tunnel>) -> Result<Self, TunnelFault> {
+impl RunningTunnel {
+    pub(super) async fn start(
+        namespaces: &NamespaceRunner,
+        tunnel: Rc<TunnelConfig>,
+    ) -> Result<Self, TunnelSetupError> {
         let key_file = tunnel.key_file.clone();
-        let key = aside(move || read_key(&key_file)).await??;
+        let key = run_blocking(move || read_key(&key_file)).await??;
         let socket = open_socket(tunnel.port)?;
         // Should the path lead elsewhere now, that is seen as any later change.
-        let space = space_id(&tunnel.netns).map_err(|source| TunnelFault::Device {
+        let namespace = namespace_id(&tunnel.netns).map_err(|source| TunnelSetupError::Device {
             device: tunnel.device.clone(),
             netns: tunnel.netns.clone(),
             source,
         })?;
-        let tun = open_device(spaces, &tunnel.netns, &tunnel.device, tunnel.mtu).await?;
-        let options = EngineOptions {
+        let tun = open_device(namespaces, &tunnel.netns, &tunnel.device, tunnel.mtu).await?;
+        let options = TunnelOptions {
             address: tunnel.address,
-            handshakes_per_second: handshakes(tunnel.peers.len()),
+            handshakes_per_second: handshake_limit(tunnel.peers.len()),
         };
-        let engine = aside(move || Engine::start(&key, tun, socket, options)).await?;
-        let engine = Arc::new(engine.map_err(TunnelFault::Engine)?);
-        let mut serving = Self { tunnel: Rc::clone(&tunnel), engine, space, refused: None };
+        let engine = run_blocking(move || TunnelEngine::start(&key, tun, socket, options)).await?;
+        let engine = Arc::new(engine.map_err(TunnelSetupError::Engine)?);
+        let mut serving =
+            Self { tunnel: Rc::clone(&tunnel), engine, namespace, rejected_peers: None };
         serving.set_peers(&tunnel.peers).await?;
         Ok(serving)
     }
 
     /// Applies a new configuration, if that is possible without a restart.
-    pub(super) async fn change(
+    pub(super) async fn reconfigure(
         &mut self,
-        spaces: &Spaces,
-        tunnel: Rc<Tunnel>,
-    ) -> Result<ChangeResult, TunnelFault> {
+        namespaces: &NamespaceRunner,
+        tunnel: Rc<TunnelConfig>,
+    ) -> Result<ChangeResult, TunnelSetupError> {
         if !has_same_parts(&self.tunnel, &tunnel) || self.failure().is_some() {
-            return Ok(ChangeResult::TooMuch);
+            return Ok(ChangeResult::NeedsRestart);
         }
         if self.tunnel.mtu != tunnel.mtu {
             let (engine, mtu) = (Arc::clone(&self.engine), tunnel.mtu);
-            let set = spaces.run(&tunnel.netns, move || engine.tun().set_mtu(mtu));
-            set.await.map_err(|source| TunnelFault::Device {
+            let set = namespaces.run(&tunnel.netns, move || engine.tun().set_mtu(mtu));
+            set.await.map_err(|source| TunnelSetupError::Device {
                 device: tunnel.device.clone(),
                 netns: tunnel.netns.clone(),
                 source,
@@ -77,14 +84,14 @@ impl Serving {
             self.set_peers(&tunnel.peers).await?;
         }
         self.tunnel = tunnel;
-        Ok(ChangeResult::Taken)
+        Ok(ChangeResult::Applied)
     }
 
-    async fn set_peers(&mut self, peers: &[TunnelPeer]) -> Result<(), TunnelFault> {
-        let (fit, refused) = choose(peers, self.engine.key(), self.tunnel.address);
+    async fn set_peers(&mut self, peers: &[TunnelPeer]) -> Result<(), TunnelSetupError> {
+        let (fit, rejected) = select_peers(peers, self.engine.key(), self.tunnel.address);
         let engine = Arc::clone(&self.engine);
-        aside(move || engine.set_peers(&fit)).await?.map_err(TunnelFault::Engine)?;
-        self.refused = refused;
+        run_blocking(move || engine.set_peers(&fit)).await?.map_err(TunnelSetupError::Engine)?;
+        self.rejected_peers = rejected;
         Ok(())
     }
 
@@ -93,32 +100,35 @@ impl Serving {
         if let Some(failure) = self.engine.failure() {
             return Some(format!("the tunnel does not go on: {failure}"));
         }
-        let Tunnel { netns, .. } = &*self.tunnel;
-        match space_id(netns) {
-            Ok(space) if space == self.space => None,
+        let TunnelConfig { netns, .. } = &*self.tunnel;
+        match namespace_id(netns) {
+            Ok(space) if space == self.namespace => None,
             Ok(_) => Some(format!("{} is another network namespace now", netns.display())),
             Err(error) => Some(format!("network namespace {}: {error}", netns.display())),
         }
     }
 
     /// Stops the tunnel. A `Temporary` device is deleted.
-    pub(super) async fn end(self, device: Lifetime) {
-        if device == Lifetime::Temporary {
+    pub(super) async fn stop(self, device: DeviceLifetime) {
+        if device == DeviceLifetime::Temporary {
             // Whoever removes its namespace has removed it.
-            let _ = self.engine.tun().set_lifetime(Lifetime::Temporary);
+            let _ = self.engine.tun().set_lifetime(DeviceLifetime::Temporary);
         }
         // Its threads may be in the middle of something.
-        let _ = aside(move || drop(self.engine)).await;
+        let _ = run_blocking(move || drop(self.engine)).await;
     }
 
-    pub(super) fn sight(&self) -> Sight {
-        Sight { engine: Arc::clone(&self.engine), refused: self.refused.clone() }
+    pub(super) fn observer(&self) -> TunnelObserver {
+        TunnelObserver {
+            engine: Arc::clone(&self.engine),
+            rejected_peers: self.rejected_peers.clone(),
+        }
     }
 }
 
-impl Sight {
+impl TunnelObserver {
     pub(super) fn status(&self) -> TunnelStatus {
-        let observed = self.engine.observe();
+        let observed = self.engine.status();
         let peers = observed.peers.iter().map(|peer| TunnelPeerStatus {
             key: NetworkKey(*peer.key.as_bytes()),
             endpoint: peer.endpoint,
@@ -130,7 +140,7 @@ impl Sight {
         TunnelStatus {
             key: Some(NetworkKey(*observed.key.as_bytes())),
             offload: offload(observed.offload).to_owned(),
-            failure: observed.failure.or_else(|| self.refused.clone()),
+            failure: observed.failure.or_else(|| self.rejected_peers.clone()),
             traffic: traffic(observed.traffic),
             drops: drops(&observed.drops),
             peers: peers.collect(),
@@ -141,32 +151,32 @@ impl Sight {
 
 /// The result of reconfiguring a running tunnel.
 pub(super) enum ChangeResult {
-    Taken,
-    TooMuch,
+    Applied,
+    NeedsRestart,
 }
 
 /// Returns `true` if the tunnels differ at most in their MTU and peers.
-fn has_same_parts(one: &Tunnel, other: &Tunnel) -> bool {
-    let parts = |tunnel: &Tunnel| {
-        let Tunnel { netns, device, port, address, key_file, .. } = tunnel;
+fn has_same_parts(item: &TunnelConfig, other: &TunnelConfig) -> bool {
+    let parts = |tunnel: &TunnelConfig| {
+        let TunnelConfig { netns, device, port, address, key_file, .. } = tunnel;
         (netns.clone(), device.clone(), *port, *address, key_file.clone())
     };
-    parts(one) == parts(other)
+    parts(item) == parts(other)
 }
 
 /// Leaves out and names the peers that conflict with others, so that the rest still work and
 /// removed peers are still cut off.
-fn choose(
+fn select_peers(
     peers: &[TunnelPeer],
     own: PublicKey,
     address: std::net::Ipv4Addr,
 ) -> (Vec<PeerConfig>, Option<String>) {
     let (mut keys, mut addresses) = (BTreeSet::from([own]), BTreeSet::from([address]));
-    let (mut fit, mut refused) = (Vec::with_capacity(peers.len()), Vec::new());
+    let (mut fit, mut rejected) = (Vec::with_capacity(peers.len()), Vec::new());
     for peer in peers {
         let key = PublicKey::from_bytes(peer.key.0);
         if keys.contains(&key) || addresses.contains(&peer.address) {
-            refused.push(peer.number.to_string());
+            rejected.push(peer.number.to_string());
             continue;
         }
         keys.insert(key);
@@ -178,24 +188,24 @@ fn choose(
             keepalive: if peer.keepalive { KEEPALIVE } else { None },
         });
     }
-    let refused = (!refused.is_empty()).then(|| {
-        refused.truncate(NAMED_MAX);
-        let numbers = refused.join(", ");
+    let rejected = (!rejected.is_empty()).then(|| {
+        rejected.truncate(NAMED_MAX);
+        let numbers = rejected.join(", ");
         format!("not served, with a key or an address that this or another node has: {numbers}")
     });
-    (fit, refused)
+    (fit, rejected)
 }
 
 /// Runs slow work on another thread.
-async fn aside<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, TunnelFault> {
-    spawn_blocking(work).await.map_err(|_| TunnelFault::Thread)
+) -> Result<T, TunnelSetupError> {
+    spawn_blocking(work).await.map_err(|_| TunnelSetupError::Thread)
 }
 
 /// Allows all peers to start twice at the same time. Peers that are added later are not worth a
 /// restart, since beyond the limit they only have to prove their address first.
-fn handshakes(peers: usize) -> u32 {
+fn handshake_limit(peers: usize) -> u32 {
     u32::try_from(peers.saturating_mul(2)).unwrap_or(u32::MAX).max(HANDSHAKES_MIN)
 }
 
@@ -208,12 +218,12 @@ fn offload(offload: Offload) -> &'static str {
     }
 }
 
-fn traffic(traffic: Traffic) -> TunnelTraffic {
-    let Traffic { sent_bytes, sent_packets, received_bytes, received_packets } = traffic;
+fn traffic(traffic: TrafficCounters) -> TunnelTraffic {
+    let TrafficCounters { sent_bytes, sent_packets, received_bytes, received_packets } = traffic;
     TunnelTraffic { sent_bytes, sent_packets, received_bytes, received_packets }
 }
 
-fn drops(drops: &Drops) -> BTreeMap<String, u64> {
+fn drops(drops: &DropCounters) -> BTreeMap<String, u64> {
     drops.iter().map(|(cause, count)| (cause.name().to_owned(), count)).collect()
 }
 

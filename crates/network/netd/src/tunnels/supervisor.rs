@@ -11,100 +11,109 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
-use tunnel::Lifetime;
+use tunnel::DeviceLifetime;
 
-use super::serving::{ChangeResult, Serving, Sight};
-use super::{Tunnel, TunnelStatus};
-use crate::site::Shared;
+use super::running::{ChangeResult, RunningTunnel, TunnelObserver};
+use super::{TunnelConfig, TunnelStatus};
+use crate::resolver::Shared;
 
 /// All tunnels of this netd.
 #[derive(Debug, Default)]
-pub(crate) struct Tunnels {
-    hosted: BTreeMap<u32, HostedTunnel>,
+pub(crate) struct TunnelSet {
+    hosted: BTreeMap<u32, TunnelHandle>,
     /// The tunnels that were released for a successor, and when.
-    yielded: Option<(Instant, Vec<Tunnel>)>,
+    yielded: Option<(Instant, Vec<TunnelConfig>)>,
 }
 
 #[derive(Debug)]
-struct HostedTunnel {
-    orders: watch::Sender<Order>,
+struct TunnelHandle {
+    orders: watch::Sender<TunnelCommand>,
     /// The configuration that is in effect.
-    taken: watch::Receiver<Option<Rc<Tunnel>>>,
-    seen: Rc<RefCell<TunnelObservation>>,
+    applied: watch::Receiver<Option<Rc<TunnelConfig>>>,
+    observation: Rc<RefCell<TunnelObservation>>,
     task: JoinHandle<()>,
 }
 
 #[derive(Clone, Debug)]
-enum Order {
-    Serve(Rc<Tunnel>),
+enum TunnelCommand {
+    Serve(Rc<TunnelConfig>),
     /// Stop the tunnel, and either keep its device for a successor or delete it.
-    End(Lifetime),
+    Stop(DeviceLifetime),
 }
 
 /// The state of a tunnel, from which its status is built.
 #[derive(Debug, Default)]
 struct TunnelObservation {
-    sight: Option<Sight>,
+    observer: Option<TunnelObserver>,
     failure: Option<String>,
     starts: u64,
 }
 
-impl Tunnels {
+impl TunnelSet {
     /// Returns the configured tunnels.
-    pub(crate) fn wanted(&self) -> Vec<Tunnel> {
+    pub(crate) fn desired(&self) -> Vec<TunnelConfig> {
         if let Some((_, tunnels)) = &self.yielded {
             return tunnels.clone();
         }
-        let wanted = |hosted: &HostedTunnel| match &*hosted.orders.borrow() {
-            Order::Serve(tunnel) => Some(Tunnel::clone(tunnel)),
-            Order::End(_) => None,
+        let wanted = |hosted: &TunnelHandle| match &*hosted.orders.borrow() {
+            TunnelCommand::Serve(tunnel) => Some(TunnelConfig::clone(tunnel)),
+            TunnelCommand::Stop(_) => None,
         };
         self.hosted.values().filter_map(wanted).collect()
     }
 
     /// Runs exactly these tunnels. One that fails is retried until it works.
-    pub(crate) async fn set(&mut self, shared: &Rc<Shared>, wanted: Vec<Tunnel>) {
+    pub(crate) async fn set(&mut self, shared: &Rc<Shared>, wanted: Vec<TunnelConfig>) {
         self.yielded = None;
         let gone = self.hosted.extract_if(.., |generation, _| {
             !wanted.iter().any(|tunnel| tunnel.generation == *generation)
         });
-        end(gone.map(|(_, hosted)| hosted).collect(), Lifetime::Temporary).await;
+        stop_all(gone.map(|(_, hosted)| hosted).collect(), DeviceLifetime::Temporary).await;
         let mut changing = Vec::new();
         for tunnel in wanted.into_iter().map(Rc::new) {
-            let (generation, order) = (tunnel.generation, Order::Serve(Rc::clone(&tunnel)));
+            let (generation, order) = (tunnel.generation, TunnelCommand::Serve(Rc::clone(&tunnel)));
             match self.hosted.get(&generation) {
                 Some(hosted) => {
                     hosted.orders.send_replace(order);
-                    changing.push((hosted.taken.clone(), tunnel));
+                    changing.push((hosted.applied.clone(), tunnel));
                 }
-                None => drop(self.hosted.insert(generation, HostedTunnel::begin(shared, order))),
+                None => drop(self.hosted.insert(generation, TunnelHandle::start(shared, order))),
             }
         }
         for (mut taken, tunnel) in changing {
-            let is_this = |taken: &Option<Rc<Tunnel>>| {
+            let is_this = |taken: &Option<Rc<TunnelConfig>>| {
                 taken.as_ref().is_some_and(|taken| Rc::ptr_eq(taken, &tunnel))
             };
             // One that takes longer makes very many new peers, and is not waited for.
-            let _ = timeout(END_TIME, taken.wait_for(is_this)).await;
+            let _ = timeout(STOP_TIMEOUT, taken.wait_for(is_this)).await;
         }
     }
 
     /// Closes all ports and devices, without deleting the devices.
-    pub(crate) async fn give_up(&mut self) {
-        let wanted = self.wanted();
-        end(std::mem::take(&mut self.hosted).into_values().collect(), Lifetime::Persistent).await;
+    pub(crate) async fn yield_to_successor(&mut self) {
+        let wanted = self.desired();
+        stop_all(
+            std::mem::take(&mut self.hosted).into_values().collect(),
+            DeviceLifetime::Persistent,
+        )
+        .await;
         self.yielded = (!wanted.is_empty()).then(|| (Instant::now(), wanted));
     }
 
     /// Stops all tunnels and deletes their devices.
     pub(crate) async fn remove(&mut self) {
         self.yielded = None;
-        end(std::mem::take(&mut self.hosted).into_values().collect(), Lifetime::Temporary).await;
+        stop_all(
+            std::mem::take(&mut self.hosted).into_values().collect(),
+            DeviceLifetime::Temporary,
+        )
+        .await;
     }
 
     /// Takes the tunnels back if no successor has appeared.
     pub(crate) async fn resume(&mut self, shared: &Rc<Shared>) {
-        let due = self.yielded.as_ref().is_some_and(|(since, _)| since.elapsed() >= SUCCESSOR_TIME);
+        let due =
+            self.yielded.as_ref().is_some_and(|(since, _)| since.elapsed() >= SUCCESSOR_TIMEOUT);
         if let Some((_, tunnels)) = self.yielded.take_if(|_| due) {
             self.set(shared, tunnels).await;
         }
@@ -112,16 +121,16 @@ impl Tunnels {
 
     /// Moves the deadline for a successor to `short_of` from now, so that a test need not wait.
     #[cfg(test)]
-    pub(crate) fn let_successor_time_pass(&mut self, short_of: Duration) {
+    pub(crate) fn skip_successor_wait(&mut self, short_of: Duration) {
         if let Some((since, _)) = &mut self.yielded {
-            *since = Instant::now() - (SUCCESSOR_TIME - short_of);
+            *since = Instant::now() - (SUCCESSOR_TIMEOUT - short_of);
         }
     }
 
     pub(crate) fn statuses(&self) -> Vec<TunnelStatus> {
-        let status = |(generation, hosted): (&u32, &HostedTunnel)| {
-            let seen = hosted.seen.borrow();
-            let mut status = seen.sight.as_ref().map(Sight::status).unwrap_or_default();
+        let status = |(generation, hosted): (&u32, &TunnelHandle)| {
+            let seen = hosted.observation.borrow();
+            let mut status = seen.observer.as_ref().map(TunnelObserver::status).unwrap_or_default();
             status.generation = *generation;
             status.starts = seen.starts;
             status.failure = seen.failure.clone().or(status.failure);
@@ -132,77 +141,82 @@ impl Tunnels {
 }
 
 /// Stops the tunnels concurrently.
-async fn end(hosted: Vec<HostedTunnel>, device: Lifetime) {
-    for one in &hosted {
-        one.orders.send_replace(Order::End(device));
+async fn stop_all(hosted: Vec<TunnelHandle>, device: DeviceLifetime) {
+    for item in &hosted {
+        item.orders.send_replace(TunnelCommand::Stop(device));
     }
-    for mut one in hosted {
-        if timeout(END_TIME, &mut one.task).await.is_err() {
+    for mut item in hosted {
+        if timeout(STOP_TIMEOUT, &mut item.task).await.is_err() {
             // What it waited for ends by itself.
-            one.task.abort();
+            item.task.abort();
         }
     }
 }
 
-impl HostedTunnel {
-    fn begin(shared: &Rc<Shared>, order: Order) -> Self {
+impl TunnelHandle {
+    fn start(shared: &Rc<Shared>, order: TunnelCommand) -> Self {
         let (orders, receiver) = watch::channel(order);
-        let (take, taken) = watch::channel(None);
-        let (shared, seen) = (Rc::clone(shared), Rc::default());
-        let keeper = Keeper { shared, orders: receiver, taken: take, seen: Rc::clone(&seen) };
-        Self { orders, taken, seen, task: spawn_local(keeper.run()) }
+        let (take, applied) = watch::channel(None);
+        let (shared, observation) = (Rc::clone(shared), Rc::default());
+        let supervisor = TunnelSupervisor {
+            shared,
+            orders: receiver,
+            applied: take,
+            observation: Rc::clone(&observation),
+        };
+        Self { orders, applied, observation, task: spawn_local(supervisor.run()) }
     }
 }
 
 /// The task that runs one tunnel.
-struct Keeper {
+struct TunnelSupervisor {
     shared: Rc<Shared>,
-    orders: watch::Receiver<Order>,
-    taken: watch::Sender<Option<Rc<Tunnel>>>,
-    seen: Rc<RefCell<TunnelObservation>>,
+    orders: watch::Receiver<TunnelCommand>,
+    applied: watch::Sender<Option<Rc<TunnelConfig>>>,
+    observation: Rc<RefCell<TunnelObservation>>,
 }
 
 /// Why a tunnel stopped running.
-enum ServiceEnd {
+enum StopReason {
     /// It was reconfigured or removed.
-    Ordered,
+    Requested,
     Failed(String),
 }
 
-impl Keeper {
+impl TunnelSupervisor {
     async fn run(mut self) {
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF_MIN;
         loop {
             let order = self.orders.borrow_and_update().clone();
-            let Order::Serve(tunnel) = order else { return };
+            let TunnelCommand::Serve(tunnel) = order else { return };
             // As long as it has not begun, it serves nobody.
-            self.taken.send_replace(Some(Rc::clone(&tunnel)));
-            let begun = Instant::now();
-            let failure = match Serving::begin(&self.shared.spaces, tunnel).await {
-                Ok(serving) => match self.serve(serving).await {
-                    ServiceEnd::Ordered => {
-                        pause = PAUSE_MIN;
+            self.applied.send_replace(Some(Rc::clone(&tunnel)));
+            let started = Instant::now();
+            let failure = match RunningTunnel::start(&self.shared.namespaces, tunnel).await {
+                Ok(running) => match self.serve(running).await {
+                    StopReason::Requested => {
+                        pause = BACKOFF_MIN;
                         continue;
                     }
-                    ServiceEnd::Failed(failure) => failure,
+                    StopReason::Failed(failure) => failure,
                 },
                 Err(fault) => base::chain(&fault).to_string(),
             };
-            self.note_failure(failure);
-            if begun.elapsed() >= STEADY_TIME {
-                pause = PAUSE_MIN;
+            self.record_failure(failure);
+            if started.elapsed() >= STABLE_AFTER {
+                pause = BACKOFF_MIN;
             }
             // Asked for otherwise, it is tried otherwise at once.
             match timeout(pause, self.orders.changed()).await {
-                Ok(Ok(())) => pause = PAUSE_MIN,
+                Ok(Ok(())) => pause = BACKOFF_MIN,
                 Ok(Err(_)) => return,
-                Err(_) => pause = (pause * 2).min(PAUSE_MAX),
+                Err(_) => pause = (pause * 2).min(BACKOFF_MAX),
             }
         }
     }
 
-    fn note_failure(&self, failure: String) {
-        let mut seen = self.seen.borrow_mut();
+    fn record_failure(&self, failure: String) {
+        let mut seen = self.observation.borrow_mut();
         if seen.failure.as_ref() != Some(&failure) {
             eprintln!("shoal netd: {failure}");
         }
@@ -210,59 +224,61 @@ impl Keeper {
     }
 
     /// Runs the tunnel until it fails or has to be replaced, and then releases everything.
-    async fn serve(&mut self, mut serving: Serving) -> ServiceEnd {
-        self.seen.borrow_mut().starts += 1;
+    async fn serve(&mut self, mut running: RunningTunnel) -> StopReason {
+        self.observation.borrow_mut().starts += 1;
         let (ended, device) = loop {
             {
-                let mut seen = self.seen.borrow_mut();
+                let mut seen = self.observation.borrow_mut();
                 seen.failure = None;
-                seen.sight = Some(serving.sight());
+                seen.observer = Some(running.observer());
             }
-            if let Some(end) = self.wait(&mut serving).await {
+            if let Some(end) = self.wait(&mut running).await {
                 break end;
             }
         };
-        self.seen.borrow_mut().sight = None;
-        serving.end(device).await;
+        self.observation.borrow_mut().observer = None;
+        running.stop(device).await;
         ended
     }
 
     /// Waits for the next event, and handles it.
-    async fn wait(&mut self, serving: &mut Serving) -> Option<(ServiceEnd, Lifetime)> {
+    async fn wait(&mut self, running: &mut RunningTunnel) -> Option<(StopReason, DeviceLifetime)> {
         let ordered = tokio::select! {
             biased;
             changed = self.orders.changed() => changed,
             () = sleep(CHECK_PERIOD) => {
-                return Some((ServiceEnd::Failed(serving.failure()?), Lifetime::Persistent));
+                return Some((StopReason::Failed(running.failure()?), DeviceLifetime::Persistent));
             }
         };
         let order = self.orders.borrow_and_update().clone();
         let tunnel = match order {
             // Whoever gave orders is gone.
-            _ if ordered.is_err() => return Some((ServiceEnd::Ordered, Lifetime::Persistent)),
-            Order::End(device) => return Some((ServiceEnd::Ordered, device)),
-            Order::Serve(tunnel) => tunnel,
+            _ if ordered.is_err() => {
+                return Some((StopReason::Requested, DeviceLifetime::Persistent));
+            }
+            TunnelCommand::Stop(device) => return Some((StopReason::Requested, device)),
+            TunnelCommand::Serve(tunnel) => tunnel,
         };
-        let ended = match serving.change(&self.shared.spaces, Rc::clone(&tunnel)).await {
-            Ok(ChangeResult::Taken) => {
-                self.taken.send_replace(Some(tunnel));
+        let ended = match running.reconfigure(&self.shared.namespaces, Rc::clone(&tunnel)).await {
+            Ok(ChangeResult::Applied) => {
+                self.applied.send_replace(Some(tunnel));
                 return None;
             }
-            Ok(ChangeResult::TooMuch) => ServiceEnd::Ordered,
-            Err(fault) => ServiceEnd::Failed(base::chain(&fault).to_string()),
+            Ok(ChangeResult::NeedsRestart) => StopReason::Requested,
+            Err(fault) => StopReason::Failed(base::chain(&fault).to_string()),
         };
-        Some((ended, Lifetime::Persistent))
+        Some((ended, DeviceLifetime::Persistent))
     }
 }
 
 /// A killed process needs a moment to release the port and the device.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A tunnel that has worked this long did not fail because of how it was started.
-const STEADY_TIME: Duration = Duration::from_secs(5);
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// How often a running tunnel is checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// A thread may be blocked on a saturated link for a second.
-const END_TIME: Duration = Duration::from_millis(1_500);
+const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A successor that has not started by then is assumed to have failed.
-const SUCCESSOR_TIME: Duration = Duration::from_secs(25);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(25);

@@ -9,7 +9,7 @@ use hickory_proto::op::{Edns, Message, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::{RData, Record, RecordType};
-use netd::{Forward, Origin, Upstream};
+use netd::{Forwarding, QueryOrigin, UpstreamServer};
 
 use crate::Test;
 use crate::support::*;
@@ -31,8 +31,8 @@ fn server(on: &str, last: u8, code: Option<ResponseCode>) -> (SocketAddr, Arc<At
     let udp = UdpSocket::bind((on, 0)).unwrap();
     let address = udp.local_addr().unwrap();
     let tcp = TcpListener::bind(address).unwrap();
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counter = asked.clone();
+    let requested = Arc::new(AtomicUsize::new(0));
+    let counter = requested.clone();
     std::thread::spawn(move || {
         let mut buffer = [0; 4_096];
         while let Ok((length, from)) = udp.recv_from(&mut buffer) {
@@ -54,7 +54,7 @@ fn server(on: &str, last: u8, code: Option<ResponseCode>) -> (SocketAddr, Arc<At
             stream.write_all(&answer).unwrap();
         }
     });
-    (address, asked)
+    (address, requested)
 }
 
 /// Names that begin with `large` have 100 addresses.
@@ -80,7 +80,7 @@ fn reply(question: &[u8], last: u8, code: ResponseCode, cuts: bool) -> Vec<u8> {
 }
 
 /// Starts a UDP server whose responses `say` computes. It stops with the process.
-fn saying(mut say: impl FnMut(Message) -> Option<Message> + Send + 'static) -> SocketAddr {
+fn custom_server(mut say: impl FnMut(Message) -> Option<Message> + Send + 'static) -> SocketAddr {
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -95,15 +95,15 @@ fn saying(mut say: impl FnMut(Message) -> Option<Message> + Send + 'static) -> S
 }
 
 fn lost() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
-    let mut asked = 0;
-    let address = saying(move |question| {
-        asked += 1;
+    let mut requested = 0;
+    let address = custom_server(move |question| {
+        requested += 1;
         let answer = reply(&question.to_vec().unwrap(), 1, ResponseCode::NoError, true);
-        (asked > 2).then(|| Message::from_vec(&answer).unwrap())
+        (requested > 2).then(|| Message::from_vec(&answer).unwrap())
     });
-    let forward = servers(&[(address, Origin::Host)]);
+    let forward = servers(&[(address, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     assert_eq!(space.addresses(port, "www.example."), ["192.0.2.1"]);
 }
@@ -117,18 +117,20 @@ fn with_cookie(message: &mut Message, cookie: &[u8]) {
 }
 
 fn neighbours() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
-    let (heard, hears) = std::sync::mpsc::sync_channel(16);
-    let address = saying(move |question| {
+    let (received, hears) = std::sync::mpsc::sync_channel(16);
+    let address = custom_server(move |question| {
         let edns = question.edns.clone();
-        heard.send(edns.map(|edns| (edns.max_payload(), edns.options().as_ref().len()))).unwrap();
+        received
+            .send(edns.map(|edns| (edns.max_payload(), edns.options().as_ref().len())))
+            .unwrap();
         let answer = reply(&question.to_vec().unwrap(), 1, ResponseCode::NoError, true);
         let mut answer = Message::from_vec(&answer).unwrap();
         with_cookie(&mut answer, b"12345678and the server's");
         Some(answer)
     });
-    let forward = servers(&[(address, Origin::Host)]);
+    let forward = servers(&[(address, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     // The second is answered with what is kept of the first.
     for cookie in [b"12345678", b"87654321"] {
@@ -142,33 +144,33 @@ fn neighbours() {
     }
     assert_eq!(hears.recv().unwrap(), Some((1_232, 0)));
     // Who does not speak so is not spoken to so.
-    assert!(space.ask(port, "www.example.", RecordType::A).edns.is_none());
+    assert!(space.query(port, "www.example.", RecordType::A).edns.is_none());
     assert_eq!(hears.recv().unwrap(), None);
     assert!(hears.try_recv().is_err());
 }
 
 fn domains() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
-    let address = saying(|question| {
+    let address = custom_server(|question| {
         let is_there = question.queries[0].name().to_ascii() == "files.b.example.";
         let code = if is_there { ResponseCode::NoError } else { ResponseCode::NXDomain };
         let answer = reply(&question.to_vec().unwrap(), 1, code, true);
         Some(Message::from_vec(&answer).unwrap())
     });
-    let forward = servers(&[(address, Origin::Host)]);
+    let forward = servers(&[(address, QueryOrigin::Host)]);
     let search = vec!["a.example".to_owned(), "b.example".to_owned()];
-    let wanted = netd::Container { search, ..container("a", &space, &[1], forward) };
+    let wanted = netd::DnsClient { search, ..container("a", &space, &[1], forward) };
     let port = lab.wait(client.serve(wanted)).unwrap();
     lab.wait(client.update(&network_map())).unwrap();
     for _ in 0..2 {
-        let found = space.ask(port, "files.", RecordType::A);
+        let found = space.query(port, "files.", RecordType::A);
         assert_eq!(found.queries[0].name().to_ascii(), "files.");
         assert_eq!(found.answers[0].data.to_string(), "files.b.example.");
         assert_eq!(addresses(&found), ["192.0.2.1"]);
     }
     for name in ["nobody.", "files.c."] {
-        let answer = space.ask(port, name, RecordType::A);
+        let answer = space.query(port, name, RecordType::A);
         assert_eq!(answer.metadata.response_code, ResponseCode::NXDomain, "{name}");
     }
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
@@ -177,65 +179,67 @@ fn domains() {
 /// The code of the EDNS option.
 const COOKIE: u16 = 10;
 
-fn servers(list: &[(SocketAddr, Origin)]) -> Forward {
-    Forward::Servers(
-        list.iter().map(|(address, from)| Upstream { address: *address, from: *from }).collect(),
+fn servers(list: &[(SocketAddr, QueryOrigin)]) -> Forwarding {
+    Forwarding::Servers(
+        list.iter()
+            .map(|(address, from)| UpstreamServer { address: *address, from: *from })
+            .collect(),
     )
 }
 
 fn origins() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let (host, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
     let (inside, _) = space.run(|| server("127.0.0.1", 2, Some(ResponseCode::NoError)));
     for (address, from, expected) in
-        [(host, Origin::Host, "192.0.2.1"), (inside, Origin::Container, "192.0.2.2")]
+        [(host, QueryOrigin::Host, "192.0.2.1"), (inside, QueryOrigin::Container, "192.0.2.2")]
     {
         let forward = servers(&[(address, from)]);
         let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
         assert_eq!(space.addresses(port, "www.example."), [expected]);
-        let by_tcp = space.ask_by_tcp(port, "tcp.example.", RecordType::A);
+        let by_tcp = space.query_by_tcp(port, "tcp.example.", RecordType::A);
         assert_eq!(addresses(&by_tcp), [expected]);
     }
     let forward = servers(&[]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
-    let nobody = space.ask(port, "www.example.", RecordType::A);
+    let nobody = space.query(port, "www.example.", RecordType::A);
     assert_eq!(nobody.metadata.response_code, ResponseCode::ServFail);
 }
 
 fn in_turn() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let (silent, _) = server("127.0.0.1", 1, None);
     let (failing, failures) = server("127.0.0.1", 2, Some(ResponseCode::ServFail));
-    let (good, asked) = server("127.0.0.1", 3, Some(ResponseCode::NoError));
-    let host = Origin::Host;
+    let (good, requested) = server("127.0.0.1", 3, Some(ResponseCode::NoError));
+    let host = QueryOrigin::Host;
     let forward = servers(&[(silent, host), (failing, host), (good, host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     assert_eq!(space.addresses(port, "www.example."), ["192.0.2.3"]);
     // In any spelling, and with the number of the second question.
     assert_eq!(space.addresses(port, "WWW.example."), ["192.0.2.3"]);
-    assert_eq!((failures.load(Ordering::SeqCst), asked.load(Ordering::SeqCst)), (1, 1));
+    assert_eq!((failures.load(Ordering::SeqCst), requested.load(Ordering::SeqCst)), (1, 1));
     assert_eq!(lab.wait(client.status()).unwrap().counters.cached, 1);
 }
 
 fn cut() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let (address, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
-    let forward = servers(&[(address, Origin::Host)]);
+    let forward = servers(&[(address, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
-    assert!(space.ask(port, "large.example.", RecordType::A).metadata.truncation);
-    assert_eq!(space.ask_by_tcp(port, "large.example.", RecordType::A).answers.len(), 100);
+    assert!(space.query(port, "large.example.", RecordType::A).metadata.truncation);
+    assert_eq!(space.query_by_tcp(port, "large.example.", RecordType::A).answers.len(), 100);
     // Now it is known, and still too much for a datagram.
-    assert!(space.ask(port, "large.example.", RecordType::A).metadata.truncation);
+    assert!(space.query(port, "large.example.", RecordType::A).metadata.truncation);
 }
 
 fn bounded() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
-    let (silent, asked) = server("127.0.0.1", 1, None);
-    let forward = servers(&[(silent, Origin::Host)]);
+    let (silent, requested) = server("127.0.0.1", 1, None);
+    let forward = servers(&[(silent, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     lab.wait(client.update(&network_map())).unwrap();
     let socket = space.run(|| UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -253,16 +257,16 @@ fn bounded() {
     send(200..300);
     let mut buffer = [0; 512];
     let length = socket.recv(&mut buffer).unwrap();
-    let refused = Message::from_vec(&buffer[..length]).unwrap();
-    assert_eq!(refused.metadata.response_code, ResponseCode::ServFail);
+    let rejected = Message::from_vec(&buffer[..length]).unwrap();
+    assert_eq!(rejected.metadata.response_code, ResponseCode::ServFail);
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
-    until("the server is asked", || asked.load(Ordering::SeqCst) >= 200);
+    until("the server is asked", || requested.load(Ordering::SeqCst) >= 200);
     let counters = lab.wait(client.status()).unwrap().counters;
     assert!(counters.refused >= 44 && counters.forwarded <= 256, "{counters:?}");
 }
 
 fn forged() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
@@ -281,14 +285,14 @@ fn forged() {
             udp.send_to(answer, from).unwrap();
         }
     });
-    let forward = servers(&[(address, Origin::Host)]);
+    let forward = servers(&[(address, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     assert_eq!(space.addresses(port, "www.example."), ["192.0.2.1"]);
     assert_eq!(lab.wait(client.status()).unwrap().counters.mismatched, 4);
 }
 
 fn hostile() {
-    let (lab, space, other) = (Lab::new(), Space::new(), Space::new());
+    let (lab, space, other) = (Lab::new(), Namespace::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let other_port = lab.serve(&client, "b", &other, &[1]);
@@ -324,11 +328,11 @@ fn hostile() {
         lab.wait(client.status()).unwrap().counters.connections_refused >= 900
     });
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
-    assert_eq!(addresses(&other.ask_by_tcp(other_port, "web.", RecordType::A)), ["10.0.1.100"]);
+    assert_eq!(addresses(&other.query_by_tcp(other_port, "web.", RecordType::A)), ["10.0.1.100"]);
     until("slow ones are closed", || {
         lab.wait(client.status()).unwrap().counters.connections_slow >= 100
     });
-    assert_eq!(addresses(&space.ask_by_tcp(port, "web.", RecordType::A)), ["10.0.1.100"]);
+    assert_eq!(addresses(&space.query_by_tcp(port, "web.", RecordType::A)), ["10.0.1.100"]);
     assert!(lab.wait(client.status()).unwrap().counters.malformed > 1_900);
     drop(held);
 }

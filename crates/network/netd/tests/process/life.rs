@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use netd::Client;
+use netd::NetdClient;
 
 use crate::Test;
 use crate::names::rss_kib;
@@ -23,7 +23,7 @@ pub(crate) const TESTS: &[Test] = &[
 ];
 
 fn killed() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -40,7 +40,7 @@ fn killed() {
 }
 
 fn usual_port() {
-    let (lab, free, taken) = (Lab::new(), Space::new(), Space::new());
+    let (lab, free, taken) = (Lab::new(), Namespace::new(), Namespace::new());
     let client = lab.start();
     let at = ("0.0.0.0", netd::RESOLVER_PORT);
     let _application = taken.run(|| std::net::TcpListener::bind(at).unwrap());
@@ -53,7 +53,7 @@ fn usual_port() {
 }
 
 fn without_daemon() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -70,7 +70,7 @@ fn without_daemon() {
 }
 
 fn without_both() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -98,7 +98,7 @@ fn without_both() {
 }
 
 fn replaced() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let old_port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -108,7 +108,7 @@ fn replaced() {
     let mut options = lab.options();
     options.build = "two".into();
     options.handover = DEADLINE;
-    let client = lab.wait(Client::connect_or_start(options.clone())).unwrap();
+    let client = lab.wait(NetdClient::connect_or_start(options.clone())).unwrap();
     // Where it listens is known before anybody asks for the container again.
     let mut ports = client.ports();
     let port = lab.wait(async {
@@ -136,7 +136,7 @@ fn replaced() {
     drop(client);
     options.build = "three".into();
     options.handover = Duration::from_millis(50);
-    let client = lab.wait(Client::connect_or_start(options)).unwrap();
+    let client = lab.wait(NetdClient::connect_or_start(options)).unwrap();
     lab.wait(async {
         while runs(second) {
             client.status().await.unwrap();
@@ -146,7 +146,7 @@ fn replaced() {
 }
 
 fn hanging() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -160,7 +160,7 @@ fn hanging() {
 }
 
 fn stopped() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let mode = std::fs::metadata(lab.dir.path().join("netd.sock")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -176,7 +176,7 @@ fn stopped() {
 
 /// Whatever is sent to the control socket, netd keeps responding and does not grow.
 fn garbage() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -215,11 +215,11 @@ fn garbage() {
     // Those that say nothing are bounded.
     let mut silent: Vec<UnixStream> =
         (0..200).map(|_| UnixStream::connect(&socket).unwrap()).collect();
-    let refused = silent.iter_mut().filter_map(|stream| {
+    let rejected = silent.iter_mut().filter_map(|stream| {
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.read(&mut [0; 64]).ok().filter(|length| *length == 0)
     });
-    assert!(refused.count() > 150);
+    assert!(rejected.count() > 150);
     drop(silent);
 
     assert_eq!(lab.pid(&client), pid, "it is the same process");

@@ -22,5 +22,5 @@ fn main() -> ExitCode {
     let tests: Vec<Test> =
         [names::TESTS, life::TESTS, ports::TESTS, forwarding::TESTS, tunnels::TESTS].concat();
     // Ports of a host of its own: nothing else runs there.
-    run_tests(&args, &tests, support::enter_new_space, || ())
+    run_tests(&args, &tests, support::enter_new_namespace, || ())
 }

@@ -19,7 +19,7 @@ pub(crate) const TESTS: &[Test] = &[
 ];
 
 fn own_networks() {
-    let (lab, front, both) = (Lab::new(), Space::new(), Space::new());
+    let (lab, front, both) = (Lab::new(), Namespace::new(), Namespace::new());
     let client = lab.start();
     let front_port = lab.serve(&client, "a", &front, &[1]);
     let both_port = lab.serve(&client, "b", &both, &[2, 1]);
@@ -30,26 +30,26 @@ fn own_networks() {
     assert_eq!(front.addresses(front_port, "tasks.web."), ["10.0.1.1", "10.0.1.2"]);
     assert_eq!(front.addresses(front_port, "web.2."), ["10.0.1.2"]);
     assert_eq!(front.addresses(front_port, "web.front."), ["10.0.1.100"]);
-    let refused = front.ask(front_port, "db.", RecordType::A);
-    assert_eq!(refused.metadata.response_code, ResponseCode::NXDomain);
+    let rejected = front.query(front_port, "db.", RecordType::A);
+    assert_eq!(rejected.metadata.response_code, ResponseCode::NXDomain);
     assert_eq!(both.addresses(both_port, "db."), ["10.0.2.1"]);
     assert_eq!(both.addresses(both_port, "web."), ["10.0.1.100"]);
     // The name is there, the type is not.
-    let none = front.ask(front_port, "web.", RecordType::AAAA);
+    let none = front.query(front_port, "web.", RecordType::AAAA);
     assert_eq!(addresses(&none), Vec::<String>::new());
 
-    let by_tcp = both.ask_by_tcp(both_port, "tasks.web.", RecordType::A);
+    let by_tcp = both.query_by_tcp(both_port, "tasks.web.", RecordType::A);
     assert_eq!(addresses(&by_tcp), ["10.0.1.1", "10.0.1.2"]);
-    let names = both.ask(both_port, "1.2.0.10.in-addr.arpa.", RecordType::PTR);
+    let names = both.query(both_port, "1.2.0.10.in-addr.arpa.", RecordType::PTR);
     let RData::PTR(name) = &names.answers[0].data else { panic!("{names:?}") };
     assert_eq!(name.0.to_ascii(), "db.1.ghi.back.");
-    let ports = both.ask(both_port, "_http._tcp.db.", RecordType::SRV);
+    let ports = both.query(both_port, "_http._tcp.db.", RecordType::SRV);
     let RData::SRV(found) = &ports.answers[0].data else { panic!("{ports:?}") };
     assert_eq!((found.port, found.target.to_ascii().as_str()), (8_080, "db.1.ghi."));
 }
 
 fn changes() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -62,13 +62,13 @@ fn changes() {
     lab.wait(client.update(&update)).unwrap();
     assert_eq!(space.addresses(port, "tasks.web."), ["10.0.1.2", "10.0.1.9"]);
     assert_eq!(space.addresses(port, "web.1."), ["10.0.1.9"]);
-    let gone = space.ask(port, "web.1.abc.", RecordType::A);
+    let gone = space.query(port, "web.1.abc.", RecordType::A);
     assert_eq!(gone.metadata.response_code, ResponseCode::NXDomain);
 
     // The port stays when only the networks change, and another namespace is another port.
     assert_eq!(lab.serve(&client, "a", &space, &[2]), port);
     assert_eq!(space.addresses(port, "db."), ["10.0.2.1"]);
-    let other = Space::new();
+    let other = Namespace::new();
     let moved = lab.serve(&client, "a", &other, &[2]);
     assert_eq!(other.addresses(moved, "db."), ["10.0.2.1"]);
     lab.wait(client.release("a")).unwrap();
@@ -76,7 +76,7 @@ fn changes() {
 }
 
 fn released() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     for _ in 0..300 {
         let port = lab.serve(&client, "a", &space, &[1]);
@@ -89,7 +89,7 @@ fn released() {
 }
 
 fn sizes() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let addresses_of = |count: u128| -> Vec<EndpointPart> {
@@ -104,16 +104,16 @@ fn sizes() {
         ..NetworkMapUpdate::default()
     };
     lab.wait(client.update(&update)).unwrap();
-    let cut = space.ask(port, "web.", RecordType::A);
+    let cut = space.query(port, "web.", RecordType::A);
     assert!(cut.metadata.truncation && cut.to_vec().unwrap().len() <= 512);
     let question = with_edns(question("web.", RecordType::A), 4_096).to_vec().unwrap();
     let larger = space.run(|| exchange(port, &question)).unwrap();
     assert!(larger.len() > 3_900 && larger.len() <= 4_096, "{}", larger.len());
-    assert_eq!(space.ask_by_tcp(port, "web.", RecordType::A).answers.len(), 1_000);
+    assert_eq!(space.query_by_tcp(port, "web.", RecordType::A).answers.len(), 1_000);
 }
 
 fn many_services() {
-    let (lab, space) = (Lab::new(), Space::new());
+    let (lab, space) = (Lab::new(), Namespace::new());
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let services: Vec<ServicePart> = (0..10_000)
@@ -130,9 +130,9 @@ fn many_services() {
         .collect();
     let update =
         NetworkMapUpdate { full: true, services, endpoints, ..NetworkMapUpdate::default() };
-    let begun = Instant::now();
+    let started = Instant::now();
     lab.wait(client.update(&update)).unwrap();
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let used = rss_kib(lab.pid(&client));
     println!("  10,000 services x 10: {took:?}, {used} KiB");
     assert!(used < 40 * 1024, "{used} KiB");
@@ -144,10 +144,10 @@ fn many_services() {
         removed_endpoints: vec![(network_id(1), task_id(99_999))],
         ..NetworkMapUpdate::default()
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     lab.wait(client.update(&leaves)).unwrap();
     assert_eq!(space.addresses(port, "tasks.service-9999.").len(), 9);
-    let took = begun.elapsed();
+    let took = started.elapsed();
     println!("  one of them withdrawn: {took:?}");
 }
 
@@ -157,12 +157,12 @@ fn many_containers() {
     lab.wait(client.update(&network_map())).unwrap();
     let idle = rss_kib(lab.pid(&client));
     // A namespace may hold many resolvers: ports tell them apart.
-    let spaces: Vec<Space> = (0..50).map(|_| Space::new()).collect();
-    let begun = Instant::now();
+    let spaces: Vec<Namespace> = (0..50).map(|_| Namespace::new()).collect();
+    let started = Instant::now();
     let ports: Vec<u16> = (0..1_000)
         .map(|n| lab.serve(&client, &format!("c{n}"), &spaces[n % 50], &[1 + n as u128 % 2]))
         .collect();
-    println!("  1,000 containers: {:?}, {idle} KiB before", begun.elapsed());
+    println!("  1,000 containers: {:?}, {idle} KiB before", started.elapsed());
     for (n, port) in ports.iter().enumerate().step_by(37) {
         let name = if n % 2 == 0 { ("web.", "10.0.1.100") } else { ("db.", "10.0.2.1") };
         assert_eq!(spaces[n % 50].addresses(*port, name.0), [name.1]);

@@ -22,9 +22,9 @@ fn binding(protocol: PortProtocol, port: u16) -> PortBinding {
 fn reserved() {
     let lab = Lab::new();
     let client = lab.start();
-    let one = PortBinding { address: Some("127.0.0.5".parse().unwrap()), ..binding(TCP, 4_003) };
+    let item = PortBinding { address: Some("127.0.0.5".parse().unwrap()), ..binding(TCP, 4_003) };
     let wanted =
-        [binding(TCP, 4_001), binding(UDP, 4_002), one, binding(PortProtocol::Sctp, 4_004)];
+        [binding(TCP, 4_001), binding(UDP, 4_002), item, binding(PortProtocol::Sctp, 4_004)];
     assert_eq!(lab.wait(client.reserve(&wanted)).unwrap(), []);
     for address in ["0.0.0.0:4001", "127.0.0.1:4001", "[::]:4001", "[::1]:4001", "127.0.0.5:4003"] {
         assert_eq!(
@@ -38,8 +38,8 @@ fn reserved() {
     }
     // Nobody listens.
     for address in ["127.0.0.1:4001", "[::1]:4001"] {
-        let refused = TcpStream::connect(address).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        let rejected = TcpStream::connect(address).unwrap_err();
+        assert_eq!(rejected.kind(), ErrorKind::ConnectionRefused);
     }
     assert!(TcpListener::bind("127.0.0.1:4003").is_ok());
     // After the worst they are back, and those no more wanted are free.
@@ -77,12 +77,12 @@ fn carried() {
     let mut near = TcpStream::connect("[::1]:4020").unwrap();
     let (mut far, _) = listener.accept().unwrap();
     near.write_all(b"there").unwrap();
-    let mut said = [0; 5];
-    far.read_exact(&mut said).unwrap();
-    assert_eq!(&said, b"there");
+    let mut output = [0; 5];
+    far.read_exact(&mut output).unwrap();
+    assert_eq!(&output, b"there");
     // Half closed is closed by half.
     near.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(far.read(&mut said).unwrap(), 0);
+    assert_eq!(far.read(&mut output).unwrap(), 0);
     far.write_all(b"again").unwrap();
     drop(far);
     let mut rest = String::new();
@@ -94,10 +94,10 @@ fn carried() {
     near.connect("[::1]:4020").unwrap();
     for text in [b"one", b"two"] {
         near.send(text).unwrap();
-        let (length, from) = socket.recv_from(&mut said).unwrap();
-        assert_eq!(&said[..length], text);
+        let (length, from) = socket.recv_from(&mut output).unwrap();
+        assert_eq!(&output[..length], text);
         socket.send_to(text, from).unwrap();
-        assert_eq!(near.recv(&mut said).unwrap(), 3);
+        assert_eq!(near.recv(&mut output).unwrap(), 3);
     }
     lab.wait(client.forward_loopback6(&[])).unwrap();
     assert!(TcpStream::connect("[::1]:4020").is_err());
@@ -127,8 +127,8 @@ fn carried_reserved() {
     }
     // It stays reserved when it is forwarded no more.
     lab.wait(client.forward_loopback6(&[])).unwrap();
-    let refused = TcpStream::connect("[::1]:4030").unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+    let rejected = TcpStream::connect("[::1]:4030").unwrap_err();
+    assert_eq!(rejected.kind(), ErrorKind::ConnectionRefused);
     assert!(TcpListener::bind("[::1]:4030").is_err());
     lab.wait(client.forward_loopback6(&[(TCP, 4_030)])).unwrap();
     let ended = TcpStream::connect("[::1]:4030").and_then(|mut near| near.read(&mut [0]));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use base::Id;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
-use netd::{Client, Container, Forward, Options};
+use netd::{DnsClient, Forwarding, NetdClient, NetdOptions};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -24,21 +24,21 @@ use types::{
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Moves the calling thread into a new network namespace, with loopback up.
-pub(crate) fn enter_new_space() {
+pub(crate) fn enter_new_namespace() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap();
     assert!(status.success());
 }
 
 /// The network namespace of a container.
-pub(crate) struct Space {
+pub(crate) struct Namespace {
     file: File,
 }
 
-impl Space {
+impl Namespace {
     pub(crate) fn new() -> Self {
         std::thread::spawn(|| {
-            enter_new_space();
+            enter_new_namespace();
             Self { file: File::open("/proc/thread-self/ns/net").unwrap() }
         })
         .join()
@@ -64,13 +64,13 @@ impl Space {
     }
 
     /// Queries this container's resolver.
-    pub(crate) fn ask(&self, port: u16, name: &str, kind: RecordType) -> Message {
+    pub(crate) fn query(&self, port: u16, name: &str, kind: RecordType) -> Message {
         let question = question(name, kind);
         let answer = self.run(|| exchange(port, &question.to_vec().unwrap())).unwrap();
         Message::from_vec(&answer).unwrap()
     }
 
-    pub(crate) fn ask_by_tcp(&self, port: u16, name: &str, kind: RecordType) -> Message {
+    pub(crate) fn query_by_tcp(&self, port: u16, name: &str, kind: RecordType) -> Message {
         let question = question(name, kind).to_vec().unwrap();
         self.run(|| {
             let mut stream = TcpStream::connect(("127.0.0.11", port)).unwrap();
@@ -81,7 +81,7 @@ impl Space {
 
     /// Addresses, in order.
     pub(crate) fn addresses(&self, port: u16, name: &str) -> Vec<String> {
-        addresses(&self.ask(port, name, RecordType::A))
+        addresses(&self.query(port, name, RecordType::A))
     }
 }
 
@@ -147,23 +147,29 @@ impl Lab {
         Self { dir: tempfile::tempdir().unwrap(), runtime }
     }
 
-    pub(crate) fn options(&self) -> Options {
-        Options::new(self.dir.path().to_owned(), "one".into())
+    pub(crate) fn options(&self) -> NetdOptions {
+        NetdOptions::new(self.dir.path().to_owned(), "one".into())
     }
 
-    pub(crate) fn start(&self) -> Client {
-        self.wait(Client::connect_or_start(self.options())).unwrap()
+    pub(crate) fn start(&self) -> NetdClient {
+        self.wait(NetdClient::connect_or_start(self.options())).unwrap()
     }
 
     pub(crate) fn wait<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
     }
 
-    pub(crate) fn serve(&self, client: &Client, id: &str, space: &Space, on: &[u128]) -> u16 {
-        self.wait(client.serve(container(id, space, on, Forward::None))).unwrap()
+    pub(crate) fn serve(
+        &self,
+        client: &NetdClient,
+        id: &str,
+        namespace: &Namespace,
+        on: &[u128],
+    ) -> u16 {
+        self.wait(client.serve(container(id, namespace, on, Forwarding::None))).unwrap()
     }
 
-    pub(crate) fn pid(&self, client: &Client) -> u32 {
+    pub(crate) fn pid(&self, client: &NetdClient) -> u32 {
         self.wait(client.status()).unwrap().pid
     }
 }
@@ -172,15 +178,20 @@ impl Drop for Lab {
     fn drop(&mut self) {
         let _ = self
             .runtime
-            .block_on(async { Client::connect_or_start(self.options()).await?.stop().await });
+            .block_on(async { NetdClient::connect_or_start(self.options()).await?.stop().await });
     }
 }
 
-pub(crate) fn container(id: &str, space: &Space, on: &[u128], forward: Forward) -> Container {
+pub(crate) fn container(
+    id: &str,
+    namespace: &Namespace,
+    on: &[u128],
+    forward: Forwarding,
+) -> DnsClient {
     let networks = on.iter().map(|number| network_id(*number)).collect();
-    Container {
+    DnsClient {
         id: id.into(),
-        netns: space.path(),
+        netns: namespace.path(),
         networks,
         forward,
         search: Vec::new(),
@@ -189,9 +200,9 @@ pub(crate) fn container(id: &str, space: &Space, on: &[u128], forward: Forward) 
 }
 
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < DEADLINE, "{what}");
+        assert!(started.elapsed() < DEADLINE, "{what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

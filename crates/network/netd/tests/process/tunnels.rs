@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use netd::{Client, Options, Tunnel, TunnelPeer, TunnelStatus};
+use netd::{NetdClient, NetdOptions, TunnelConfig, TunnelPeer, TunnelStatus};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tunnel::PrivateKey;
 use types::NetworkKey;
@@ -35,13 +35,13 @@ pub(crate) const TESTS: &[Test] = &[
 /// A namespace at a path, as the daemon makes them.
 struct MountedNamespace {
     path: PathBuf,
-    space: Space,
+    space: Namespace,
 }
 
 impl MountedNamespace {
     fn new(path: PathBuf) -> Self {
         File::create(&path).unwrap();
-        let space = Space::new();
+        let space = Namespace::new();
         let none = None::<&str>;
         mount(Some(&space.path()), &path, none, MsFlags::MS_BIND, none).unwrap();
         Self { path, space }
@@ -57,7 +57,7 @@ impl Drop for MountedNamespace {
 /// A host with its netd, and the namespace that its tunnels end in.
 struct Host {
     number: u8,
-    space: Space,
+    space: Namespace,
     /// Mounted in the lab's folder, so it goes first.
     inside: Option<MountedNamespace>,
     lab: Lab,
@@ -86,7 +86,7 @@ impl Host {
     fn new(number: u8) -> Self {
         let lab = Lab::new();
         let inside = Some(MountedNamespace::new(lab.dir.path().join("enc")));
-        let mut host = Self { number, space: Space::new(), lab, inside, keys: Vec::new() };
+        let mut host = Self { number, space: Namespace::new(), lab, inside, keys: Vec::new() };
         for generation in 1..=2 {
             let key = PrivateKey::generate().unwrap();
             write_key(&host.key_file(generation), &key, 0o600);
@@ -114,12 +114,12 @@ impl Host {
         self.space.run(|| self.lab.wait(work))
     }
 
-    fn start(&self) -> Client {
+    fn start(&self) -> NetdClient {
         self.start_as(self.lab.options())
     }
 
-    fn start_as(&self, options: Options) -> Client {
-        self.wait(Client::connect_or_start(options)).unwrap()
+    fn start_as(&self, options: NetdOptions) -> NetdClient {
+        self.wait(NetdClient::connect_or_start(options)).unwrap()
     }
 
     /// Returns the configuration that another host needs for this one.
@@ -133,8 +133,8 @@ impl Host {
         }
     }
 
-    fn tunnel(&self, generation: u32, peers: Vec<TunnelPeer>) -> Tunnel {
-        Tunnel {
+    fn tunnel(&self, generation: u32, peers: Vec<TunnelPeer>) -> TunnelConfig {
+        TunnelConfig {
             generation,
             netns: self.inside.as_ref().unwrap().path.clone(),
             device: format!("wg{}", generation % 2),
@@ -147,12 +147,12 @@ impl Host {
     }
 
     /// Starts its only tunnel, to the other host.
-    fn serve(&self, client: &Client, other: &Self) {
+    fn serve(&self, client: &NetdClient, other: &Self) {
         self.set(client, vec![self.tunnel(1, vec![other.peer(1)])]);
         self.route(other, "wg1");
     }
 
-    fn set(&self, client: &Client, tunnels: Vec<Tunnel>) {
+    fn set(&self, client: &NetdClient, tunnels: Vec<TunnelConfig>) {
         self.wait(client.set_tunnels(tunnels)).unwrap();
     }
 
@@ -165,13 +165,13 @@ impl Host {
         });
     }
 
-    fn seen(&self, client: &Client) -> Vec<TunnelStatus> {
+    fn statuses(&self, client: &NetdClient) -> Vec<TunnelStatus> {
         self.wait(client.tunnels()).unwrap()
     }
 
     /// Returns the status of its first tunnel.
-    fn first(&self, client: &Client) -> TunnelStatus {
-        self.seen(client)[0].clone()
+    fn first(&self, client: &NetdClient) -> TunnelStatus {
+        self.statuses(client)[0].clone()
     }
 }
 
@@ -180,7 +180,7 @@ impl Drop for Host {
         // The lab's own end starts one if there is none, and must do so here.
         let options = self.lab.options();
         self.wait(async {
-            if let Ok(client) = Client::connect_or_start(options).await {
+            if let Ok(client) = NetdClient::connect_or_start(options).await {
                 let _ = client.stop().await;
             }
         });
@@ -221,15 +221,15 @@ fn with_echo<T>(host: &Host, work: impl FnOnce() -> T) -> T {
 /// Sends datagrams until the echo replies, and returns how long that took.
 fn ping(from: &Host, to: &Host, limit: Duration) -> Option<Duration> {
     from.inside(|| {
-        let begun = Instant::now();
+        let started = Instant::now();
         let socket = UdpSocket::bind((inner(from.number), 0)).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(5))).unwrap();
         let mut buffer = [0; 2_048];
-        while begun.elapsed() < limit {
+        while started.elapsed() < limit {
             // Refused while there is no route.
             let _ = socket.send_to(&[7; 1_200], (inner(to.number), ECHO));
             if socket.recv(&mut buffer).is_ok_and(|length| length == 1_200) {
-                return Some(begun.elapsed());
+                return Some(started.elapsed());
             }
         }
         None
@@ -266,7 +266,7 @@ fn threads(pid: u32) -> Vec<String> {
 }
 
 /// Two hosts with a tunnel that works.
-fn connected() -> ([Host; 2], [Client; 2]) {
+fn connected() -> ([Host; 2], [NetdClient; 2]) {
     let hosts = Host::pair();
     let clients = [hosts[0].start(), hosts[1].start()];
     hosts[0].serve(&clients[0], &hosts[1]);
@@ -306,7 +306,7 @@ fn killed() {
     let pid = hosts[0].wait(clients[0].status()).unwrap().pid;
     with_echo(&hosts[0], || {
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());
-        let begun = Instant::now();
+        let started = Instant::now();
         kill_hard(pid);
         // Whoever keeps it sees that it is gone, and starts another one.
         let keeping = || hosts[0].wait(clients[0].status()).unwrap().pid;
@@ -317,9 +317,9 @@ fn killed() {
             answer
         });
         assert!(answer.is_some());
-        eprintln!("packets pass {:?} after netd was killed", begun.elapsed());
+        eprintln!("packets pass {:?} after netd was killed", started.elapsed());
         // Without the old session the next handshake would be tried after 5 s.
-        assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
     });
 }
 
@@ -356,10 +356,10 @@ fn handed_over() {
     options.build = "two".into();
     options.handover = DEADLINE;
     with_echo(&hosts[0], || {
-        let begun = Instant::now();
+        let started = Instant::now();
         let near = hosts[0].start_as(options.clone());
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());
-        eprintln!("packets pass {:?} after another build was started", begun.elapsed());
+        eprintln!("packets pass {:?} after another build was started", started.elapsed());
         // The old one still answers names, without a thread of tunnels.
         assert!(runs(old) && !threads(old).iter().any(|name| name.starts_with("tunnel")));
         assert_eq!(hosts[0].first(&near).failure, None);
@@ -429,8 +429,8 @@ fn ports() {
     let tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     hosts[0].set(&clients[0], vec![tunnel]);
     let failure = || hosts[0].first(&clients[0]).failure.unwrap_or_default();
-    let told = format!("UDP port {} cannot be had", port(1));
-    until("a failure with the port", || failure().contains(&told));
+    let reported = format!("UDP port {} cannot be had", port(1));
+    until("a failure with the port", || failure().contains(&reported));
     drop(held);
     hosts[0].route(&hosts[1], "wg1");
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
@@ -443,7 +443,7 @@ fn generations() {
         hosts[at].set(&clients[at], both.to_vec());
     }
     let session = |at: usize, g: usize| {
-        let seen = hosts[at].seen(&clients[at]);
+        let seen = hosts[at].statuses(&clients[at]);
         seen.get(g).is_some_and(|seen| seen.peers.iter().any(|peer| peer.has_session))
     };
     until("sessions of both", || (0..4).all(|n| session(n / 2, n % 2)));
@@ -514,7 +514,7 @@ fn idle() {
     assert!(has_threads());
     hosts[0].set(&clients[0], Vec::new());
     assert!(!has_threads(), "{:?}", threads(pid));
-    assert_eq!(hosts[0].seen(&clients[0]), []);
+    assert_eq!(hosts[0].statuses(&clients[0]), []);
 }
 
 const ECHO: u16 = 7;

@@ -6,55 +6,56 @@
 
 use std::time::Duration;
 
-use datapath::{AskedBy, LocalContainer};
+use datapath::{AttachedBy, LocalContainer};
 use futures::StreamExt as _;
 use interfaces::membership::not_a_member;
 use tokio::time::timeout;
-use types::{Attachment, Connection, ErrorCode, Fault, Guest};
+use types::{Attachment, ErrorCode, ExternalEndpoint, Fault, NetworkConnection};
 
 use super::NetworkAttacher;
-use super::tasks::{CONNECT_MAX, failed, is_final, task_of};
+use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final, task_of};
 
 /// How long a stopping container, or a leaving node, waits for the managers.
-const REPORT_MAX: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How soon a difference from the managers' record is noticed.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Each report needs a connection to the leader.
-const REPORTS_AT_A_TIME: usize = 16;
+const CONCURRENT_REPORTS: usize = 16;
 
 impl NetworkAttacher {
     /// Fills in the plan's addresses on cluster networks. It calls the managers unless the
     /// container already has all that it needs.
-    pub(super) async fn admit(
+    pub(super) async fn allocate_addresses(
         &self,
         id: &str,
         known: &LocalContainer,
-        outline: &mut LocalContainer,
+        plan: &mut LocalContainer,
     ) -> Result<(), Fault> {
-        let (mut held, mut wanted) = (connections(known), connections(outline));
-        let is_held = |one: &Connection| {
-            known.names == outline.names
-                && held
-                    .iter()
-                    .any(|own| own.attachment.grants(&one.attachment) && own.aliases == one.aliases)
+        let (mut held, mut wanted) = (connections(known), connections(plan));
+        let is_held = |item: &NetworkConnection| {
+            known.names == plan.names
+                && held.iter().any(|own| {
+                    own.attachment.satisfies(&item.attachment) && own.aliases == item.aliases
+                })
         };
         if !wanted.iter().all(is_held) {
             // The networks that it leaves are given back when it has left them.
-            held.retain(|one| outline.link(Some(one.attachment.network)).is_none());
+            held.retain(|item| plan.link(Some(item.attachment.network)).is_none());
             wanted.append(&mut held);
-            let admitted = timeout(CONNECT_MAX, async {
-                let admitting = self.admitting.lock().await;
-                let guest = self.set_guest(id, outline.names.clone(), wanted).await?;
+            let admitted = timeout(CONNECT_TIMEOUT, async {
+                let admitting = self.allocation_lock.lock().await;
+                let endpoint = self.set_endpoint(id, plan.names.clone(), wanted).await?;
                 drop(admitting);
-                self.network.until_told(&guest).await;
-                Ok(guest.connections)
+                self.network.wait_for_endpoint(&endpoint).await;
+                Ok(endpoint.connections)
             });
-            held = admitted.await.unwrap_or_else(|_| Err(late())).map_err(refusal)?;
+            held = admitted
+                .await
+                .unwrap_or_else(|_| Err(deadline_exceeded()))
+                .map_err(attach_error)?;
         }
-        for Connection { attachment, .. } in held {
-            for end in
-                outline.links.iter_mut().filter(|end| end.network == Some(attachment.network))
-            {
+        for NetworkConnection { attachment, .. } in held {
+            for end in plan.links.iter_mut().filter(|end| end.network == Some(attachment.network)) {
                 (end.v4, end.v6) = (attachment.v4.or(end.v4), attachment.v6.or(end.v6));
             }
         }
@@ -63,7 +64,7 @@ impl NetworkAttacher {
 
     /// Reports a container's current networks to the managers. After a failure, the background task
     /// retries.
-    pub(super) async fn report_guest(&self, id: &str) {
+    pub(super) async fn report_endpoint(&self, id: &str) {
         if self.managers.info_now().is_some_and(|facts| facts.connected)
             && let Err(fault) = self.try_report(id).await
         {
@@ -71,32 +72,32 @@ impl NetworkAttacher {
         }
     }
 
-    async fn try_report(&self, id: &str) -> Result<Guest, Fault> {
+    async fn try_report(&self, id: &str) -> Result<ExternalEndpoint, Fault> {
         let container = self.network.standalone(id).unwrap_or_default();
-        let report = self.set_guest(id, container.names.clone(), connections(&container));
-        timeout(REPORT_MAX, report).await.unwrap_or_else(|_| Err(late()))
+        let report = self.set_endpoint(id, container.names.clone(), connections(&container));
+        timeout(REPORT_TIMEOUT, report).await.unwrap_or_else(|_| Err(deadline_exceeded()))
     }
 
     /// Keeps the managers' records equal to what is attached here, until the future is dropped.
-    pub async fn keep_guests(&self) {
+    pub async fn reconcile_external_endpoints(&self) {
         loop {
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(POLL_PERIOD).await;
             if self.managers.info_now().is_some_and(|facts| facts.connected) {
-                let stale = futures::stream::iter(self.network.stale_guests());
-                stale.for_each_concurrent(REPORTS_AT_A_TIME, |id| self.mend_guest(id)).await;
+                let stale = futures::stream::iter(self.network.stale_external_endpoints());
+                stale.for_each_concurrent(CONCURRENT_REPORTS, |id| self.repair_endpoint(id)).await;
             }
         }
     }
 
-    async fn mend_guest(&self, guest: types::TaskId) {
-        let id = guest.to_string();
-        let Ok(_turn) = self.turns.of(&id).try_lock_owned() else { return };
+    async fn repair_endpoint(&self, endpoint: types::TaskId) {
+        let id = endpoint.to_string();
+        let Ok(_turn) = self.locks.get(&id).try_lock_owned() else { return };
         let Err(fault) = self.try_report(&id).await else { return };
         // The network was removed, or the address given away, while this node was out of reach.
         if matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {
             tracing::warn!(container.id = id, %fault, "a container loses a network of the cluster");
-            let kept = self.network.told_networks(guest);
-            if let Err(fault) = self.network.part_from_cluster(&id, kept).await {
+            let kept = self.network.recorded_networks(endpoint);
+            if let Err(fault) = self.network.disconnect_from_cluster(&id, kept).await {
                 tracing::warn!(container.id = id, %fault, "a container is not disconnected yet");
             }
         }
@@ -104,53 +105,53 @@ impl NetworkAttacher {
 
     /// Releases all addresses before this node leaves. If the managers do not respond, they stay
     /// allocated until the node or the network is removed.
-    pub async fn release_guests(&self) {
+    pub async fn release_external_endpoints(&self) {
         let mut ids = self.standalone_attachments();
         ids.retain(|id| {
-            self.network.standalone(id).is_some_and(|one| !connections(&one).is_empty())
+            self.network.standalone(id).is_some_and(|item| !connections(&item).is_empty())
         });
-        ids.extend(self.network.stale_guests().iter().map(ToString::to_string));
+        ids.extend(self.network.stale_external_endpoints().iter().map(ToString::to_string));
         let release = |id: String| async move {
-            if let Err(fault) = self.set_guest(&id, Vec::new(), Vec::new()).await {
+            if let Err(fault) = self.set_endpoint(&id, Vec::new(), Vec::new()).await {
                 tracing::warn!(container.id = id, %fault, "addresses are not given back");
             }
         };
-        let all = futures::stream::iter(ids).for_each_concurrent(REPORTS_AT_A_TIME, release);
-        if timeout(REPORT_MAX, all).await.is_err() {
+        let all = futures::stream::iter(ids).for_each_concurrent(CONCURRENT_REPORTS, release);
+        if timeout(REPORT_TIMEOUT, all).await.is_err() {
             tracing::warn!("containers' addresses stay in the cluster until this node is removed");
         }
     }
 
-    async fn set_guest(
+    async fn set_endpoint(
         &self,
         id: &str,
         names: Vec<String>,
-        connections: Vec<Connection>,
-    ) -> Result<Guest, Fault> {
+        connections: Vec<NetworkConnection>,
+    ) -> Result<ExternalEndpoint, Fault> {
         let node = self.managers.info().await.node.ok_or_else(not_a_member)?;
-        let guest = Guest { id: task_of(id)?, node, version: 0, names, connections };
-        self.managers.set_guest(guest).await
+        let endpoint = ExternalEndpoint { id: task_of(id)?, node, version: 0, names, connections };
+        self.managers.set_external_endpoint(endpoint).await
     }
 }
 
 /// Returns the container's links to cluster networks.
-pub(super) fn connections(container: &LocalContainer) -> Vec<Connection> {
-    let ends = container.links.iter().filter(|end| end.asked_by == AskedBy::Managers);
+pub(super) fn connections(container: &LocalContainer) -> Vec<NetworkConnection> {
+    let ends = container.links.iter().filter(|end| end.asked_by == AttachedBy::Managers);
     ends.filter_map(|end| {
         let attachment = Attachment { network: end.network?, v4: end.v4, v6: end.v6 };
-        Some(Connection { attachment, aliases: end.aliases.clone() })
+        Some(NetworkConnection { attachment, aliases: end.aliases.clone() })
     })
     .collect()
 }
 
-pub(super) fn late() -> Fault {
+pub(super) fn deadline_exceeded() -> Fault {
     Fault::new(ErrorCode::TimedOut, "context deadline exceeded")
 }
 
-fn refusal(fault: Fault) -> Fault {
+fn attach_error(fault: Fault) -> Fault {
     match fault.code {
-        ErrorCode::Unimplemented => failed("the managers must be upgraded first"),
+        ErrorCode::Unimplemented => attach_failed("the managers must be upgraded first"),
         code if is_final(code) => fault,
-        _ => failed(&fault.message),
+        _ => attach_failed(&fault.message),
     }
 }

@@ -6,23 +6,23 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
 
-use datapath::{AskedBy, LocalContainer};
-use interfaces::network::ContainerSetup;
+use datapath::{AttachedBy, LocalContainer};
+use interfaces::network::NetworkSandbox;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, NetworkId};
 
 use super::NetworkAttacher;
-use super::external_endpoints::{connections, late};
-use super::tasks::{CONNECT_MAX, failed, is_final};
-use crate::{Endpoint, NetworkFacts, PortRequest, StandaloneNetwork, Target};
+use super::external_endpoints::{connections, deadline_exceeded};
+use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final};
+use crate::{ContainerNetworkInfo, EndpointConfig, PortRequest, StandaloneNetwork, TargetNetwork};
 
 /// One lock for each container that is being changed.
 #[derive(Default)]
-pub(super) struct Turns(std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
+pub(super) struct ContainerLocks(std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
 
-impl Turns {
-    pub(super) fn of(&self, id: &str) -> Arc<Mutex<()>> {
+impl ContainerLocks {
+    pub(super) fn get(&self, id: &str) -> Arc<Mutex<()>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
@@ -35,8 +35,8 @@ impl Turns {
         all.values().all(|lock| lock.strong_count() == 0)
     }
 
-    async fn take(&self, id: &str) -> OwnedMutexGuard<()> {
-        self.of(id).lock_owned().await
+    async fn lock(&self, id: &str) -> OwnedMutexGuard<()> {
+        self.get(id).lock_owned().await
     }
 }
 
@@ -46,8 +46,8 @@ impl NetworkAttacher {
     pub async fn attach_standalone(
         &self,
         wanted: &StandaloneNetwork,
-    ) -> Result<ContainerSetup, Fault> {
-        let _turn = self.turns.take(&wanted.id).await;
+    ) -> Result<NetworkSandbox, Fault> {
+        let _turn = self.locks.lock(&wanted.id).await;
         let known = self.network.standalone(&wanted.id).unwrap_or_default();
         let mut targets = Vec::new();
         for endpoint in &wanted.endpoints {
@@ -56,28 +56,28 @@ impl NetworkAttacher {
                 None => self.find_target(&endpoint.network).await?,
             });
         }
-        let mut outline = self.network.outline(wanted, &targets)?;
-        let is_guest = !connections(&outline).is_empty();
+        let mut plan = self.network.plan_standalone(wanted, &targets)?;
+        let is_guest = !connections(&plan).is_empty();
         let leaves = connections(&known)
             .iter()
-            .any(|one| outline.link(Some(one.attachment.network)).is_none());
-        let attached = match self.admit(&wanted.id, &known, &mut outline).await {
-            Ok(()) => self.network.attach_standalone(wanted, outline).await,
+            .any(|item| plan.link(Some(item.attachment.network)).is_none());
+        let attached = match self.allocate_addresses(&wanted.id, &known, &mut plan).await {
+            Ok(()) => self.network.attach_standalone(wanted, plan).await,
             Err(fault) => Err(fault),
         };
         if leaves || (is_guest && attached.is_err()) {
-            self.report_guest(&wanted.id).await;
+            self.report_endpoint(&wanted.id).await;
         }
         attached
     }
 
     /// Removes the container's namespace. If the managers do not respond soon, they are told later.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
-        let _turn = self.turns.take(id).await;
+        let _turn = self.locks.lock(id).await;
         let known = self.network.standalone(id).unwrap_or_default();
         self.network.detach_standalone(id).await?;
         if !connections(&known).is_empty() {
-            self.report_guest(id).await;
+            self.report_endpoint(id).await;
         }
         Ok(())
     }
@@ -88,8 +88,8 @@ impl NetworkAttacher {
     }
 
     /// Returns the networks and ports of an attached container, whether standalone or a task's.
-    pub fn network_facts(&self, id: &str) -> Option<NetworkFacts> {
-        self.network.facts(id)
+    pub fn inspect_container(&self, id: &str) -> Option<ContainerNetworkInfo> {
+        self.network.inspect(id)
     }
 
     /// Resolves a reference to the ID and name of a local or cluster network.
@@ -99,7 +99,7 @@ impl NetworkAttacher {
 
     /// Rejects settings that can never work. A network that this node does not know is not an
     /// error.
-    pub async fn check_endpoint(&self, endpoint: &Endpoint) -> Result<(), Fault> {
+    pub async fn check_endpoint(&self, endpoint: &EndpointConfig) -> Result<(), Fault> {
         let target = self.network.find_target(&endpoint.network).ok();
         self.network.check_endpoint(endpoint, target.as_ref())
     }
@@ -112,31 +112,36 @@ impl NetworkAttacher {
         })
     }
 
-    async fn find_target(&self, text: &str) -> Result<Target, Fault> {
+    async fn find_target(&self, text: &str) -> Result<TargetNetwork, Fault> {
         let here = self.network.find_target(text);
         // A name in the cluster goes before the beginning of an id here.
-        let is_exact =
-            |one: &Target| one.name.eq_ignore_ascii_case(text) || one.id.to_string() == text;
+        let is_exact = |item: &TargetNetwork| {
+            item.name.eq_ignore_ascii_case(text) || item.id.to_string() == text
+        };
         if here.as_ref().is_ok_and(is_exact) {
             return here;
         }
         if !self.managers.info().await.member {
             return here;
         }
-        let found = timeout(CONNECT_MAX, self.managers.find_network(text)).await;
-        match found.unwrap_or_else(|_| Err(late())) {
+        let found = timeout(CONNECT_TIMEOUT, self.managers.find_network(text)).await;
+        match found.unwrap_or_else(|_| Err(deadline_exceeded())) {
             Ok(found) => Ok(found),
             Err(fault) if fault.code == ErrorCode::NotFound || here.is_ok() => here,
             Err(fault) if is_final(fault.code) => Err(fault),
-            Err(fault) => Err(failed(&fault.message)),
+            Err(fault) => Err(attach_failed(&fault.message)),
         }
     }
 }
 
 /// Finds a cluster network that the container is already on, which works without a manager.
-fn joined(container: &LocalContainer, text: &str) -> Option<Target> {
-    container.links.iter().filter(|end| end.asked_by == AskedBy::Managers).find_map(|end| {
+fn joined(container: &LocalContainer, text: &str) -> Option<TargetNetwork> {
+    container.links.iter().filter(|end| end.asked_by == AttachedBy::Managers).find_map(|end| {
         let (id, name) = (end.network?, end.options.network_name.clone());
-        (name == text || id.to_string() == text).then_some(Target { id, name, of_cluster: true })
+        (name == text || id.to_string() == text).then_some(TargetNetwork {
+            id,
+            name,
+            is_cluster: true,
+        })
     })
 }

@@ -6,20 +6,20 @@
 
 use std::time::Duration;
 
-use datapath::AskedBy;
+use datapath::AttachedBy;
 use interfaces::Clock as _;
 use tokio::time::{Instant, timeout, timeout_at};
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkSpec, TaskId};
 
 use super::NetworkAttacher;
-use crate::{KnownNetwork, Wishes, name_taken};
+use crate::{ConnectSettings, KnownNetwork, name_taken};
 
 /// Docker's limit from the request until the container has the interface.
-pub(super) const CONNECT_MAX: Duration = Duration::from_secs(20);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Unreachable managers must not keep a node from creating local networks.
-const NAME_CHECK_MAX: Duration = Duration::from_secs(3);
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long undoing a partial connection may take.
-const TAKE_BACK_MAX: Duration = Duration::from_secs(10);
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl NetworkAttacher {
     /// Creates a local network.
@@ -27,8 +27,8 @@ impl NetworkAttacher {
         if self.cluster_has(&spec.name).await {
             return Err(name_taken(&spec.name));
         }
-        let id = NetworkId(self.ids.mint());
-        self.network.create_own(spec, id, clock::SystemClock.now()).await?;
+        let id = NetworkId(self.ids.generate());
+        self.network.create_local(spec, id, clock::SystemClock.now()).await?;
         Ok(id)
     }
 
@@ -42,22 +42,22 @@ impl NetworkAttacher {
         if !is_member {
             return false;
         }
-        let found = timeout(NAME_CHECK_MAX, self.managers.find_network(name)).await;
+        let found = timeout(NAME_CHECK_TIMEOUT, self.managers.find_network(name)).await;
         matches!(found, Ok(Ok(network)) if network.name.eq_ignore_ascii_case(name))
     }
 
     /// Connects a running container of this node to a network.
     pub async fn connect_network(
         &self,
-        runtime: &impl interfaces::runtime::Runtime,
+        runtime: &impl interfaces::runtime::ContainerBackend,
         network: &str,
         container: &str,
-        wishes: Wishes,
+        options: ConnectSettings,
     ) -> Result<(), Fault> {
-        let (id, container) = self.network.running(runtime, container).await?;
+        let (id, container) = self.network.find_running(runtime, container).await?;
         let network = match self.network.find(network) {
-            Ok(KnownNetwork::Own(network)) => {
-                return self.network.connect_own(&id, &network, wishes).await;
+            Ok(KnownNetwork::Local(network)) => {
+                return self.network.connect_local(&id, &network, options).await;
             }
             Ok(KnownNetwork::Cluster(part)) => part.id.to_string(),
             // The cluster may have one that this node has not heard of.
@@ -74,44 +74,49 @@ impl NetworkAttacher {
                            or none";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        self.connect_task(&id, network, wishes).await
+        self.connect_task(&id, network, options).await
     }
 
-    async fn connect_task(&self, id: &str, network: String, wishes: Wishes) -> Result<(), Fault> {
-        let deadline = Instant::now() + CONNECT_MAX;
+    async fn connect_task(
+        &self,
+        id: &str,
+        network: String,
+        options: ConnectSettings,
+    ) -> Result<(), Fault> {
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         let task = task_of(id)?;
-        let wanted = Attachment { network: NetworkId::MIN, v4: wishes.v4, v6: wishes.v6 };
-        let request = self.managers.connect_task(task, &network, wanted, wishes.aliases);
+        let wanted = Attachment { network: NetworkId::MIN, v4: options.v4, v6: options.v6 };
+        let request = self.managers.connect_task(task, &network, wanted, options.aliases);
         let attachment = match timeout_at(deadline, request).await {
             Ok(Ok(attachment)) => attachment,
             // What is said about the request itself needs no more words.
             Ok(Err(fault)) if is_final(fault.code) => return Err(fault),
-            Ok(Err(fault)) => return Err(failed(&fault.message)),
+            Ok(Err(fault)) => return Err(attach_failed(&fault.message)),
             Err(_) => {
                 // It may have been done all the same.
-                self.take_back(task, &network).await;
-                return Err(failed("context deadline exceeded"));
+                self.roll_back(task, &network).await;
+                return Err(attach_failed("context deadline exceeded"));
             }
         };
         let network = attachment.network;
-        match self.network.until_connected(id, network, true, deadline).await {
+        match self.network.wait_until_connected(id, network, true, deadline).await {
             Ok(()) => Ok(()),
-            Err(why) => {
-                self.disconnect_task(id, network, TAKE_BACK_MAX).await.unwrap_or_else(|fault| {
+            Err(reason) => {
+                self.disconnect_task(id, network, ROLLBACK_TIMEOUT).await.unwrap_or_else(|fault| {
                     tracing::warn!(task.id = id, %fault, "a connection is not taken back yet");
                 });
-                Err(failed(&why))
+                Err(attach_failed(&reason))
             }
         }
     }
 
     /// Undoes a request whose response did not arrive in time.
-    async fn take_back(&self, task: TaskId, network: &str) {
+    async fn roll_back(&self, task: TaskId, network: &str) {
         let taken_back = async {
             let found = self.managers.find_network(network).await?;
             self.managers.disconnect_task(task, found.id).await
         };
-        match timeout(TAKE_BACK_MAX, taken_back).await {
+        match timeout(ROLLBACK_TIMEOUT, taken_back).await {
             Ok(Ok(())) => {}
             Ok(Err(fault)) if fault.code == ErrorCode::NotFound => {}
             Ok(Err(fault)) => tracing::warn!(%fault, "a connection may not be taken back"),
@@ -119,10 +124,10 @@ impl NetworkAttacher {
         }
     }
 
-    async fn find_in_cluster(&self, text: &str) -> Result<Sought, Fault> {
-        let found = timeout(CONNECT_MAX, self.managers.find_network(text)).await;
-        let found = found.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
-        Ok(Sought { id: found.id, name: found.name, own: None })
+    async fn find_in_cluster(&self, text: &str) -> Result<ResolvedNetwork, Fault> {
+        let found = timeout(CONNECT_TIMEOUT, self.managers.find_network(text)).await;
+        let found = found.unwrap_or_else(|_| Err(attach_failed("context deadline exceeded")))?;
+        Ok(ResolvedNetwork { id: found.id, name: found.name, local: None })
     }
 
     async fn disconnect_task(
@@ -133,10 +138,10 @@ impl NetworkAttacher {
     ) -> Result<(), Fault> {
         let deadline = Instant::now() + limit;
         let request = self.managers.disconnect_task(task_of(id)?, network);
-        let asked = timeout_at(deadline, request).await;
-        asked.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
-        let gone = self.network.until_connected(id, network, false, deadline).await;
-        gone.map_err(|why| failed(&why))
+        let requested = timeout_at(deadline, request).await;
+        requested.unwrap_or_else(|_| Err(attach_failed("context deadline exceeded")))?;
+        let gone = self.network.wait_until_connected(id, network, false, deadline).await;
+        gone.map_err(|reason| attach_failed(&reason))
     }
 
     /// Disconnects a container from a network. With `force`, it is not an error if either is gone.
@@ -162,43 +167,43 @@ impl NetworkAttacher {
             {
                 self.find_in_cluster(network).await?
             }
-            found => Sought::from(found?),
+            found => ResolvedNetwork::from(found?),
         };
         let (name, network) = (container.names.first().unwrap_or(&id), &known.name);
         let end = container.links.iter().find(|end| end.network == Some(known.id));
-        match (end.map(|end| end.asked_by), &known.own) {
+        match (end.map(|end| end.asked_by), &known.local) {
             (None, _) => {
                 let message = format!("container {name} is not connected to network {network}");
                 Err(Fault::new(ErrorCode::NotFound, message))
             }
-            (Some(AskedBy::Service), _) => {
+            (Some(AttachedBy::Service), _) => {
                 let message =
                     format!("container {name} is on network {network} because its service is");
                 Err(Fault::new(ErrorCode::FailedPrecondition, message)
                     .hint("change the service: shoal service update --network-rm"))
             }
-            (Some(_), Some(network)) => self.network.disconnect_own(&id, network).await,
-            (Some(_), None) => self.disconnect_task(&id, known.id, CONNECT_MAX).await,
+            (Some(_), Some(network)) => self.network.disconnect_local(&id, network).await,
+            (Some(_), None) => self.disconnect_task(&id, known.id, CONNECT_TIMEOUT).await,
         }
     }
 }
 
 /// The network that a reference means.
-struct Sought {
+struct ResolvedNetwork {
     id: NetworkId,
     name: String,
     /// `None` for a cluster network.
-    own: Option<LocalNetwork>,
+    local: Option<LocalNetwork>,
 }
 
-impl From<KnownNetwork> for Sought {
+impl From<KnownNetwork> for ResolvedNetwork {
     fn from(known: KnownNetwork) -> Self {
         let (id, name) = (known.id(), known.name().to_owned());
-        let own = match known {
-            KnownNetwork::Own(network) => Some(network),
+        let local = match known {
+            KnownNetwork::Local(network) => Some(network),
             KnownNetwork::Cluster(_) => None,
         };
-        Self { id, name, own }
+        Self { id, name, local }
     }
 }
 
@@ -220,10 +225,10 @@ pub(super) const fn is_final(code: ErrorCode) -> bool {
 }
 
 /// Uses Docker's wording.
-pub(super) fn failed(why: &str) -> Fault {
+pub(super) fn attach_failed(reason: &str) -> Fault {
     let message = format!(
         "attaching to network failed, make sure your network options are correct and check \
-         manager logs: {why}"
+         manager logs: {reason}"
     );
     Fault::new(ErrorCode::FailedPrecondition, message)
 }

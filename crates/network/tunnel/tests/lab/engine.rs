@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use tunnel::{DropCause, Offload, PeerConfig, PrivateKey, TunnelError};
 
-use crate::spaces::{
-    BEFORE_RETRY, Echo, Node, PORT, Space, Wire, container, echo_tcp, eventually, inner, ping,
+use crate::namespaces::{
+    BEFORE_RETRY, Echo, Namespace, Node, PORT, Wire, container, echo_tcp, eventually, inner, ping,
 };
 
 #[test]
-fn tcp_passes_on_every_rung_of_the_ladder() {
+fn tcp_passes_at_every_offload_level() {
     for most in [Offload::Tunnel, Offload::Udp, Offload::Tcp, Offload::None] {
         let [near, far] = Node::pair(most);
         assert!(near.observe().offload <= most);
@@ -52,29 +52,29 @@ fn both_directions_are_heavy_and_quiet_in_turn() {
     }
     for node in [&near, &far] {
         assert_eq!(node.observe().failure, None);
-        assert_eq!(node.observe().drops.of(DropCause::Replayed), 0);
+        assert_eq!(node.observe().drops.get(DropCause::Replayed), 0);
     }
 }
 
 #[test]
-fn vxlan_passes_between_containers_on_every_rung() {
+fn vxlan_passes_between_containers_at_every_offload_level() {
     for most in [Offload::Tunnel, Offload::Udp, Offload::Tcp, Offload::None] {
         let [near, far] = Node::pair(most);
-        let one = container(&near.inside, 1, 2);
+        let item = container(&near.inside, 1, 2);
         let other = container(&far.inside, 2, 1);
-        echo_tcp(&one, &other, [10, 77, 0, 2].into(), 8 << 20);
+        echo_tcp(&item, &other, [10, 77, 0, 2].into(), 8 << 20);
         let echo = Echo::start(&other, [10, 77, 0, 2].into());
-        let answer = ping(&one, [10, 77, 0, 1].into(), echo.address, Duration::from_secs(5));
+        let answer = ping(&item, [10, 77, 0, 1].into(), echo.address, Duration::from_secs(5));
         assert!(answer.is_some());
         for node in [&near, &far] {
-            assert_eq!(node.observe().drops.of(DropCause::Malformed), 0);
-            assert_eq!(node.observe().drops.of(DropCause::WriteFailed), 0);
+            assert_eq!(node.observe().drops.get(DropCause::Malformed), 0);
+            assert_eq!(node.observe().drops.get(DropCause::WriteFailed), 0);
         }
     }
 }
 
 #[test]
-fn nodes_speak_over_ipv6() {
+fn nodes_connect_over_ipv6() {
     let wire = Wire::new();
     let nodes = [Node::started(&wire, 1), Node::started(&wire, 2)];
     let by_v6 = |number: u16| PeerConfig {
@@ -108,17 +108,17 @@ fn the_first_packet_waits_for_the_session_and_is_not_lost() {
     let [near, far] = Node::pair(Offload::Tunnel);
     let socket = far.inside.enter(|| UdpSocket::bind((inner(2), 700)).unwrap());
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     near.inside.enter(|| {
         UdpSocket::bind((inner(1), 0)).unwrap().send_to(b"first", (inner(2), 700)).unwrap();
     });
     let mut buffer = [0; 16];
     assert_eq!(socket.recv(&mut buffer).unwrap(), 5);
-    assert!(begun.elapsed() < BEFORE_RETRY, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 #[test]
-fn a_peer_behind_translation_is_known_by_what_it_sends() {
+fn the_endpoint_of_a_peer_behind_nat_is_learned() {
     let wire = Wire::new();
     let nodes = [Node::started(&wire, 1), Node::started(&wire, 2)];
     nodes[0].set_peers(&[PeerConfig { endpoint: None, ..nodes[1].config() }]);
@@ -132,7 +132,7 @@ fn a_peer_behind_translation_is_known_by_what_it_sends() {
 }
 
 #[test]
-fn a_changed_endpoint_is_learned_and_told() {
+fn a_changed_endpoint_is_learned_or_configured() {
     let [mut near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     far.await_sessions();
@@ -162,7 +162,7 @@ fn a_removed_peer_is_cut_off_at_once() {
     far.set_peers(&[]);
     let answer = ping(&near.inside, inner(1).into(), echo.address, Duration::from_millis(300));
     assert_eq!(answer, None);
-    assert!(far.observe().drops.of(DropCause::UnknownPeer) > 0);
+    assert!(far.observe().drops.get(DropCause::UnknownPeer) > 0);
     assert!(far.observe().peers.is_empty());
     // And back: the other side need not do anything.
     far.set_peers(&[near.config()]);
@@ -170,7 +170,7 @@ fn a_removed_peer_is_cut_off_at_once() {
 }
 
 #[test]
-fn a_path_that_takes_less_is_served_with_fragments() {
+fn a_path_with_a_smaller_mtu_gets_fragments() {
     let [near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     // Of both: what is larger is dropped where it arrives, but for super-packets.
@@ -178,7 +178,7 @@ fn a_path_that_takes_less_is_served_with_fragments() {
         node.host.run("ip link set eth0 mtu 1300");
     }
     echo_tcp(&near.inside, &far.inside, inner(2).into(), 2 << 20);
-    assert_eq!(near.observe().drops.of(DropCause::SendFailed), 0);
+    assert_eq!(near.observe().drops.get(DropCause::SendFailed), 0);
 }
 
 #[test]
@@ -193,12 +193,12 @@ fn packets_for_a_peer_without_a_session_are_bounded() {
             socket.send_to(&[1; 1000], (inner(2), 9)).unwrap();
         }
     });
-    eventually("the rest is dropped", || near.peer().drops.of(DropCause::NoSession) >= 1936);
+    eventually("the rest is dropped", || near.peer().drops.get(DropCause::NoSession) >= 1936);
     near.inside.enter(|| {
         let socket = UdpSocket::bind((inner(1), 0)).unwrap();
         socket.send_to(&[1; 1000], (inner(77), 9)).unwrap();
     });
-    eventually("no such peer", || near.observe().drops.of(DropCause::NoPeer) >= 1);
+    eventually("no such peer", || near.observe().drops.get(DropCause::NoPeer) >= 1);
 }
 
 #[test]
@@ -212,17 +212,17 @@ fn peers_that_cannot_be_told_apart_are_refused() {
         keepalive: None,
     };
     let engine = near.engine.as_ref().unwrap();
-    let (one, two) = (peer(2), peer(3));
-    let same_key = PeerConfig { key: one.key, ..two };
-    let result = engine.set_peers(&[one, same_key]);
-    assert!(matches!(result, Err(TunnelError::SameKey { key }) if key == one.key));
-    let result = engine.set_peers(&[one, PeerConfig { address: one.address, ..two }]);
+    let (item, two) = (peer(2), peer(3));
+    let same_key = PeerConfig { key: item.key, ..two };
+    let result = engine.set_peers(&[item, same_key]);
+    assert!(matches!(result, Err(TunnelError::SameKey { key }) if key == item.key));
+    let result = engine.set_peers(&[item, PeerConfig { address: item.address, ..two }]);
     assert!(matches!(result, Err(TunnelError::SameAddress { .. })));
-    let own = PeerConfig { key: near.key.public(), ..one };
+    let own = PeerConfig { key: near.key.public(), ..item };
     assert!(matches!(engine.set_peers(&[own]), Err(TunnelError::SameKey { .. })));
-    let own = PeerConfig { address: inner(1), ..one };
+    let own = PeerConfig { address: inner(1), ..item };
     assert!(matches!(engine.set_peers(&[own]), Err(TunnelError::SameAddress { .. })));
-    assert!(engine.observe().peers.is_empty());
+    assert!(engine.status().peers.is_empty());
 }
 
 #[test]
@@ -232,18 +232,18 @@ fn wrong_addresses_inside_are_dropped() {
     far.await_sessions();
     near.inside.run("ip addr add 10.99.0.9/32 dev lo");
     far.inside.run("ip addr add 10.99.0.8/32 dev lo");
-    let send = |from: &Space, source: u8, to: u8| {
+    let send = |from: &Namespace, source: u8, to: u8| {
         from.enter(move || {
             let socket = UdpSocket::bind((inner(source), 0)).unwrap();
             socket.send_to(b"x", (inner(to), 9)).unwrap();
         });
     };
     send(&near.inside, 9, 2);
-    eventually("a wrong source", || far.peer().drops.of(DropCause::WrongSource) == 1);
+    eventually("a wrong source", || far.peer().drops.get(DropCause::WrongSource) == 1);
     // The sender believes that the peer has another address.
     near.set_peers(&[PeerConfig { address: inner(8), ..far.config() }]);
     near.await_sessions();
     send(&near.inside, 1, 8);
-    eventually("a wrong destination", || far.peer().drops.of(DropCause::WrongDestination) == 1);
+    eventually("a wrong destination", || far.peer().drops.get(DropCause::WrongDestination) == 1);
     assert_eq!(far.observe().traffic.received_bytes, 0);
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519;
-use tunnel::{DropCause, Lifetime, Offload, PeerConfig, PrivateKey, PublicKey};
+use tunnel::{DeviceLifetime, DropCause, Offload, PeerConfig, PrivateKey, PublicKey};
 
-use crate::spaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
+use crate::namespaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
 
 /// A relay between two nodes, which forwards everything and records what goes to the far node.
-struct Middle {
+struct Relay {
     kept: Arc<Mutex<Vec<Vec<u8>>>>,
     /// From which the far node hears the near one.
     towards_far: UdpSocket,
@@ -22,7 +22,7 @@ struct Middle {
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Middle {
+impl Relay {
     fn between(wire: &Wire, near: &Node, far: &Node) -> Self {
         let host = wire.plug(66);
         let bind = |port: u16| host.enter(move || UdpSocket::bind((outer(66), port)).unwrap());
@@ -77,7 +77,7 @@ impl Middle {
     }
 }
 
-impl Drop for Middle {
+impl Drop for Relay {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
@@ -94,7 +94,7 @@ fn changed(message: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
 fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     let wire = Wire::new();
     let [near, far] = [Node::started(&wire, 1), Node::started(&wire, 2)];
-    let middle = Middle::between(&wire, &near, &far);
+    let middle = Relay::between(&wire, &near, &far);
     near.await_sessions();
     far.await_sessions();
     let echo = Echo::start(&far.inside, inner(2).into());
@@ -103,7 +103,7 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     let (data, initiations) = (middle.kept(4), middle.kept(1));
     let (data, initiation) = (data.last().unwrap(), initiations.last().unwrap());
     let received = far.observe().traffic.received_packets;
-    let drops = |cause| far.peer().drops.of(cause);
+    let drops = |cause| far.peer().drops.get(cause);
     let counter = &(1_u64 << 40).to_le_bytes();
     let cases: [(DropCause, Vec<u8>); 5] = [
         (DropCause::Replayed, data.clone()),
@@ -120,7 +120,7 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
             drops(*cause) > before
         });
     }
-    let all = |cause| far.observe().drops.of(cause);
+    let all = |cause| far.observe().drops.get(cause);
     let strange: [(DropCause, Vec<u8>); 6] = [
         (DropCause::WrongKey, changed(initiation, 20, &[initiation[20] ^ 1])),
         (DropCause::UnknownPeer, changed(data, 5, &[0xee, 0xee, 0xee])),
@@ -155,7 +155,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
     let wire = Wire::new();
     let mut near = Node::started(&wire, 1);
     let mut far = Node::new(&wire, 2);
-    far.start_with(Offload::Tunnel, Lifetime::Temporary, 20);
+    far.start_with(Offload::Tunnel, DeviceLifetime::Temporary, 20);
     near.set_peers(&[far.config()]);
     far.set_peers(&[near.config()]);
     near.await_sessions();
@@ -176,7 +176,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
         })
     };
     let memory = resident_kib();
-    eventually("the flood is limited", || far.observe().drops.of(DropCause::Limited) > 1000);
+    eventually("the flood is limited", || far.observe().drops.get(DropCause::Limited) > 1000);
     // A peer that must prove its address first.
     near.stop();
     near.start(Offload::Tunnel);
@@ -188,7 +188,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
     stop.store(true, Ordering::Relaxed);
     flooding.join().unwrap();
     let drops = far.observe().drops;
-    assert!(drops.of(DropCause::UnknownPeer) * 4 < drops.of(DropCause::Limited), "{drops:?}");
+    assert!(drops.get(DropCause::UnknownPeer) * 4 < drops.get(DropCause::Limited), "{drops:?}");
     // Other tests of this process have their share in it.
     assert!(resident_kib() < memory + 64 * 1024, "{memory} KiB before, {} after", resident_kib());
 }
@@ -222,7 +222,7 @@ fn garbage_of_all_lengths_is_counted_and_harms_nobody() {
     let dropped = || {
         let drops = far.observe().drops;
         let causes = [DropCause::Garbage, DropCause::UnknownPeer, DropCause::WrongKey];
-        causes.iter().map(|cause| drops.of(*cause)).sum::<u64>()
+        causes.iter().map(|cause| drops.get(*cause)).sum::<u64>()
     };
     // An empty datagram is nothing, and some may be lost on the way.
     eventually("all are counted", || dropped() > 3000);

@@ -9,20 +9,21 @@ use std::time::Duration;
 
 use tunnel::{DropCause, Offload, PeerConfig, PrivateKey};
 
-use crate::spaces::{
-    Echo, MTU, Node, PORT, Space, Wire, container, echo_tcp, eventually, inner, outer, ping, run,
+use crate::namespaces::{
+    Echo, MTU, Namespace, Node, PORT, Wire, container, echo_tcp, eventually, inner, outer, ping,
+    run,
 };
 
 /// A host that runs another implementation, configured with `wg`.
-pub(crate) struct Other {
-    pub(crate) host: Space,
+pub(crate) struct OtherImplementation {
+    pub(crate) host: Namespace,
     number: u8,
     key: PrivateKey,
     link: String,
     child: Option<Child>,
 }
 
-impl Other {
+impl OtherImplementation {
     /// With a program that makes the link, or the kernel's own.
     pub(crate) fn start(wire: &Wire, number: u8, program: Option<&str>) -> Self {
         let host = wire.plug(number);
@@ -42,7 +43,7 @@ impl Other {
             host.run(&format!("ip link add {link} type wireguard"));
         }
         let shown = format!("wg show {link}");
-        eventually("the other implementation answers", || host.tries(&shown).is_ok());
+        eventually("the other implementation answers", || host.try_run(&shown).is_ok());
         let key = PrivateKey::generate().unwrap();
         Self { host, number, key, link, child }
     }
@@ -74,7 +75,7 @@ impl Other {
     }
 }
 
-impl Drop for Other {
+impl Drop for OtherImplementation {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
             let _ = child.kill();
@@ -95,7 +96,7 @@ pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
         let wire = Wire::new();
         let mut ours = Node::new(&wire, 1);
         ours.start(Offload::Tunnel);
-        let other = Other::start(&wire, 2, program);
+        let other = OtherImplementation::start(&wire, 2, program);
         if ours_first {
             ours.set_peers(&[other.config()]);
             other.set_peer(&ours.config());
@@ -108,9 +109,9 @@ pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
         assert!(answer.is_some(), "{:?}", ours.observe());
         echo_tcp(&ours.inside, &other.host, inner(2).into(), bytes);
         echo_tcp(&other.host, &ours.inside, inner(1).into(), bytes);
-        let (one, two) = (container(&ours.inside, 1, 2), container(&other.host, 2, 1));
-        echo_tcp(&one, &two, [10, 77, 0, 2].into(), bytes);
-        echo_tcp(&two, &one, [10, 77, 0, 1].into(), bytes);
+        let (item, two) = (container(&ours.inside, 1, 2), container(&other.host, 2, 1));
+        echo_tcp(&item, &two, [10, 77, 0, 2].into(), bytes);
+        echo_tcp(&two, &item, [10, 77, 0, 1].into(), bytes);
         // Before the other side knew of us, there was no session to wait for; and initiations that
         // cross are answered in vain.
         let usual = [DropCause::NoSession, DropCause::UnknownSession];

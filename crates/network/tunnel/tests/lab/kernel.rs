@@ -4,38 +4,38 @@ use std::time::Duration;
 
 use tunnel::Offload;
 
-use crate::interop::{Other, passes_with};
-use crate::spaces::{Echo, Node, Space, Wire, echo_tcp, inner, ping};
+use crate::interop::{OtherImplementation, passes_with};
+use crate::namespaces::{Echo, Namespace, Node, Wire, echo_tcp, inner, ping};
 
 /// Returns `true` if the kernel has WireGuard. Fails if it is missing where it is required.
 #[track_caller]
-fn is_there() -> bool {
-    let space = Space::new();
-    let made = space.tries("ip link add wg0 type wireguard");
-    if let Err(problem) = &made {
+fn is_available() -> bool {
+    let space = Namespace::new();
+    let created = space.try_run("ip link add wg0 type wireguard");
+    if let Err(problem) = &created {
         let required = std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_some();
         assert!(!required, "the kernel's WireGuard must be here: {problem}");
         testkit::skip(format!("this kernel has no WireGuard: {}", problem.trim()));
     }
-    made.is_ok()
+    created.is_ok()
 }
 
 #[test]
 fn the_kernel_is_spoken_to_in_both_directions() {
-    if is_there() {
+    if is_available() {
         passes_with(None, 256 << 10);
     }
 }
 
 #[test]
 fn the_kernel_is_reached_through_loss_and_delay() {
-    if !is_there() {
+    if !is_available() {
         return;
     }
     let wire = Wire::new();
     let mut ours = Node::new(&wire, 1);
     ours.start(Offload::Tunnel);
-    let other = Other::start(&wire, 2, None);
+    let other = OtherImplementation::start(&wire, 2, None);
     for host in [&ours.host, &other.host] {
         host.run("tc qdisc add dev eth0 root netem delay 10ms 5ms loss 3%");
     }

@@ -8,5 +8,5 @@ mod engine;
 mod hostile;
 mod interop;
 mod kernel;
+mod namespaces;
 mod restart;
-mod spaces;

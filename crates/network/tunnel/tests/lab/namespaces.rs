@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns, unshare};
 use tunnel::{
-    Engine, EngineObservation, EngineOptions, Lifetime, Offload, PeerConfig, PeerEngineObservation,
-    PrivateKey, Socket, Tun,
+    DeviceLifetime, Offload, PeerConfig, PeerStatus, PrivateKey, Tun, TunnelEngine, TunnelOptions,
+    TunnelSocket, TunnelStatus,
 };
 
 /// A network namespace.
-pub(crate) struct Space(OwnedFd);
+pub(crate) struct Namespace(OwnedFd);
 
-impl Space {
+impl Namespace {
     pub(crate) fn new() -> Self {
-        let made = std::thread::spawn(|| {
+        let created = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             run("ip link set lo up");
             Self(File::open("/proc/thread-self/ns/net").unwrap().into())
         });
-        made.join().unwrap()
+        created.join().unwrap()
     }
 
     pub(crate) fn try_clone(&self) -> Self {
@@ -37,9 +37,9 @@ impl Space {
 
     /// Runs `work` inside the namespace, on its own thread.
     pub(crate) fn enter<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let space = self.try_clone();
+        let namespace = self.try_clone();
         let inside = move || {
-            setns(&space.0, CloneFlags::CLONE_NEWNET).unwrap();
+            setns(&namespace.0, CloneFlags::CLONE_NEWNET).unwrap();
             work()
         };
         std::thread::spawn(inside).join().unwrap()
@@ -50,13 +50,13 @@ impl Space {
         self.enter(move || run(&line))
     }
 
-    pub(crate) fn tries(&self, line: &str) -> Result<String, String> {
+    pub(crate) fn try_run(&self, line: &str) -> Result<String, String> {
         let line = line.to_owned();
-        self.enter(move || tries(&line))
+        self.enter(move || try_run(&line))
     }
 }
 
-fn tries(line: &str) -> Result<String, String> {
+fn try_run(line: &str) -> Result<String, String> {
     let mut words = line.split(' ');
     let program = words.next().unwrap();
     let output = Command::new(program).args(words).output().map_err(|e| format!("{line}: {e}"))?;
@@ -67,23 +67,23 @@ fn tries(line: &str) -> Result<String, String> {
 }
 
 pub(crate) fn run(line: &str) -> String {
-    tries(line).unwrap()
+    try_run(line).unwrap()
 }
 
 /// The shared link, with 192.0.2.0/24 and fd12::/64.
-pub(crate) struct Wire(Space);
+pub(crate) struct Wire(Namespace);
 
 impl Wire {
     pub(crate) fn new() -> Self {
-        let wire = Space::new();
+        let wire = Namespace::new();
         wire.run("ip link add br0 type bridge");
         wire.run("ip link set br0 up");
         Self(wire)
     }
 
     /// Adds a host with the address 192.0.2.NUMBER.
-    pub(crate) fn plug(&self, number: u8) -> Space {
-        let host = Space::new();
+    pub(crate) fn plug(&self, number: u8) -> Namespace {
+        let host = Namespace::new();
         let far = host.path();
         self.0.run(&format!("ip link add p{number} type veth peer name eth0 netns {far}"));
         self.0.run(&format!("ip link set p{number} master br0 up"));
@@ -97,19 +97,19 @@ impl Wire {
 /// A node: its host, the namespace of the tunnel, and an engine between them.
 pub(crate) struct Node {
     pub(crate) number: u8,
-    pub(crate) host: Space,
-    pub(crate) inside: Space,
+    pub(crate) host: Namespace,
+    pub(crate) inside: Namespace,
     pub(crate) key: PrivateKey,
     pub(crate) port: u16,
-    pub(crate) engine: Option<Engine>,
+    pub(crate) engine: Option<TunnelEngine>,
     /// The wire is there as long as a node is.
-    _wire: Space,
+    _wire: Namespace,
 }
 
 impl Node {
     /// Without an engine.
     pub(crate) fn new(wire: &Wire, number: u8) -> Self {
-        let (host, inside) = (wire.plug(number), Space::new());
+        let (host, inside) = (wire.plug(number), Namespace::new());
         inside.run(&format!("ip addr add {}/32 dev lo", inner(number)));
         let key = PrivateKey::generate().unwrap();
         Self { number, host, inside, key, port: PORT, engine: None, _wire: wire.0.try_clone() }
@@ -132,12 +132,12 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self, most: Offload) {
-        self.start_with(most, Lifetime::Temporary, 1000);
+        self.start_with(most, DeviceLifetime::Temporary, 1000);
     }
 
-    pub(crate) fn start_with(&mut self, most: Offload, lifetime: Lifetime, handshakes: u32) {
+    pub(crate) fn start_with(&mut self, most: Offload, lifetime: DeviceLifetime, handshakes: u32) {
         let tun = self.inside.enter(move || {
-            let limit = Instant::now() + PATIENCE;
+            let limit = Instant::now() + TIMEOUT;
             let tun = loop {
                 match Tun::open("wg0", lifetime, most) {
                     // A process that was killed has not quite let go of it.
@@ -152,7 +152,7 @@ impl Node {
             tun
         });
         // A persistent one has all this already.
-        if self.inside.tries("ip route show 10.99.0.0/24").unwrap().is_empty() {
+        if self.inside.try_run("ip route show 10.99.0.0/24").unwrap().is_empty() {
             self.inside.run(&format!("ip link set wg0 mtu {MTU} up"));
             let own = inner(self.number);
             self.inside.run(&format!("ip route add 10.99.0.0/24 dev wg0 src {own}"));
@@ -162,11 +162,12 @@ impl Node {
 
     pub(crate) fn start_on(&mut self, tun: Tun, handshakes: u32) {
         let port = self.port;
-        let socket =
-            self.host.enter(move || Socket::open((IpAddr::from([0_u16; 8]), port).into()).unwrap());
+        let socket = self
+            .host
+            .enter(move || TunnelSocket::open((IpAddr::from([0_u16; 8]), port).into()).unwrap());
         let address = inner(self.number);
-        let options = EngineOptions { address, handshakes_per_second: handshakes };
-        self.engine = Some(Engine::start(&self.key, tun, socket, options).unwrap());
+        let options = TunnelOptions { address, handshakes_per_second: handshakes };
+        self.engine = Some(TunnelEngine::start(&self.key, tun, socket, options).unwrap());
     }
 
     pub(crate) fn stop(&mut self) {
@@ -187,12 +188,12 @@ impl Node {
         self.engine.as_ref().unwrap().set_peers(peers).unwrap();
     }
 
-    pub(crate) fn observe(&self) -> EngineObservation {
-        self.engine.as_ref().unwrap().observe()
+    pub(crate) fn observe(&self) -> TunnelStatus {
+        self.engine.as_ref().unwrap().status()
     }
 
     /// Returns the status of its only peer.
-    pub(crate) fn peer(&self) -> PeerEngineObservation {
+    pub(crate) fn peer(&self) -> PeerStatus {
         self.observe().peers[0].clone()
     }
 
@@ -213,28 +214,33 @@ pub(crate) fn outer(number: u8) -> IpAddr {
 }
 
 /// Sends this many bytes over a connection and back, and returns how long that took.
-pub(crate) fn echo_tcp(from: &Space, to: &Space, address: IpAddr, bytes: usize) -> Duration {
+pub(crate) fn echo_tcp(
+    from: &Namespace,
+    to: &Namespace,
+    address: IpAddr,
+    bytes: usize,
+) -> Duration {
     let listener = to.enter(move || TcpListener::bind((address, 0)).unwrap());
     let there = listener.local_addr().unwrap();
     let server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut all = vec![0; bytes];
         stream.read_exact(&mut all).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&all).unwrap();
     });
     let took = from.enter(move || {
-        let begun = Instant::now();
-        let mut stream = TcpStream::connect_timeout(&there, PATIENCE).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        let started = Instant::now();
+        let mut stream = TcpStream::connect_timeout(&there, TIMEOUT).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         let sent: Vec<u8> = (0..bytes).map(|at| (at * 7 + at / 251) as u8).collect();
         stream.write_all(&sent).unwrap();
         let mut back = vec![0; bytes];
         stream.read_exact(&mut back).unwrap();
         assert!(sent == back, "what came back is not what went");
-        begun.elapsed()
+        started.elapsed()
     });
     server.join().unwrap();
     took
@@ -247,8 +253,8 @@ pub(crate) struct Echo {
 }
 
 impl Echo {
-    pub(crate) fn start(space: &Space, address: IpAddr) -> Self {
-        let socket = space.enter(move || UdpSocket::bind((address, 0)).unwrap());
+    pub(crate) fn start(namespace: &Namespace, address: IpAddr) -> Self {
+        let socket = namespace.enter(move || UdpSocket::bind((address, 0)).unwrap());
         let address = socket.local_addr().unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         let (stop, stopped) = std::sync::mpsc::sync_channel::<()>(1);
@@ -266,7 +272,7 @@ impl Echo {
 
 /// Sends datagrams until one is answered, and returns how long that took.
 pub(crate) fn ping(
-    from: &Space,
+    from: &Namespace,
     source: IpAddr,
     to: SocketAddr,
     limit: Duration,
@@ -274,7 +280,7 @@ pub(crate) fn ping(
     from.enter(move || {
         let socket = UdpSocket::bind((source, 0)).unwrap();
         socket.connect(to).unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         for wait in (1..).map(|n| Duration::from_millis(10).min(limit / n)) {
             socket.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).unwrap();
             let _ = socket.send(&[7; 1200]);
@@ -282,11 +288,11 @@ pub(crate) fn ping(
             match socket.recv(&mut buffer) {
                 Ok(length) => {
                     assert_eq!(buffer[..length], [7; 1200]);
-                    return Some(begun.elapsed());
+                    return Some(started.elapsed());
                 }
                 Err(error) => assert!(is_silence(&error), "{error}"),
             }
-            if begun.elapsed() > limit {
+            if started.elapsed() > limit {
                 return None;
             }
         }
@@ -301,24 +307,24 @@ fn is_silence(error: &io::Error) -> bool {
 
 /// Creates a container on a VXLAN over the tunnel. The device is created in the tunnel's namespace,
 /// and then moved.
-pub(crate) fn container(inside: &Space, own: u8, remote: u8) -> Space {
-    let space = Space::new();
+pub(crate) fn container(inside: &Namespace, own: u8, remote: u8) -> Namespace {
+    let namespace = Namespace::new();
     let (local, far) = (inner(own), inner(remote));
     inside.run(&format!(
         "ip link add vx type vxlan id 4097 local {local} remote {far} dstport 4789 \
          nolearning noudpcsum"
     ));
-    inside.run(&format!("ip link set vx netns {}", space.path()));
-    space.run(&format!("ip addr add 10.77.0.{own}/24 dev vx"));
-    space.run(&format!("ip link set vx mtu {} up", MTU - 50));
-    space
+    inside.run(&format!("ip link set vx netns {}", namespace.path()));
+    namespace.run(&format!("ip addr add 10.77.0.{own}/24 dev vx"));
+    namespace.run(&format!("ip link set vx mtu {} up", MTU - 50));
+    namespace
 }
 
 /// Waits until a condition holds.
 pub(crate) fn eventually(what: &str, mut so: impl FnMut() -> bool) {
-    let limit = Instant::now() + PATIENCE;
+    let limit = Instant::now() + TIMEOUT;
     while !so() {
-        assert!(Instant::now() < limit, "not so in {PATIENCE:?}: {what}");
+        assert!(Instant::now() < limit, "not so in {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -327,4 +333,4 @@ pub(crate) const PORT: u16 = 51_900;
 /// Less than the 5 s after which WireGuard retries a handshake, which shows that nothing was lost.
 pub(crate) const BEFORE_RETRY: Duration = Duration::from_secs(4);
 pub(crate) const MTU: u16 = 1420;
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);

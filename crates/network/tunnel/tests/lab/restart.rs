@@ -9,10 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tunnel::{
-    DropCause, Engine, EngineOptions, Lifetime, Offload, PeerConfig, PrivateKey, Socket, Tun,
+    DeviceLifetime, DropCause, Offload, PeerConfig, PrivateKey, Tun, TunnelEngine, TunnelOptions,
+    TunnelSocket,
 };
 
-use crate::spaces::{BEFORE_RETRY, Echo, MTU, Node, PORT, Wire, eventually, inner, outer, ping};
+use crate::namespaces::{
+    BEFORE_RETRY, Echo, MTU, Node, PORT, Wire, eventually, inner, outer, ping,
+};
 
 #[test]
 fn a_restarted_engine_is_reached_at_once() {
@@ -21,12 +24,12 @@ fn a_restarted_engine_is_reached_at_once() {
     far.await_sessions();
     near.stop();
     near.start(Offload::Tunnel);
-    let begun = Instant::now();
+    let started = Instant::now();
     near.set_peers(&[far.config()]);
     // The far side has an old session and knows nothing.
     let echo = Echo::start(&near.inside, inner(1).into());
     let answer = ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(5));
-    assert!(answer.is_some() && begun.elapsed() < BEFORE_RETRY, "{:?}", begun.elapsed());
+    assert!(answer.is_some() && started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 #[test]
@@ -39,10 +42,10 @@ fn descriptors_are_handed_to_a_successor() {
     engine.stop();
     let tun = Tun::adopt(tun, Offload::Tunnel).unwrap();
     assert_eq!(tun.name(), "wg0");
-    let socket = Socket::adopt(socket.unwrap()).unwrap();
+    let socket = TunnelSocket::adopt(socket.unwrap()).unwrap();
     assert_eq!(socket.local_addr().unwrap().port(), PORT);
-    let options = EngineOptions { address: inner(1), handshakes_per_second: 100 };
-    near.engine = Some(Engine::start(&near.key, tun, socket, options).unwrap());
+    let options = TunnelOptions { address: inner(1), handshakes_per_second: 100 };
+    near.engine = Some(TunnelEngine::start(&near.key, tun, socket, options).unwrap());
     near.set_peers(&[far.config()]);
     let echo = Echo::start(&near.inside, inner(1).into());
     assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
@@ -97,11 +100,11 @@ fn engine_of_another_process() {
         nix::sched::setns(space, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     };
     enter(inside);
-    let tun = Tun::open("wg0", Lifetime::Persistent, Offload::Tunnel).unwrap();
+    let tun = Tun::open("wg0", DeviceLifetime::Persistent, Offload::Tunnel).unwrap();
     enter(host);
-    let socket = Socket::open(([0, 0, 0, 0], PORT).into()).unwrap();
-    let options = EngineOptions { address: inner(number), handshakes_per_second: 100 };
-    let engine = Engine::start(&PrivateKey::from_bytes(own), tun, socket, options).unwrap();
+    let socket = TunnelSocket::open(([0, 0, 0, 0], PORT).into()).unwrap();
+    let options = TunnelOptions { address: inner(number), handshakes_per_second: 100 };
+    let engine = TunnelEngine::start(&PrivateKey::from_bytes(own), tun, socket, options).unwrap();
     let other = 3 - number;
     let config = PeerConfig {
         key: tunnel::PublicKey::from_bytes(peer),
@@ -119,7 +122,7 @@ fn engine_of_another_process() {
 fn with_child(clock: Option<&str>) -> (Node, Node, Child) {
     let wire = Wire::new();
     let (mut near, far) = (Node::new(&wire, 1), Node::started(&wire, 2));
-    near.start_with(Offload::Tunnel, Lifetime::Persistent, 100);
+    near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);
     near.stop();
     far.set_peers(&[near.config()]);
     let child = child(&near, &far.config(), clock);
@@ -144,48 +147,48 @@ fn the_device_outlives_a_killed_process_and_packets_pass_at_once() {
     assert!(trip().is_some());
     let link = near.inside.run("ip -o link show wg0");
     kill(child);
-    let begun = Instant::now();
+    let started = Instant::now();
     assert!(near.inside.run("ip route show 10.99.0.0/24").contains("wg0"));
-    near.start_with(Offload::Tunnel, Lifetime::Persistent, 100);
+    near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);
     near.set_peers(&[far.config()]);
     assert!(trip().is_some());
-    assert!(begun.elapsed() < BEFORE_RETRY, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
     let index = |line: &str| line.split(':').next().map(str::to_owned);
     assert_eq!(index(&near.inside.run("ip -o link show wg0")), index(&link));
 }
 
 #[test]
-fn a_clock_that_was_set_back_is_forgiven() {
+fn a_peer_reconnects_after_its_clock_was_set_back() {
     let (mut near, far, child) = with_child(Some("+1h"));
     kill(child);
-    let begun = Instant::now();
-    near.start_with(Offload::Tunnel, Lifetime::Persistent, 100);
+    let started = Instant::now();
+    near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);
     near.set_peers(&[far.config()]);
-    eventually("the old time is refused", || far.peer().drops.of(DropCause::Replayed) > 0);
+    eventually("the old time is refused", || far.peer().drops.get(DropCause::Replayed) > 0);
     let echo = Echo::start(&near.inside, inner(1).into());
     let answer = ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(5));
     assert!(answer.is_some(), "{:?}", far.observe());
-    assert!(begun.elapsed() < BEFORE_RETRY, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 /// A second engine of a node, with a key, a device and a port of its own.
-fn second(node: &Node) -> (PrivateKey, Engine) {
+fn second(node: &Node) -> (PrivateKey, TunnelEngine) {
     let key = PrivateKey::generate().unwrap();
     let tun = node.inside.enter(|| {
-        let tun = Tun::open("wg1", Lifetime::Temporary, Offload::Tunnel).unwrap();
+        let tun = Tun::open("wg1", DeviceLifetime::Temporary, Offload::Tunnel).unwrap();
         tun.set_queue_length(10_000).unwrap();
         tun
     });
     node.inside.run(&format!("ip link set wg1 mtu {MTU} up"));
     let any = ([0, 0, 0, 0], PORT + 1).into();
-    let socket = node.host.enter(move || Socket::open(any).unwrap());
-    let options = EngineOptions { address: inner(node.number), handshakes_per_second: 100 };
-    let engine = Engine::start(&key, tun, socket, options).unwrap();
+    let socket = node.host.enter(move || TunnelSocket::open(any).unwrap());
+    let options = TunnelOptions { address: inner(node.number), handshakes_per_second: 100 };
+    let engine = TunnelEngine::start(&key, tun, socket, options).unwrap();
     (key, engine)
 }
 
 #[test]
-fn keys_are_exchanged_without_a_lost_packet() {
+fn keys_are_rotated_without_a_lost_packet() {
     let [near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     far.await_sessions();
@@ -203,8 +206,8 @@ fn keys_are_exchanged_without_a_lost_packet() {
     socket.connect(echo.address).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     let answers = socket.try_clone().unwrap();
-    let answered = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&answered);
+    let responded = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&responded);
     let counting = std::thread::spawn(move || {
         let mut buffer = [0; 2048];
         while counter.load(Relaxed) < DATAGRAMS && answers.recv(&mut buffer).is_ok() {
@@ -215,7 +218,7 @@ fn keys_are_exchanged_without_a_lost_packet() {
         let (own, other) = (inner(node.number), inner(3 - node.number));
         node.inside.run(&format!("ip route add {other}/32 dev wg1 src {own}"));
     };
-    let has_session = |engine: &Engine| engine.observe().peers[0].has_session;
+    let has_session = |engine: &TunnelEngine| engine.status().peers[0].has_session;
     eventually("sessions of the new keys", || {
         has_session(&near_engine) && has_session(&far_engine)
     });
@@ -223,7 +226,7 @@ fn keys_are_exchanged_without_a_lost_packet() {
         socket.send(&[7; 1200]).unwrap();
         std::thread::sleep(Duration::from_micros(500));
         // No more on the way than the sockets of this test hold, on a busy machine too.
-        eventually("answers", || number - answered.load(Relaxed).min(number) < 32);
+        eventually("answers", || number - responded.load(Relaxed).min(number) < 32);
         // The far node is late.
         match number {
             500 => switch(&near),
@@ -232,9 +235,9 @@ fn keys_are_exchanged_without_a_lost_packet() {
         }
     }
     counting.join().unwrap();
-    assert_eq!(answered.load(Relaxed), DATAGRAMS);
-    assert!(near_engine.observe().traffic.sent_packets > 0);
-    assert!(far_engine.observe().traffic.sent_packets > 0);
+    assert_eq!(responded.load(Relaxed), DATAGRAMS);
+    assert!(near_engine.status().traffic.sent_packets > 0);
+    assert!(far_engine.status().traffic.sent_packets > 0);
 }
 
 const DATAGRAMS: usize = 1500;

@@ -67,7 +67,7 @@ impl NetworkDb {
             return Err(DbError::Format { path: path(), found: stored.format });
         }
         let network = stored.network.unwrap_or_default();
-        network.try_into().map_err(|fault| DbError::Senseless { path: path(), fault })
+        network.try_into().map_err(|fault| DbError::Invalid { path: path(), fault })
     }
 
     /// Writes a network; it is on disk when this returns.
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_version_wrote_is_refused() {
+    fn a_record_of_an_unknown_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let db = NetworkDb::open(&dir.path().join("networks.db")).unwrap();
         let network = LocalNetwork::predefined_bridge();
@@ -141,6 +141,6 @@ mod tests {
         assert!(matches!(db.load(), Err(DbError::Damaged { .. })));
         let empty = StoredNetwork { format: FORMAT, network: None };
         db.write(network.id, Some(&empty.encode_to_vec())).unwrap();
-        assert!(matches!(db.load(), Err(DbError::Senseless { .. })));
+        assert!(matches!(db.load(), Err(DbError::Invalid { .. })));
     }
 }

@@ -17,7 +17,7 @@ const NAME: &str = "tasks.redb";
 /// Returns the records that format 1 wrote. Never change it: a later format gets its own function.
 fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
     let id = |number| Id::from_u128(number).unwrap();
-    let bytes = |number| wire::bytes_of(id(number));
+    let bytes = |number| wire::id_bytes(id(number));
     let container = types::ContainerSpec {
         image: "shoal/whoami:latest".into(),
         args: vec!["--port".into(), "80".into()],
@@ -72,7 +72,7 @@ fn record(dir: &Path) {
     let (put, node) = content_v1();
     let db = TaskDb::open(&dir.join(NAME)).unwrap();
     db.write(&Batch { put, node: Some(node), ..Batch::default() }).unwrap();
-    while db.open_now().db.as_mut().unwrap().compact().unwrap() {}
+    while db.lock().db.as_mut().unwrap().compact().unwrap() {}
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_recorded_database_of_format_1_is_opened() {
 }
 
 #[test]
-fn a_format_of_the_future_is_refused_with_its_number() {
+fn a_future_format_is_rejected_with_its_number() {
     let (mut put, _) = content_v1();
     put[1].1.format = FORMAT + 1;
     let db = TaskDb::in_memory().unwrap();
@@ -112,7 +112,7 @@ fn a_format_of_the_future_is_refused_with_its_number() {
 }
 
 #[test]
-fn what_a_full_disk_kept_out_is_written_with_what_comes_later() {
+fn a_batch_that_hit_a_full_disk_is_written_with_the_next() {
     let (put, node) = content_v1();
     let mut late = Batch { put: put.clone(), node: Some(node.clone()), ..Batch::default() };
     late.add(&Batch { delete: vec![put[0].0], ..Batch::default() });

@@ -2,15 +2,15 @@
 //!
 //! The parts of a set are collected first, and nothing is acted on before it is on disk.
 
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use lifecycle::{DesiredTask, Observation};
+use lifecycle::{DesiredTask, TaskObservation};
 use types::TaskId;
 use wire::agent_v1::StoredTask;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::{Agent, Connection, wanted_of};
+use super::{Agent, Connection, desired_task};
 use crate::container::connected;
 use crate::db::{Batch, DbError, FORMAT};
 use crate::logs::LogUplink;
@@ -20,8 +20,8 @@ const REVISIONS_SPARE: usize = 1_000;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -58,7 +58,7 @@ where
         }
         if !complete {
             // A new session brings everything again, templates included.
-            self.hang_up("an assignment came without its template");
+            self.close_session("an assignment came without its template");
             return Ok(());
         }
         if full {
@@ -68,7 +68,7 @@ where
         }
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
-        self.act(&batch, &removed);
+        self.apply_staged(&batch, &removed);
         Ok(())
     }
 
@@ -91,13 +91,13 @@ where
         Some(id)
     }
 
-    fn act(&mut self, batch: &Batch, removed: &[TaskId]) {
+    fn apply_staged(&mut self, batch: &Batch, removed: &[TaskId]) {
         for (id, stored) in &batch.put {
             let desired = stored.assignment.as_ref().map_or(0, |assignment| assignment.desired);
             match self.tasks.get_mut(id) {
                 Some(task) => {
                     task.stored = stored.clone();
-                    task.wanted.send_replace(wanted_of(desired));
+                    task.wanted.send_replace(desired_task(desired));
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
                     let Some(now) = connected(network) else { continue };
                     let number = self.network_maps.max(1);
@@ -109,12 +109,12 @@ where
                         other
                     });
                 }
-                None => self.start_task(*id, stored.clone(), Observation::Absent),
+                None => self.start_task(*id, stored.clone(), TaskObservation::Absent),
             }
         }
         for id in removed {
             if let Some(task) = self.tasks.get(id) {
-                task.wanted.send_replace(DesiredTask::Gone);
+                task.wanted.send_replace(DesiredTask::Deleted);
             }
         }
         let used: std::collections::BTreeSet<(Vec<u8>, u64)> = self

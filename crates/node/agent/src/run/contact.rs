@@ -19,12 +19,12 @@ pub struct PathLinks {
 }
 
 /// Publishes whether a manager is reachable.
-pub(super) struct Contact {
+pub(super) struct ManagerContact {
     pub(super) links: PathLinks,
     heard: Millis,
 }
 
-impl Contact {
+impl ManagerContact {
     /// A node that has just begun is given the same time.
     pub(super) fn new(links: PathLinks, now: Millis) -> Self {
         links.contact.send_replace(true);
@@ -36,7 +36,7 @@ impl Contact {
         self.links.contact.send_if_modified(|known| !std::mem::replace(known, true));
     }
 
-    /// When to call [`Contact::expire`].
+    /// When to call [`ManagerContact::expire`].
     pub(super) fn deadline(&self) -> Millis {
         match *self.links.contact.borrow() {
             true => Millis(self.heard.0 + SUSPICION_PERIOD.0),
@@ -51,7 +51,7 @@ impl Contact {
     }
 }
 
-impl Drop for Contact {
+impl Drop for ManagerContact {
     /// A node that is in no cluster judges nobody.
     fn drop(&mut self) {
         self.links.contact.send_replace(true);
@@ -63,22 +63,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contact_is_lost_after_a_silence_and_back_with_the_first_word() {
+    fn contact_is_lost_after_a_silence_and_returns_with_the_next_message() {
         let (_bad, bad) = watch::channel(Vec::new());
         let contact = watch::Sender::new(false);
-        let told = contact.subscribe();
-        let mut known = Contact::new(PathLinks { bad, contact }, Millis(1_000));
-        assert!(*told.borrow());
+        let reported = contact.subscribe();
+        let mut known = ManagerContact::new(PathLinks { bad, contact }, Millis(1_000));
+        assert!(*reported.borrow());
         known.expire(Millis(3_999));
-        assert!(*told.borrow());
+        assert!(*reported.borrow());
         known.expire(known.deadline());
-        assert!(!*told.borrow());
+        assert!(!*reported.borrow());
         assert_eq!(known.deadline(), Millis::MAX);
         known.heard(Millis(9_000));
-        assert!(*told.borrow());
+        assert!(*reported.borrow());
         known.expire(Millis(12_000));
-        assert!(!*told.borrow());
+        assert!(!*reported.borrow());
         drop(known);
-        assert!(*told.borrow());
+        assert!(*reported.borrow());
     }
 }

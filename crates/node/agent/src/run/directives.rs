@@ -4,21 +4,21 @@
 //! renews the certificate.
 
 use base::Millis;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use types::NodeRole;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::beat::beat_period;
-use super::{Agent, Connection, NodeOrders};
+use super::heartbeat::heartbeat_period;
+use super::{Agent, Connection, NodeDirectives};
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -28,13 +28,13 @@ where
             && millis > 0
         {
             session.heartbeat = Millis(millis);
-            let next = Millis(now.0 + beat_period(session.heartbeat).0);
+            let next = Millis(now.0 + heartbeat_period(session.heartbeat).0);
             session.next_heartbeat = session.next_heartbeat.min(next);
         }
     }
 
-    pub(super) fn welcomed(&mut self, welcome: v1::Welcome) {
-        self.choice.succeeded();
+    pub(super) fn apply_welcome(&mut self, welcome: v1::Welcome) {
+        self.managers.succeeded();
         self.set_heartbeat(welcome.heartbeat_ms);
         if let Connection::Up(session) = &self.connection {
             self.orders.send_modify(|orders| {
@@ -43,11 +43,11 @@ where
         }
     }
 
-    pub(super) fn direct(&mut self, directive: v1::Directive) -> Result<(), DbError> {
+    pub(super) fn apply_directive(&mut self, directive: v1::Directive) -> Result<(), DbError> {
         self.set_heartbeat(directive.heartbeat_ms);
-        let learned = self.choice.learn(directive.managers.clone());
+        let learned = self.managers.learn(directive.managers.clone());
         if learned || self.stored.name != directive.node_name {
-            self.stored.managers = self.choice.managers().to_vec();
+            self.stored.managers = self.managers.managers().to_vec();
             self.stored.name.clone_from(&directive.node_name);
             self.hostname = directive.node_name;
             let batch = Batch { node: Some(self.stored.clone()), ..Batch::default() };
@@ -58,9 +58,9 @@ where
             2 => Some(NodeRole::Manager),
             _ => None,
         };
-        let managers = self.choice.managers().to_vec();
+        let managers = self.managers.managers().to_vec();
         self.orders.send_if_modified(|orders| {
-            let new = NodeOrders {
+            let new = NodeDirectives {
                 role,
                 renew_certificate: directive.renew_certificate,
                 trust: directive.trust,

@@ -3,8 +3,8 @@
 //! The comparison is accurate to half the round-trip time.
 
 use base::Millis;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use types::volume_policy::LEASE;
 use wire::v1::node_message::Message as Out;
@@ -15,24 +15,24 @@ use crate::logs::LogUplink;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
     /// Sends a heartbeat, and the next one a period later.
-    pub(super) fn beat(&mut self) {
+    pub(super) fn send_heartbeat(&mut self) {
         let (now, lease) = (self.node.clock.monotonic(), self.shortest_lease());
         let Connection::Up(session) = &mut self.connection else { return };
         session.lease = lease;
-        session.next_heartbeat = Millis(now.0 + beat_period(session.heartbeat).0);
+        session.next_heartbeat = Millis(now.0 + heartbeat_period(session.heartbeat).0);
         // Answers come in order: it is the oldest question that the next one belongs to.
-        session.asked.get_or_insert(now);
+        session.heartbeat_sent.get_or_insert(now);
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
         let beat = v1::Heartbeat {
             asked_ms: now.0,
-            clock_ahead_ms: session.ahead.map(|(ahead, _)| ahead),
-            clock_error_ms: session.ahead.map_or(0, |(_, error)| error),
+            clock_ahead_ms: session.clock_offset.map(|(ahead, _)| ahead),
+            clock_error_ms: session.clock_offset.map_or(0, |(_, error)| error),
             conditions,
             paths: self.contact.links.bad.borrow().iter().map(Into::into).collect(),
         };
@@ -49,23 +49,24 @@ where
     pub(super) fn compare_clocks(&mut self, now: Millis, manager_ms: u64) {
         let wall = self.node.clock.now();
         if let Connection::Up(session) = &mut self.connection
-            && let Some(asked) = session.asked.take()
+            && let Some(requested) = session.heartbeat_sent.take()
         {
-            session.ahead = Some(clock_ahead(wall.0, manager_ms, now.0.saturating_sub(asked.0)));
-            self.answered.send_replace(Some(asked));
+            session.clock_offset =
+                Some(clock_offset(wall.0, manager_ms, now.0.saturating_sub(requested.0)));
+            self.last_acknowledged.send_replace(Some(requested));
         }
     }
 }
 
 /// Heartbeats are sent more often than a long configured period asks, because a node that is down
 /// must be suspected long before its tasks are replaced.
-pub(super) fn beat_period(heartbeat: Millis) -> Millis {
+pub(super) fn heartbeat_period(heartbeat: Millis) -> Millis {
     heartbeat.min(types::limits::BEAT_PERIOD_MAX)
 }
 
 /// How far the own clock is ahead of one that was read within the last `round_ms`, and by how much
 /// that may be wrong: the answer was given somewhere in between.
-fn clock_ahead(own_ms: u64, read_ms: u64, round_ms: u64) -> (i64, u64) {
+fn clock_offset(own_ms: u64, read_ms: u64, round_ms: u64) -> (i64, u64) {
     let error = round_ms.div_ceil(2);
     let then = read_ms.saturating_add(error);
     let distance = i64::try_from(own_ms.abs_diff(then)).unwrap_or(i64::MAX);
@@ -85,7 +86,7 @@ mod tests {
             (1_000, 1_000, 3, (-2, 2)),
             (0, u64::MAX, u64::MAX, (-i64::MAX, u64::MAX / 2 + 1)),
         ] {
-            assert_eq!(clock_ahead(own, read, round), want, "{own} {read} {round}");
+            assert_eq!(clock_offset(own, read, round), want, "{own} {read} {round}");
         }
     }
 }

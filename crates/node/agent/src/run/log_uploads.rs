@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base::Id;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use tokio::sync::mpsc;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -17,8 +17,8 @@ const UPLOADS_MAX: usize = 64;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use base::chain;
 use bytes::Bytes;
-use interfaces::network::Network;
-use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use interfaces::{Clock, SessionDialer};
 use tokio::task::JoinSet;
 use types::{NetworkCheck, NetworkId};
@@ -28,8 +28,8 @@ pub(super) type Checks = JoinSet<CheckResult>;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -38,7 +38,7 @@ where
         let problem = match wire::id::<NetworkId>(&network, "network") {
             Ok(network) if self.checks.len() < CHECKS_MAX => {
                 let node = Arc::clone(&self.node);
-                self.checks.spawn(async move { (id, node.network.examine(network).await) });
+                self.checks.spawn(async move { (id, node.network.diagnose(network).await) });
                 return;
             }
             Ok(_) => "too many checks at a time on this node".to_owned(),

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Millis, chain};
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use tokio::sync::{Notify, watch};
 use types::NetworkMapUpdate;
@@ -18,7 +18,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use super::{Agent, Connection};
 use crate::db::DbError;
 use crate::logs::LogUplink;
-use crate::task::{Node, Update};
+use crate::task::{TaskContext, TaskUpdate};
 
 /// Updates that wait for the port; beyond it the session begins anew, with one full update.
 const QUEUE_MAX: usize = 256;
@@ -89,8 +89,8 @@ impl Queue {
 }
 
 /// Applies queued updates until the agent aborts it.
-pub(crate) async fn carry_out<R: Runtime, N: Network, C: Clock>(
-    node: Arc<Node<R, N, C>>,
+pub(crate) async fn apply_queued<R: ContainerBackend, N: NodeNetworking, C: Clock>(
+    node: Arc<TaskContext<R, N, C>>,
     queue: Arc<Queue>,
     carried: watch::Sender<u64>,
 ) {
@@ -100,14 +100,14 @@ pub(crate) async fn carry_out<R: Runtime, N: Network, C: Clock>(
         if try_until_done(&node, &queue, item.update).await {
             carried.send_replace(item.number);
             // An agent that is gone needs no word.
-            let _ = node.updates.send(Update::Programmed { epoch, index }).await;
+            let _ = node.updates.send(TaskUpdate::Programmed { epoch, index }).await;
         }
     }
 }
 
 /// `false` when a full update came meanwhile that makes this one needless.
-async fn try_until_done<R: Runtime, N: Network, C: Clock>(
-    node: &Node<R, N, C>,
+async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
+    node: &TaskContext<R, N, C>,
     queue: &Queue,
     update: NetworkMapUpdate,
 ) -> bool {
@@ -127,20 +127,20 @@ async fn try_until_done<R: Runtime, N: Network, C: Clock>(
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
     /// Gathers the parts of an update, then queues it as a whole.
-    pub(super) fn take_network_map(&mut self, message: v1::NetworkMap) -> Result<(), DbError> {
+    pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) -> Result<(), DbError> {
         let Connection::Up(session) = &mut self.connection else { return Ok(()) };
         let (epoch, more) = (message.epoch, message.more);
         let part: NetworkMapUpdate = match message.try_into() {
             Ok(part) => part,
             Err(fault) => {
                 tracing::error!(%fault, "a network map that makes no sense");
-                self.hang_up("a network map that makes no sense");
+                self.close_session("a network map that makes no sense");
                 return Ok(());
             }
         };
@@ -158,7 +158,7 @@ where
         self.network_maps += 1;
         let item = Item { number: self.network_maps, epoch, update: gathered };
         if !self.map_queue.push(item) {
-            self.hang_up("the data path does not keep up");
+            self.close_session("the data path does not keep up");
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_update_takes_the_place_of_those_before_it() {
+    async fn a_full_update_replaces_earlier_ones() {
         let queue = Queue::default();
         for number in 0..QUEUE_MAX as u64 {
             assert!(queue.push(item(number, false, JOINED_PARTS_MAX)));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn updates_that_wait_are_carried_out_as_one() {
+    async fn queued_updates_are_merged() {
         let queue = Queue::default();
         for number in 1..=3 {
             assert!(queue.push(item(number, false, 2)));

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use base::IdSource;
+use base::IdGenerator;
 use tokio::sync::{mpsc, watch};
-use types::{Condition, NodeDescription, NodeId, NodeRole};
+use types::{NodeCondition, NodeDescription, NodeId, NodeRole};
 
 use super::PathLinks;
 use crate::db::TaskDb;
 
 /// Components and settings that an agent is built from.
-pub struct Options<R, N, C, D> {
+pub struct AgentOptions<R, N, C, D> {
     pub node: NodeId,
     /// Host name, for tasks that start before a manager has named the node.
     pub hostname: String,
@@ -19,22 +19,22 @@ pub struct Options<R, N, C, D> {
     pub clock: C,
     pub dialer: D,
     pub db: Arc<TaskDb>,
-    pub ids: IdSource,
+    pub ids: IdGenerator,
     /// Addresses to try when the node's own record has none.
     pub managers: Vec<String>,
     pub description: watch::Receiver<NodeDescription>,
     /// Faults of this node that it has found by itself.
-    pub conditions: watch::Receiver<Vec<Condition>>,
+    pub conditions: watch::Receiver<Vec<NodeCondition>>,
     pub paths: PathLinks,
     /// Managers that ask for a connection; one that nobody takes is left unanswered.
-    pub calls: mpsc::Sender<Call>,
+    pub calls: mpsc::Sender<ManagerCall>,
     /// `None`: images come from registries only.
     pub images: Option<crate::ImageLinks>,
 }
 
 /// A manager's request for a connection, over which it will ask about this node's containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct ManagerCall {
     /// Its address, to which this node opens a connection.
     pub manager: String,
     /// Said first on that connection.
@@ -45,7 +45,7 @@ pub struct Call {
 
 /// What the managers want of the node itself, as opposed to its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeOrders {
+pub struct NodeDirectives {
     pub role: Option<NodeRole>,
     pub renew_certificate: bool,
     /// Digest of the authorities that the node should trust, in the form that its description has;
@@ -64,6 +64,6 @@ pub struct NodeOrders {
 /// How the daemon talks to its agent.
 #[derive(Clone, Debug)]
 pub struct AgentHandle {
-    pub orders: watch::Receiver<NodeOrders>,
-    pub volumes: crate::VolumeEnds,
+    pub directives: watch::Receiver<NodeDirectives>,
+    pub volumes: crate::VolumeChannels,
 }

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::DesiredTask;
 use types::{TaskId, TaskState};
@@ -18,8 +18,8 @@ use crate::logs::LogUplink;
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -30,18 +30,18 @@ where
         let is_bound = self.stored.incarnation != 0 && welcome.epoch == epoch;
         if is_other && (welcome.epoch < epoch || is_bound) {
             tracing::warn!("managers refused: this node follows another restore of the swarm");
-            self.hang_up("managers of another incarnation");
+            self.close_session("managers of another incarnation");
             return Ok(());
         }
         if is_other {
             let runs = DesiredTask::Desired(TaskState::Running);
             let wanted = self.tasks.iter().filter(|(_, task)| *task.wanted.borrow() == runs);
-            self.stored.survivors = wanted.map(|(id, _)| wire::bytes_of(id.0)).collect();
+            self.stored.survivors = wanted.map(|(id, _)| wire::id_bytes(id.0)).collect();
             (self.stored.epoch, self.stored.index) = (welcome.epoch, 0);
             self.stored.incarnation = welcome.incarnation;
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
         }
-        self.welcomed(welcome);
+        self.apply_welcome(welcome);
         if welcome.incarnation != 0 {
             self.report_survivors();
         }
@@ -59,8 +59,9 @@ where
     fn report_survivors(&mut self) {
         let (mut revisions, mut tasks) = (BTreeMap::new(), Vec::new());
         for task in self.survivors().filter_map(|id| self.tasks.get(&id)) {
-            revisions
-                .extend(task.stored.revision.iter().map(|one| ((&one.service, one.revision), one)));
+            revisions.extend(
+                task.stored.revision.iter().map(|item| ((&item.service, item.revision), item)),
+            );
             tasks.push(v1::Survivor {
                 assignment: task.stored.assignment.clone(),
                 status: Some((&task.status).into()),
@@ -96,9 +97,9 @@ where
     }
 
     pub(super) fn dismiss(&self, dismissed: &v1::Dismiss) {
-        let ids = self.survivors().filter(|id| dismissed.tasks.contains(&wire::bytes_of(id.0)));
+        let ids = self.survivors().filter(|id| dismissed.tasks.contains(&wire::id_bytes(id.0)));
         for task in ids.filter_map(|id| self.tasks.get(&id)) {
-            task.wanted.send_replace(DesiredTask::Gone);
+            task.wanted.send_replace(DesiredTask::Deleted);
         }
     }
 }

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use lifecycle::Observation;
+use lifecycle::TaskObservation;
 use tokio::sync::watch;
 use types::{TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
 use wire::v1::{ManagerMessage, NodeMessage};
 
-use super::{Agent, LocalTask, wanted_of};
+use super::{Agent, LocalTask, desired_task};
 use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
-use crate::listening::Listening;
 use crate::logs::LogUplink;
+use crate::readiness::PortReadiness;
 use crate::task::{TaskLoop, assigned, observed};
 
 /// Wait before containers are looked for again, when that failed at the start.
@@ -27,8 +27,8 @@ const OBSERVE_RETRY: Millis = Millis::from_secs(1);
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
@@ -52,14 +52,14 @@ where
                 () = self.node.clock.sleep_until(at) => {}
             }
         };
-        let mut found: BTreeMap<String, Observation> =
-            seen.into_iter().map(|one| (one.id, observed(&one.state))).collect();
+        let mut found: BTreeMap<String, TaskObservation> =
+            seen.into_iter().map(|item| (item.id, observed(&item.state))).collect();
         for task in stored {
             let Some(id) = task.assignment.as_ref().and_then(|a| TaskId::from_bytes(&a.task))
             else {
                 continue;
             };
-            let observed = found.remove(&id.to_string()).unwrap_or(Observation::Absent);
+            let observed = found.remove(&id.to_string()).unwrap_or(TaskObservation::Absent);
             self.start_task(id, task, observed);
         }
         for id in found.into_keys() {
@@ -68,12 +68,12 @@ where
                 tracing::warn!(container.id = id, %error, "container of no task was not removed");
             }
         }
-        self.detach_strangers().await;
+        self.detach_unknown().await;
         Ok(())
     }
 
-    async fn detach_strangers(&mut self) {
-        let attached = self.node.network.observe().await.unwrap_or_default();
+    async fn detach_unknown(&mut self) {
+        let attached = self.node.network.list_attached().await.unwrap_or_default();
         for id in attached {
             let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
             if !known && let Err(error) = self.node.network.detach(&id).await {
@@ -83,7 +83,7 @@ where
     }
 
     /// Begins a task's loop.
-    pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: Observation) {
+    pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
             tracing::error!(task.id = %id, "task without a template passed over");
             return;
@@ -108,7 +108,7 @@ where
         };
         let platform = self.description.borrow().platform.clone();
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
-        let refused = scope.fill(&mut spec.container).err();
+        let rejected = scope.expand_spec(&mut spec.container).err();
         let spec = Arc::new(spec);
         let status = stored.status.clone().and_then(|status| status.try_into().ok());
         let status = status.unwrap_or_else(|| assigned(self.node.clock.now()));
@@ -121,7 +121,7 @@ where
         };
         let volumes = self.volumes_of(service, &spec, assignment);
         let (mounted, isolation_stop) = (volumes.mounted.clone(), spec.container.isolation_stop());
-        let wanted = wanted_of(assignment.desired);
+        let wanted = desired_task(assignment.desired);
         let (tx, rx) = watch::channel(wanted);
         // What it refers to came before it, in this session or in the one to come.
         let number = self.network_maps.max(1);
@@ -135,16 +135,16 @@ where
                 status: status.clone(),
                 observed,
                 network,
-                listening: Listening::new(assignment.network.as_ref()),
-                network_map: (number, self.carried.clone()),
+                listening: PortReadiness::new(assignment.network.as_ref()),
+                network_map: (number, self.applied_maps.clone()),
                 wanted: rx,
                 connected,
                 unconnected: None,
                 scope,
-                refused,
-                data_files: self.data_files.subscribe(),
+                refused: rejected,
+                secrets: self.secrets.subscribe(),
                 given: Vec::new(),
-                answered: self.answered.subscribe(),
+                last_acknowledged: self.last_acknowledged.subscribe(),
                 claims: wire::names_from_wire(assignment.claims.clone()),
             }
             .run(),

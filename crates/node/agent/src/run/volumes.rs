@@ -5,19 +5,21 @@
 use std::collections::BTreeMap;
 
 use base::Millis;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
-use interfaces::volumes::{BackupKeys, HolderAnswer, VolumeOrder};
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
+use interfaces::volumes::{BackupKeys, StandbyAck, VolumeOrder};
 use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
-use types::{MountKind, NodeId, NodeVolumes, Secret, ServiceId, TaskSpec, VolumeId, VolumePolicy};
+use types::{
+    MountKind, NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, VolumeId, VolumePolicy,
+};
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::Agent;
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
-use crate::volumes::{Standing, Standings, TaskVolumes, VolumeEnds};
+use crate::volumes::{TaskVolumes, VolumeChannels, VolumeStatus, VolumeStatuses};
 
 /// Free disk space is rounded to this many leading bits, so that an idle node sends nothing.
 const FREE_BITS: u32 = 5;
@@ -26,18 +28,18 @@ pub(super) struct Volumes {
     orders: watch::Sender<Vec<VolumeOrder>>,
     report: watch::Receiver<Option<NodeVolumes>>,
     reported_at: Millis,
-    answers: watch::Receiver<BTreeMap<VolumeId, HolderAnswer>>,
+    answers: watch::Receiver<BTreeMap<VolumeId, StandbyAck>>,
     /// The newest answered question, by volume and generation.
     asked: BTreeMap<(VolumeId, u64), Millis>,
-    standings: watch::Sender<Standings>,
+    standings: watch::Sender<VolumeStatuses>,
     sent: Option<v1::NodeVolumes>,
     may_differ: bool,
 }
 
 impl Volumes {
-    pub(super) fn new(stored: &[v1::VolumeOrder]) -> (Self, VolumeEnds) {
+    pub(super) fn new(stored: &[v1::VolumeOrder]) -> (Self, VolumeChannels) {
         let orders = watch::Sender::new(read(stored));
-        let ends = VolumeEnds {
+        let ends = VolumeChannels {
             orders: orders.subscribe(),
             report: watch::Sender::default(),
             answers: watch::Sender::default(),
@@ -74,43 +76,48 @@ impl Volumes {
     /// Returns `true` if the node is the primary of a volume whose tasks run on a lease.
     pub(super) fn has_lease(&self, node: NodeId) -> bool {
         let orders = self.orders.borrow();
-        orders.iter().any(|order| order.volume.home == Some(node) && order.volume.is_leased())
+        orders.iter().any(|order| order.volume.primary == Some(node) && order.volume.is_leased())
     }
 
-    pub(super) fn take_leases(&mut self, answer: &v1::HeartbeatAck) {
-        for key in answer
+    pub(super) fn take_leases(&mut self, response: &v1::HeartbeatAck) {
+        for key in response
             .leases
             .iter()
-            .filter_map(|one| Some((VolumeId::from_bytes(&one.id)?, one.number)))
+            .filter_map(|item| Some((VolumeId::from_bytes(&item.id)?, item.number)))
         {
-            let asked = self.asked.entry(key).or_default();
-            *asked = Millis(answer.asked_ms).max(*asked);
+            let requested = self.asked.entry(key).or_default();
+            *requested = Millis(response.asked_ms).max(*requested);
         }
     }
 
-    fn standings(&mut self) -> BTreeMap<String, Standing> {
+    fn standings(&mut self) -> BTreeMap<String, VolumeStatus> {
         let (known, mut standings) = (std::mem::take(&mut self.asked), BTreeMap::new());
         for VolumeOrder { volume, .. } in self.orders.borrow().iter() {
             let key = (volume.id, volume.generation);
-            let answer = self.answers.borrow().get(&volume.id).copied();
-            let answer = answer.filter(|one| {
-                (Some(one.holder), one.generation) == (volume.holder, volume.generation)
+            let response = self.answers.borrow().get(&volume.id).copied();
+            let response = response.filter(|item| {
+                (Some(item.standby), item.generation) == (volume.standby, volume.generation)
             });
-            let asked = known.get(&key).copied().max(answer.map(|one| one.asked));
-            self.asked.extend(asked.map(|asked| (key, asked)));
+            let requested = known.get(&key).copied().max(response.map(|item| item.sent_at));
+            self.asked.extend(requested.map(|requested| (key, requested)));
             let report = self.report.borrow();
             let intact = report.as_ref().filter(|report| !report.lacks_data(volume));
             let replica = intact.and_then(|report| report.replica(volume.id));
             let is_open = replica
-                .is_some_and(|one| one.generation == volume.generation && one.state.is_open());
-            let standing = Standing { volume: volume.clone(), is_open, asked, answer };
-            standings.insert(volume.name.clone(), standing);
+                .is_some_and(|item| item.generation == volume.generation && item.state.is_open());
+            let status = VolumeStatus {
+                volume: volume.clone(),
+                is_open,
+                asked: requested,
+                answer: response,
+            };
+            standings.insert(volume.name.clone(), status);
         }
         standings
     }
 
     /// The report, if the session does not have it.
-    fn news(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
+    fn unsent_report(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
         // A newer one has its own time, which the next turn notes.
         if self.report.has_changed().unwrap_or(false) || !std::mem::take(&mut self.may_differ) {
             return None;
@@ -121,14 +128,14 @@ impl Volumes {
         form.local.truncate(types::limits::REPORTED_VOLUMES_MAX);
         form.local
             .iter_mut()
-            .for_each(|local| local.labels.retain(|label, _| VolumePolicy::reads(label)));
+            .for_each(|local| local.labels.retain(|label, _| VolumePolicy::is_known_label(label)));
         let seen = |order: &VolumeOrder| v1::VolumeNumber {
-            id: wire::bytes_of(order.volume.id.0),
+            id: wire::id_bytes(order.volume.id.0),
             number: order.volume.version,
         };
         form.seen = self.orders.borrow().iter().map(seen).collect();
         // Equal ages at another time are news.
-        let has_ages = form.replicas.iter().any(|one| one.copy_age_ms.is_some());
+        let has_ages = form.replicas.iter().any(|item| item.copy_age_ms.is_some());
         let is_new = self.sent.replace(form.clone()).as_ref() != Some(&form) || has_ages;
         is_new
             .then(|| v1::NodeVolumes { delay_ms: now.0.saturating_sub(self.reported_at.0), ..form })
@@ -136,32 +143,32 @@ impl Volumes {
 }
 
 fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
-    let one = |form: v1::VolumeOrder| {
+    let item = |form: v1::VolumeOrder| {
         let volume = types::Volume::try_from(form.volume?)
             .inspect_err(|fault| tracing::error!(%fault, "volume passed over"));
         let keys = |password| BackupKeys {
-            password: Secret(password),
-            target_secret: form.target_secret.map(Secret),
+            password: RedactedString(password),
+            target_secret: form.target_secret.map(RedactedString),
             verify: form.verify.map(Into::into),
         };
         Some(VolumeOrder {
             volume: volume.ok()?,
-            holder_address: form.holder_address,
+            standby_address: form.holder_address,
             backup_keys: form.password.map(keys),
             group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
         })
     };
-    orders.iter().cloned().filter_map(one).collect()
+    orders.iter().cloned().filter_map(item).collect()
 }
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
-    R: Runtime,
-    N: Network,
+    R: ContainerBackend,
+    N: NodeNetworking,
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    pub(super) fn take_volume_orders(
+    pub(super) fn apply_volume_orders(
         &mut self,
         mut forms: Vec<v1::VolumeOrder>,
     ) -> Result<(), DbError> {
@@ -170,7 +177,7 @@ where
             (form.password, form.target_secret, form.verify) = (None, None, None);
         }
         if forms != self.stored.volumes {
-            self.fetch_ahead(&forms);
+            self.prefetch_images(&forms);
             self.stored.volumes = forms;
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
         }
@@ -178,13 +185,13 @@ where
         self.volumes.may_differ = true;
         // A task may wait for its first lease.
         if self.volumes.has_lease(self.node_id) {
-            self.beat();
+            self.send_heartbeat();
         }
         Ok(())
     }
 
     /// Spares a move or a failover the wait for an image that needs no login.
-    fn fetch_ahead(&mut self, orders: &[v1::VolumeOrder]) {
+    fn prefetch_images(&mut self, orders: &[v1::VolumeOrder]) {
         let Some(links) = &self.node.images else { return };
         let is_new =
             |image: &&String| self.stored.volumes.iter().all(|known| !known.images.contains(image));
@@ -205,11 +212,11 @@ where
             .filter(|task| task.status.state == types::TaskState::Running)
             .flat_map(|task| task.mounted.clone())
             .collect();
-        let new = Standings { volumes: self.volumes.standings(), of_survivors };
+        let new = VolumeStatuses { volumes: self.volumes.standings(), of_survivors };
         if *self.volumes.standings.borrow() != new {
             self.volumes.standings.send_replace(new);
         }
-        if let Some(report) = self.volumes.news(self.node.clock.monotonic()) {
+        if let Some(report) = self.volumes.unsent_report(self.node.clock.monotonic()) {
             self.send(Out::Volumes(report));
         }
     }
@@ -230,7 +237,7 @@ where
             service,
             mounted: named.map(|mount| mount.source.clone()).collect(),
             followed: assignment.volumes.clone(),
-            standings: self.volumes.standings.subscribe(),
+            statuses: self.volumes.standings.subscribe(),
             given: None,
         }
     }

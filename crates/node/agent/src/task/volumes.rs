@@ -6,21 +6,22 @@ use std::sync::Arc;
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::network::Network;
-use interfaces::runtime::Runtime;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
 use interfaces::volumes::VolumeLease;
-use lifecycle::Observation;
+use lifecycle::TaskObservation;
 use types::TaskStatus;
 use types::volume_policy::LEASE;
 
-use super::{Node, Outcome, TaskLoop, is_wanted};
+use super::{StepOutcome, TaskContext, TaskLoop, is_wanted};
 use crate::volumes::{Lease, TaskVolumes};
 
-impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
+impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     pub(super) async fn wait_for_volumes(&mut self) {
-        while let Some(why) = self.volumes.obstacle(self.node.clock.monotonic()) {
-            if self.status.message.as_deref() != Some(&why) {
-                self.report(TaskStatus { message: Some(why.into()), ..self.status.clone() }).await;
+        while let Some(reason) = self.volumes.blocking_reason(self.node.clock.monotonic()) {
+            if self.status.message.as_deref() != Some(&reason) {
+                self.report(TaskStatus { message: Some(reason.into()), ..self.status.clone() })
+                    .await;
             }
             changed(&mut self.volumes).await;
         }
@@ -42,7 +43,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// A database may take longer to stop than its lease lasts.
-    pub(super) async fn stop_with_lease(&mut self) -> Outcome {
+    pub(super) async fn stop_with_lease(&mut self) -> StepOutcome {
         let keeping = self.keep_lease();
         tokio::select! {
             biased;
@@ -61,7 +62,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     fn keep_lease(&self) -> impl Future<Output = std::convert::Infallible> + use<R, N, C> {
-        let runs = matches!(self.observed, Observation::Running { .. });
+        let runs = matches!(self.observed, TaskObservation::Running { .. });
         let (node, id) = (Arc::clone(&self.node), self.id());
         let mut volumes = TaskVolumes { given: None, ..self.volumes.clone() };
         async move {
@@ -76,25 +77,29 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
 
 async fn changed(volumes: &mut TaskVolumes) {
     // The agent ends its task loops when it goes.
-    if volumes.standings.changed().await.is_err() {
+    if volumes.statuses.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn renew<R: Runtime, N, C: Clock>(node: &Node<R, N, C>, id: &str, volumes: &mut TaskVolumes) {
+async fn renew<R: ContainerBackend, N, C: Clock>(
+    node: &TaskContext<R, N, C>,
+    id: &str,
+    volumes: &mut TaskVolumes,
+) {
     let (lease, now) = (volumes.lease(), node.clock.monotonic());
     let kill_at = |kill_at: Millis| VolumeLease { kill_at, pause_at: None };
     let lease = match (volumes.given.replace(lease), lease) {
         (Some(given), _) if given == lease => return,
-        (_, Lease::Over) => Some(kill_at(now)),
+        (_, Lease::Expired) => Some(kill_at(now)),
         // The volume has just got a holder, whose first round is still to come.
-        (Some(Lease::Free), Lease::Unanswered) => Some(kill_at(Millis(now.0 + LEASE.0))),
-        (Some(Lease::Free), Lease::Until(lease)) => {
+        (Some(Lease::Unlimited), Lease::Unanswered) => Some(kill_at(Millis(now.0 + LEASE.0))),
+        (Some(Lease::Unlimited), Lease::Until(lease)) => {
             Some(VolumeLease { kill_at: Millis(now.0 + LEASE.0), ..lease })
         }
         (_, Lease::Unanswered) => return,
         (_, Lease::Until(lease)) => Some(lease),
-        (_, Lease::Free) => None,
+        (_, Lease::Unlimited) => None,
     };
-    node.runtime.lease(id, lease).await;
+    node.runtime.set_volume_lease(id, lease).await;
 }

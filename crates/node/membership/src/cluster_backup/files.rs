@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use backup::{CLOCK_MARGIN_MS, Target};
+use backup::{BackupTarget, CLOCK_MARGIN_MS};
 use base::Timestamp;
 use pki::DataKey;
 use types::last_copy::{self, Deletion};
-use types::{BackupKeep, ClusterId};
+use types::{BackupRetention, ClusterId};
 
 const PREFIX: &str = "swarm-";
 const SUFFIX: &str = ".shoal";
@@ -18,7 +18,7 @@ const SUFFIX: &str = ".shoal";
 const TRIES_MAX: usize = 50;
 
 pub(super) struct Files {
-    target: Target,
+    target: BackupTarget,
     /// The beginning of the names of this cluster's files.
     stem: String,
 }
@@ -30,7 +30,7 @@ pub(super) struct Written {
 }
 
 impl Files {
-    pub(super) fn new(target: Target, cluster: ClusterId) -> Self {
+    pub(super) fn new(target: BackupTarget, cluster: ClusterId) -> Self {
         Self { target, stem: format!("{PREFIX}{cluster}") }
     }
 
@@ -79,21 +79,21 @@ impl Files {
     }
 
     /// Removes this cluster's files that `keep` does not ask for.
-    pub(super) fn expire(&self, keep: BackupKeep, newest: &Written) -> io::Result<()> {
+    pub(super) fn expire(&self, keep: BackupRetention, newest: &Written) -> io::Result<()> {
         let deletion = Deletion::ExpiredBackups { is_newer_verified: newest.is_read_back };
         let _permit = last_copy::check(deletion).map_err(io::Error::other)?;
         let mut all = list(&self.target)?.remove(&self.stem).unwrap_or_default();
         // Later times come from a clock that was wrong. Those files stay, and push out no others.
         all.retain(|(time, _)| *time <= newest.time);
         let kept =
-            backup::decide_kept(&all.iter().map(|(time, _)| time.0).collect::<Vec<_>>(), keep);
+            backup::select_retained(&all.iter().map(|(time, _)| time.0).collect::<Vec<_>>(), keep);
         let mut expired = all.iter().enumerate().filter(|(at, _)| !kept.contains(at));
         expired.try_for_each(|(_, (_, name))| self.target.remove(name))
     }
 }
 
 /// The files of each cluster, the oldest first.
-fn list(target: &Target) -> io::Result<BTreeMap<String, Vec<(Timestamp, String)>>> {
+fn list(target: &BackupTarget) -> io::Result<BTreeMap<String, Vec<(Timestamp, String)>>> {
     let mut all = BTreeMap::<String, Vec<(Timestamp, String)>>::new();
     for file in target.list_top(PREFIX)? {
         if let Some((stem, time)) = parse_name(&file.name) {
@@ -144,7 +144,7 @@ pub(super) fn find(
 }
 
 fn newest_sound(
-    target: &Target,
+    target: &BackupTarget,
     mut files: Vec<(Timestamp, String)>,
     key: &DataKey,
     now: Timestamp,
@@ -161,7 +161,7 @@ fn newest_sound(
         let newer: Vec<String> = newer.map(|(_, name)| name.clone()).collect();
         let mut message = format!("Restored from {}/{name}.", target.name());
         if !newer.is_empty() {
-            let names = backup::some_of(&newer);
+            let names = backup::summarize_names(&newer);
             message += &format!("\nSkipped as damaged, of another key or in the future: {names}.");
         }
         return Ok(Some((file, message)));
@@ -180,7 +180,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let view = testkit::fixture("node a ready").view;
         let key = DataKey::from_bytes([7; 32]);
-        let files = Files::new(Target::Folder(dir.path().into()), view.cluster().unwrap().id);
+        let files =
+            Files::new(BackupTarget::Directory(dir.path().into()), view.cluster().unwrap().id);
         let write = |day: u64| {
             let now = Timestamp(day * DAY);
             files.write(store::export::export(&view, &key, now).unwrap(), &key, now)
@@ -189,8 +190,10 @@ mod tests {
         files.claim().unwrap();
         std::fs::write(dir.path().join("swarm-other-19700101T000000Z.shoal"), "x").unwrap();
         let written = [99, 2, 4, 6].map(|day| write(day).unwrap());
-        files.expire(BackupKeep { days: 2, ..BackupKeep::default() }, &written[3]).unwrap();
-        let left = written.each_ref().map(|one| dir.path().join(&one.name).exists());
+        files
+            .expire(BackupRetention { days: 2, ..BackupRetention::default() }, &written[3])
+            .unwrap();
+        let left = written.each_ref().map(|item| dir.path().join(&item.name).exists());
         assert_eq!((left, list(&files.target).unwrap().len()), ([true, false, true, true], 2));
 
         std::fs::write(dir.path().join(&written[3].name), "").unwrap();

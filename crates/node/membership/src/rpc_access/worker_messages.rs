@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use futures::{FutureExt, StreamExt};
 use manager::api::{LogItem, LogRequest};
 use types::{ImageOrigin, TaskState};
-use wire::bytes_of;
+use wire::id_bytes;
 use wire::v1::certificates_client::CertificatesClient;
 use wire::v1::image_report::Report;
 use wire::v1::manager_message::Message as FromManager;
@@ -77,7 +77,7 @@ async fn no_message_of_a_worker_changes_what_belongs_to_others() {
 /// data. Everything else holds then too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_but_a_volume_report_does_so_after_a_restore() {
-    let restored = types::Restoration {
+    let restored = types::RestoreInfo {
         incarnation: 1,
         at: pki::wall_now(),
         index: u64::MAX / 2,
@@ -94,7 +94,7 @@ async fn hello(scene: &mut Scene) {
 }
 
 async fn heartbeat(scene: &mut Scene) {
-    let path = v1::BadPath { network: bytes_of(NETWORK.0), node: bytes_of(VICTIM.0), too_large: 0 };
+    let path = v1::BadPath { network: id_bytes(NETWORK.0), node: id_bytes(VICTIM.0), too_large: 0 };
     let beat = v1::Heartbeat {
         clock_ahead_ms: Some(i64::MAX),
         paths: vec![path],
@@ -129,16 +129,16 @@ async fn checked(scene: &mut Scene) {
         _ => None,
     });
     let id = question.await.id;
-    let answer = |problem: &str| {
+    let response = |problem: &str| {
         FromNode::Checked(v1::NetworkChecked {
             id: id.clone(),
             check: None,
             problem: problem.into(),
         })
     };
-    scene.attacker.send(answer("forged")).await;
+    scene.attacker.send(response("forged")).await;
     scene.settle().await;
-    scene.victim.send(answer("genuine")).await;
+    scene.victim.send(response("genuine")).await;
     let shown = format!("{:?}", results.collect::<Vec<_>>().await);
     assert!(shown.contains("genuine") && !shown.contains("forged"), "{shown}");
 }
@@ -153,14 +153,14 @@ async fn survivors(scene: &mut Scene) {
     let mut report = v1::Survivors::default();
     for (slot, revision, spec) in [(2, task.revision, &*known), (3, task.revision + 1, &privileged)]
     {
-        let service = bytes_of(task.service.0);
+        let service = id_bytes(task.service.0);
         report.revisions.push(v1::AssignedRevision {
             service: service.clone(),
             revision,
             spec: Some(spec.into()),
             ..v1::AssignedRevision::default()
         });
-        let id = bytes_of(base::Id::from_u128(700 + u128::from(slot)).unwrap());
+        let id = id_bytes(base::Id::from_u128(700 + u128::from(slot)).unwrap());
         let assignment = v1::TaskAssignment {
             task: id,
             service,
@@ -220,11 +220,11 @@ async fn pruning(scene: &mut Scene) {
 
 async fn renew(scene: &mut Scene) {
     let key = pki::NodeKey::generate().unwrap();
-    let request = v1::RenewRequest { csr: key.request().unwrap() };
+    let request = v1::RenewRequest { csr: key.signing_request().unwrap() };
     let issued = CertificatesClient::new(scene.attacker.channel.clone()).renew(request).await;
     let issued = issued.unwrap().into_inner();
     let identity = pki::NodeTls::new(&key, &issued.certificate, &issued.root).unwrap().identity();
-    assert_eq!((identity.node, identity.role), (WORKER.0, pki::Role::Worker));
+    assert_eq!((identity.node, identity.role), (WORKER.0, pki::CertificateRole::Worker));
 }
 
 async fn managers(scene: &mut Scene) {
@@ -237,21 +237,21 @@ async fn find_network(scene: &mut Scene) {
 }
 
 async fn connect_task(scene: &mut Scene) {
-    let task = bytes_of(scene.task().id.0);
+    let task = id_bytes(scene.task().id.0);
     let request = v1::ConnectTaskRequest { task, network: "net".into(), ..Default::default() };
     is_denied(scene.attacker.client().connect_task(request).await);
 }
 
 async fn disconnect_task(scene: &mut Scene) {
-    let task = bytes_of(scene.task().id.0);
-    let request = v1::DisconnectTaskRequest { task, network: bytes_of(NETWORK.0) };
+    let task = id_bytes(scene.task().id.0);
+    let request = v1::DisconnectTaskRequest { task, network: id_bytes(NETWORK.0) };
     is_denied(scene.attacker.client().disconnect_task(request).await);
 }
 
 async fn set_guest(scene: &mut Scene) {
-    let known = scene.view().guest(GUEST).cloned().unwrap();
+    let known = scene.view().external_endpoint(GUEST).cloned().unwrap();
     let emptied = v1::Guest { connections: Vec::new(), ..(&*known).into() };
-    let as_task = v1::Guest { id: bytes_of(scene.task().id.0), ..(&*known).into() };
+    let as_task = v1::Guest { id: id_bytes(scene.task().id.0), ..(&*known).into() };
     for guest in [emptied, as_task] {
         is_denied(scene.attacker.client().set_guest(guest).await);
     }
@@ -259,13 +259,13 @@ async fn set_guest(scene: &mut Scene) {
 
 async fn publish_logs(scene: &mut Scene) {
     let request = LogRequest { targets: vec!["web".into()], ..LogRequest::default() };
-    let items = scene.manager.part.cluster.log_pieces(request).await.unwrap();
+    let items = scene.manager.part.cluster.log_chunks(request).await.unwrap();
     let subscription = scene.victim.receive(|message| match message {
         FromManager::Subscribe(subscription) => Some(subscription.id),
         _ => None,
     });
     let subscription = subscription.await;
-    let task = bytes_of(scene.task().id.0);
+    let task = id_bytes(scene.task().id.0);
     for (node, text, warning) in
         [(&scene.attacker, "forged", "forged"), (&scene.victim, "true", "")]
     {
@@ -286,7 +286,7 @@ async fn publish_logs(scene: &mut Scene) {
 /// of.
 async fn peer_request(scene: &mut Scene) {
     let id = format!("sha256:{}", "f".repeat(64));
-    let victim = bytes_of(VICTIM.0);
+    let victim = id_bytes(VICTIM.0);
     for (node, image, problem) in [
         (victim.clone(), "", "it holds no volume of this node"),
         (victim, &id, "that node is no keeper of the image"),
@@ -301,6 +301,6 @@ async fn peer_request(scene: &mut Scene) {
     }
 }
 
-fn is_denied<T: std::fmt::Debug>(answer: Result<T, tonic::Status>) {
-    assert_eq!(answer.unwrap_err().code(), tonic::Code::PermissionDenied);
+fn is_denied<T: std::fmt::Debug>(response: Result<T, tonic::Status>) {
+    assert_eq!(response.unwrap_err().code(), tonic::Code::PermissionDenied);
 }

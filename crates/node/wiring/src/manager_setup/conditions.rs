@@ -6,27 +6,28 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use store::{Replicated, Space};
+use store::{DiskSpace, ReplicatedStore};
 use tokio::sync::watch;
-use types::{Condition, ConditionCode};
+use types::{ConditionCode, NodeCondition};
 
 use node_network::set_conditions;
 
 /// Conditions that this module reports.
-const OF_MANAGER: &[ConditionCode] = &[ConditionCode::DiskFull, ConditionCode::StoreStopped];
+const MANAGER_CONDITIONS: &[ConditionCode] =
+    &[ConditionCode::DiskFull, ConditionCode::StoreStopped];
 
 /// Keeps `told` true until the manager stops; then nothing is wrong with it any more.
-pub(super) async fn keep(
-    store: Replicated,
+pub(super) async fn run(
+    store: ReplicatedStore,
     data_dir: PathBuf,
-    told: watch::Sender<Vec<Condition>>,
+    reported: watch::Sender<Vec<NodeCondition>>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let (mut space, mut halted) = (store.raft().space(), store.raft().halted());
     loop {
         let reason = halted.borrow_and_update().clone();
-        let found = found(&space.borrow_and_update(), reason.as_ref(), &data_dir);
-        told.send_if_modified(|known| set_conditions(known, OF_MANAGER, found));
+        let found = current_conditions(&space.borrow_and_update(), reason.as_ref(), &data_dir);
+        reported.send_if_modified(|known| set_conditions(known, MANAGER_CONDITIONS, found));
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stop| *stop) => break,
@@ -35,16 +36,20 @@ pub(super) async fn keep(
             else => break,
         }
     }
-    told.send_if_modified(|known| set_conditions(known, OF_MANAGER, Vec::new()));
+    reported.send_if_modified(|known| set_conditions(known, MANAGER_CONDITIONS, Vec::new()));
 }
 
-fn found(space: &Space, halted: Option<&Arc<str>>, data_dir: &Path) -> Vec<Condition> {
-    let full = matches!(space, Space::Low { .. }).then(|| {
+fn current_conditions(
+    space: &DiskSpace,
+    halted: Option<&Arc<str>>,
+    data_dir: &Path,
+) -> Vec<NodeCondition> {
+    let full = matches!(space, DiskSpace::Low { .. }).then(|| {
         let message = format!("disk full below {}", data_dir.display());
-        Condition::new(ConditionCode::DiskFull, message)
+        NodeCondition::new(ConditionCode::DiskFull, message)
     });
     let stopped = halted.map(|reason| {
-        Condition::new(ConditionCode::StoreStopped, format!("store stopped: {reason}"))
+        NodeCondition::new(ConditionCode::StoreStopped, format!("store stopped: {reason}"))
     });
     full.into_iter().chain(stopped).collect()
 }
@@ -54,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_trouble_has_its_words() {
-        let low = Space::Low { path: "/x/swarm/raft".into(), missing_bytes: 7 };
-        let texts = |space: &Space, halted: Option<&str>| {
+    fn each_problem_has_a_message() {
+        let low = DiskSpace::Low { path: "/x/swarm/raft".into(), missing_bytes: 7 };
+        let texts = |space: &DiskSpace, halted: Option<&str>| {
             let halted = halted.map(Arc::from);
-            let found = found(space, halted.as_ref(), Path::new("/x"));
+            let found = current_conditions(space, halted.as_ref(), Path::new("/x"));
             found.into_iter().map(|condition| condition.message).collect::<Vec<_>>()
         };
-        assert_eq!(texts(&Space::Enough, None), Vec::<String>::new());
+        assert_eq!(texts(&DiskSpace::Enough, None), Vec::<String>::new());
         assert_eq!(
             texts(&low, Some("i/o error")),
             ["disk full below /x", "store stopped: i/o error"]

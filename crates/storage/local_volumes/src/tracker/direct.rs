@@ -22,26 +22,26 @@ pub(super) struct DirectWrites {
 impl DirectWrites {
     /// Passes an event on, unless it ends a direct I/O, which has to wait for
     /// [`Self::finish_drain`].
-    pub(super) fn filter(&mut self, event: Event, tell: &mut dyn FnMut(Event)) {
+    pub(super) fn filter(&mut self, event: Event, emit: &mut dyn FnMut(Event)) {
         match event {
             Event::DirectBegun(inode, range) => {
                 self.begun[0].insert((inode, range.start));
                 // The first step of a write at offset zero is reported without a length.
-                tell(Event::Written(inode, range.start..range.end.max(1)));
+                emit(Event::Written(inode, range.start..range.end.max(1)));
             }
             Event::DirectEnded(inode, range) => self.ended[0].push((inode, range)),
-            other => tell(other),
+            other => emit(other),
         }
     }
 
     /// Each CPU has its own buffer, so a write's beginning can be read one drain after its end.
-    pub(super) fn finish_drain(&mut self, tell: &mut dyn FnMut(Event)) {
+    pub(super) fn finish_drain(&mut self, emit: &mut dyn FnMut(Event)) {
         let [fresh, retried] = std::mem::take(&mut self.ended);
         for (is_fresh, ends) in [(true, fresh), (false, retried)] {
             for (inode, range) in ends {
                 let within = (inode, range.start)..(inode, range.end);
-                if self.begun.iter().any(|begun| begun.range(within.clone()).next().is_some()) {
-                    tell(Event::Written(inode, range));
+                if self.begun.iter().any(|started| started.range(within.clone()).next().is_some()) {
+                    emit(Event::Written(inode, range));
                 } else if is_fresh {
                     self.ended[1].push((inode, range));
                 }
@@ -67,12 +67,14 @@ mod tests {
     #[test]
     fn only_the_end_of_a_write_counts_even_if_it_is_read_first() {
         let mut direct = DirectWrites::default();
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let ends = vec![Event::DirectEnded(7, 0..4096), Event::DirectEnded(7, 8192..12_288)];
         for drain in [ends, vec![Event::DirectBegun(7, 0..0)], vec![]] {
-            drain.into_iter().for_each(|event| direct.filter(event, &mut |one| told.push(one)));
-            direct.finish_drain(&mut |one| told.push(one));
+            drain
+                .into_iter()
+                .for_each(|event| direct.filter(event, &mut |item| reported.push(item)));
+            direct.finish_drain(&mut |item| reported.push(item));
         }
-        assert_eq!(told, [Event::Written(7, 0..1), Event::Written(7, 0..4096)]);
+        assert_eq!(reported, [Event::Written(7, 0..1), Event::Written(7, 0..4096)]);
     }
 }

@@ -10,30 +10,30 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::trace::owned;
-use super::{Event, number};
+use super::ftrace::owned_fd;
+use super::{Event, read_uint};
 
 #[derive(Debug)]
-pub(super) struct Names(File);
+pub(super) struct NameWatcher(File);
 
-impl Names {
+impl NameWatcher {
     /// Needs Linux 5.9.
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let reports = libc::FAN_REPORT_FID | libc::FAN_REPORT_DFID_NAME;
         let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | reports;
         // SAFETY: the call takes only numbers, and returns a new descriptor.
-        let names = Self(unsafe { owned(libc::fanotify_init(flags, 0).into()) }?.into());
-        names.keep_watching(folder).map(|_| names)
+        let names = Self(unsafe { owned_fd(libc::fanotify_init(flags, 0).into()) }?.into());
+        names.keep_watching(dir).map(|_| names)
     }
 
     /// Marks the file system unless it is marked already, and returns whether it was. An unmount
     /// removes the mark without any event.
-    pub(super) fn keep_watching(&self, folder: &Path) -> io::Result<bool> {
+    pub(super) fn keep_watching(&self, dir: &Path) -> io::Result<bool> {
         let fd = self.0.as_raw_fd();
         if fs::read_to_string(format!("/proc/self/fdinfo/{fd}"))?.contains("fanotify sdev:") {
             return Ok(true);
         }
-        let path = CString::new(folder.as_os_str().as_bytes())?;
+        let path = CString::new(dir.as_os_str().as_bytes())?;
         let flags = libc::FAN_MARK_ADD | libc::FAN_MARK_FILESYSTEM;
         let mask = NAME_EVENTS | libc::FAN_MODIFY | libc::FAN_ATTRIB | libc::FAN_ONDIR;
         // SAFETY: the path ends with zero and outlives the call.
@@ -41,40 +41,40 @@ impl Names {
         Ok(nix::Error::result(marked).map(|_| false)?)
     }
 
-    pub(super) fn drain(&self, tell: &mut dyn FnMut(Event)) {
+    pub(super) fn drain(&self, emit: &mut dyn FnMut(Event)) {
         let mut buffer = [0; BUFFER_BYTES];
         for _ in 0..READS_MAX {
             match (&self.0).read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Ok(count) if read_events(&buffer[..count], tell).is_some() => {}
-                _ => tell(Event::NamesLost),
+                Ok(count) if read_events(&buffer[..count], emit).is_some() => {}
+                _ => emit(Event::NamesLost),
             }
         }
-        tell(Event::NamesLost);
+        emit(Event::NamesLost);
     }
 }
 
 /// `None` if events are missing or not understood.
-fn read_events(mut bytes: &[u8], tell: &mut dyn FnMut(Event)) -> Option<()> {
+fn read_events(mut bytes: &[u8], emit: &mut dyn FnMut(Event)) -> Option<()> {
     while !bytes.is_empty() {
         // `fanotify_event_metadata` has the event's length, its own length and the mask.
-        let event = bytes.split_off(..number(bytes, (0, 4))? as usize)?;
-        let mask = number(event, (8, 8)).filter(|mask| mask & libc::FAN_Q_OVERFLOW == 0)?;
-        let mut records = event.get(number(event, (6, 2))? as usize..)?;
+        let event = bytes.split_off(..read_uint(bytes, (0, 4))? as usize)?;
+        let mask = read_uint(event, (8, 8)).filter(|mask| mask & libc::FAN_Q_OVERFLOW == 0)?;
+        let mut records = event.get(read_uint(event, (6, 2))? as usize..)?;
         while !records.is_empty() {
             // `fanotify_event_info_fid`: a header, the file system's ID, a handle, maybe a name.
-            let record = records.split_off(..number(records, (2, 2))? as usize)?;
-            let inode = match number(record, (16, 4))? {
-                HANDLE_32_BITS => number(record, (20, 4))?,
-                HANDLE_64_BITS => number(record, (20, 8))?,
+            let record = records.split_off(..read_uint(records, (2, 2))? as usize)?;
+            let inode = match read_uint(record, (16, 4))? {
+                HANDLE_32_BITS => read_uint(record, (20, 4))?,
+                HANDLE_64_BITS => read_uint(record, (20, 8))?,
                 _ => return None,
             };
-            let after = record.get(20 + number(record, (12, 4))? as usize..)?;
+            let after = record.get(20 + read_uint(record, (12, 4))? as usize..)?;
             let name = after.split(|byte| *byte == 0).next()?;
             if record[0] != libc::FAN_EVENT_INFO_TYPE_DFID_NAME || name == b"." {
-                tell(Event::Touched(inode));
+                emit(Event::Touched(inode));
             } else if mask & NAME_EVENTS != 0 {
-                tell(Event::Named(inode, name.to_vec()));
+                emit(Event::Named(inode, name.to_vec()));
             }
         }
     }

@@ -13,27 +13,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::stat::{major, minor};
 
-use super::events::{Layout, Need, Wanted, field};
-use super::{Event, number};
+use super::tracepoints::{Requirement, Tracepoint, TracepointLayout, parse_field};
+use super::{Event, read_uint};
 
 #[derive(Debug)]
-pub(super) struct Trace {
+pub(super) struct TraceInstance {
     _mount: OwnedFd,
     dir: PathBuf,
     /// Closing this file stops the instance.
     switch: Option<File>,
     pipes: Vec<File>,
-    layouts: Vec<Layout>,
+    layouts: Vec<TracepointLayout>,
     /// Places in a page: of the length of its records, and of these.
     commit: (usize, usize),
     data: (usize, usize),
 }
 
-impl Trace {
+impl TraceInstance {
     pub(super) fn open(
         owner: &str,
         device: u64,
-        wanted: &[Wanted],
+        wanted: &[Tracepoint],
         cpus: &[i32],
     ) -> io::Result<Self> {
         let mount = mount_tracefs()?;
@@ -42,8 +42,9 @@ impl Trace {
         let mut page = [0; 4096];
         let length = File::open(root.join("events/header_page"))?.read(&mut page)?;
         let page = String::from_utf8_lossy(&page[..length]);
-        let (commit, data) =
-            field(&page, "commit").zip(field(&page, "data")).ok_or(io::ErrorKind::InvalidData)?;
+        let (commit, data) = parse_field(&page, "commit")
+            .zip(parse_field(&page, "data"))
+            .ok_or(io::ErrorKind::InvalidData)?;
         remove_stopped(&root.join("instances"));
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
@@ -67,16 +68,16 @@ impl Trace {
         Ok(trace)
     }
 
-    fn enable(&mut self, event: &Wanted, device: u64) -> io::Result<()> {
+    fn enable(&mut self, event: &Tracepoint, device: u64) -> io::Result<()> {
         let events = self.dir.join("events");
         let dir = events.join(event.name);
         match event.need {
-            Need::IfThere if !dir.exists() => return Ok(()),
-            Need::Without(other) if events.join(other).exists() => return Ok(()),
-            Need::With(other) if !events.join(other).exists() => return Ok(()),
+            Requirement::IfAvailable if !dir.exists() => return Ok(()),
+            Requirement::Without(other) if events.join(other).exists() => return Ok(()),
+            Requirement::With(other) if !events.join(other).exists() => return Ok(()),
             _ => {}
         }
-        let layout = Layout::parse(event, &fs::read_to_string(dir.join("format"))?);
+        let layout = TracepointLayout::parse(event, &fs::read_to_string(dir.join("format"))?);
         self.layouts.push(layout.ok_or_else(|| io::Error::other("it has other fields"))?);
         // The kernel's own form of a device's number.
         let device = major(device) << 20 | minor(device);
@@ -88,28 +89,28 @@ impl Trace {
         fs::read(self.dir.join("tracing_on")).is_ok_and(|state| state == b"1\n")
     }
 
-    pub(super) fn drain(&self, tell: &mut dyn FnMut(Event)) {
+    pub(super) fn drain(&self, emit: &mut dyn FnMut(Event)) {
         let mut page = vec![0; self.data.0 + self.data.1];
         for mut pipe in &self.pipes {
             // More than the buffer held at the beginning: a busy writer would never let it end.
             for _ in 0..2 * BUFFER_KB * 1024 / page.len() {
                 match pipe.read(&mut page) {
                     Ok(0) => break,
-                    Ok(count) if self.read_page(&page[..count], tell).is_some() => {}
+                    Ok(count) if self.read_page(&page[..count], emit).is_some() => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    _ => tell(Event::Lost),
+                    _ => emit(Event::Lost),
                 }
             }
         }
     }
 
     /// Returns `None` if events were lost.
-    fn read_page(&self, page: &[u8], tell: &mut dyn FnMut(Event)) -> Option<()> {
+    fn read_page(&self, page: &[u8], emit: &mut dyn FnMut(Event)) -> Option<()> {
         // The flag for lost events is a high bit of the length, which then fits no page.
-        let mut rest = page.get(self.data.0..)?.get(..number(page, self.commit)? as usize)?;
+        let mut rest = page.get(self.data.0..)?.get(..read_uint(page, self.commit)? as usize)?;
         while !rest.is_empty() {
-            let head = number(rest, (0, 4))? as usize;
-            let long = || number(rest, (4, 4)).map(|length| 4 + length as usize);
+            let head = read_uint(rest, (0, 4))? as usize;
+            let long = || read_uint(rest, (4, 4)).map(|length| 4 + length as usize);
             let (start, end) = match head & 31 {
                 // Padding: to the end of the page, or in the place of a filtered event.
                 29 if head == 29 => break,
@@ -120,9 +121,9 @@ impl Trace {
                 words => (4, 4 + 4 * words),
             };
             let record = rest.get(start..end)?;
-            let id = number(record, (0, 2));
+            let id = read_uint(record, (0, 2));
             for layout in self.layouts.iter().filter(|layout| Some(layout.id) == id) {
-                tell(layout.read(record)?);
+                emit(layout.read(record)?);
             }
             rest = &rest[end..];
         }
@@ -130,7 +131,7 @@ impl Trace {
     }
 }
 
-impl Drop for Trace {
+impl Drop for TraceInstance {
     fn drop(&mut self) {
         (self.switch, self.pipes) = (None, Vec::new());
         let _ = fs::remove_dir(&self.dir);
@@ -155,16 +156,17 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
     const NONE: libc::c_long = 0;
     // SAFETY: the calls take numbers and one string that ends with zero; both descriptors are new.
     unsafe {
-        let context = owned(libc::syscall(libc::SYS_fsopen, c"tracefs".as_ptr(), CLOSE_ON_EXEC))?;
+        let context =
+            owned_fd(libc::syscall(libc::SYS_fsopen, c"tracefs".as_ptr(), CLOSE_ON_EXEC))?;
         let fd = context.as_raw_fd();
         nix::Error::result(libc::syscall(libc::SYS_fsconfig, fd, CREATE, NONE, NONE, NONE))?;
-        owned(libc::syscall(libc::SYS_fsmount, fd, CLOSE_ON_EXEC, NONE))
+        owned_fd(libc::syscall(libc::SYS_fsmount, fd, CLOSE_ON_EXEC, NONE))
     }
 }
 
 /// # Safety
 /// `result` is that of a call which returns a new descriptor.
-pub(super) unsafe fn owned(result: libc::c_long) -> io::Result<OwnedFd> {
+pub(super) unsafe fn owned_fd(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = nix::Error::result(result)? as i32;
     // SAFETY: the caller's.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })

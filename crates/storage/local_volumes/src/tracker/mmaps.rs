@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::stat::makedev;
 
-use super::trace::owned;
-use super::{Event, number};
+use super::ftrace::owned_fd;
+use super::{Event, read_uint};
 
 /// The ring buffer that reports the new mappings of one CPU.
 #[derive(Debug)]
-pub(super) struct Ring {
+pub(super) struct PerfRing {
     fd: OwnedFd,
     /// The start of the ring's own mapping: one page with the read and write positions, then the
     /// records.
@@ -26,7 +26,7 @@ pub(super) struct Ring {
 /// The first version of `perf_event_attr`.
 #[derive(Default)]
 #[repr(C)]
-struct Attributes {
+struct PerfEventAttr {
     kind: u32,
     size: u32,
     config: u64,
@@ -36,22 +36,23 @@ struct Attributes {
     breakpoint: [u32; 3],
 }
 
-impl Ring {
+impl PerfRing {
     pub(super) fn open(cpu: i32) -> io::Result<Self> {
-        let attributes = Attributes {
+        let attributes = PerfEventAttr {
             // The software event that counts nothing.
             kind: 1,
             config: 9,
-            size: size_of::<Attributes>() as u32,
+            size: size_of::<PerfEventAttr>() as u32,
             // watermark, mmap_data, mmap2.
             flags: 1 << 14 | 1 << 17 | 1 << 23,
             wakeup_watermark: RING_BYTES as u32 / 4,
-            ..Attributes::default()
+            ..PerfEventAttr::default()
         };
         let (call, close_on_exec) = (libc::SYS_perf_event_open, 8u64);
         // SAFETY: the kernel reads `size` bytes of the attributes; the mapping is a new one.
         unsafe {
-            let fd = owned(libc::syscall(call, &raw const attributes, -1, cpu, -1, close_on_exec))?;
+            let fd =
+                owned_fd(libc::syscall(call, &raw const attributes, -1, cpu, -1, close_on_exec))?;
             let page = libc::sysconf(libc::_SC_PAGESIZE) as usize;
             let (any, access) = (std::ptr::null_mut(), libc::PROT_READ | libc::PROT_WRITE);
             match libc::mmap(any, page + RING_BYTES, access, libc::MAP_SHARED, fd.as_raw_fd(), 0) {
@@ -66,12 +67,12 @@ impl Ring {
     }
 
     /// Reads all pending records. Only one caller may do so at a time.
-    pub(super) fn drain(&self, device: u64, tell: &mut dyn FnMut(Event)) {
+    pub(super) fn drain(&self, device: u64, emit: &mut dyn FnMut(Event)) {
         let (first, head) = (self.load(TAIL) as usize, self.load(HEAD) as usize);
         let mut at = first;
         while at < head {
             let word = |index: usize| self.load(self.page + (at + 8 * index) % RING_BYTES);
-            let part = |index, place| number(&word(index).to_ne_bytes(), place).unwrap_or(0);
+            let part = |index, place| read_uint(&word(index).to_ne_bytes(), place).unwrap_or(0);
             // PERF_RECORD_MMAP2: header, pids, address, length, offset, device, inode, its
             // generation, protection and flags.
             if part(0, (0, 4)) == 10
@@ -80,9 +81,9 @@ impl Ring {
             {
                 // A profiler has had the kernel put a build ID in the place of the inode.
                 if part(0, (4, 2)) & 1 << 14 != 0 {
-                    tell(Event::Lost);
+                    emit(Event::Lost);
                 } else if makedev(part(5, (0, 4)), part(5, (4, 4))) == device {
-                    tell(Event::Mapped(word(6)));
+                    emit(Event::Mapped(word(6)));
                 }
             }
             at += (part(0, (6, 2)) as usize).max(8);
@@ -90,7 +91,7 @@ impl Ring {
         self.word(TAIL).store(head as u64, Ordering::SeqCst);
         // The kernel's own record of a loss comes only with the next map.
         if self.load(HEAD) as usize - first > RING_BYTES - RECORD_BYTES_MAX {
-            tell(Event::Lost);
+            emit(Event::Lost);
         }
     }
 
@@ -105,7 +106,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for PerfRing {
     fn drop(&mut self) {
         // SAFETY: the mapping is this one's own, and nothing of it is borrowed.
         unsafe { libc::munmap(self.address as *mut _, self.page + RING_BYTES) };

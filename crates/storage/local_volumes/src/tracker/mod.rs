@@ -1,16 +1,16 @@
 //! Tracks which parts of which files are written, so that a sync reads only those.
 //!
-//! One thread collects the kernel's events for a whole file system, and each [`Watch`] accumulates
+//! One thread collects the kernel's events for a whole file system, and each [`WriteWatch`] accumulates
 //! its own copy. Files are identified only by inode. A watch either reports every write since the
 //! previous call, or reports that the writes are unknown.
 
 #![allow(unsafe_code)]
 
 mod direct;
-mod events;
-mod maps;
-mod names;
-mod trace;
+mod fanotify;
+mod ftrace;
+mod mmaps;
+mod tracepoints;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,24 +23,24 @@ use std::thread::JoinHandle;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::statfs::statfs;
-use replication::{Changes, Touched};
+use replication::{MetadataChanges, WrittenRanges};
 
 use self::direct::DirectWrites;
-use self::maps::Ring;
-pub use self::maps::mapped_files;
-use self::names::Names;
-use self::trace::Trace;
+use self::fanotify::NameWatcher;
+use self::ftrace::TraceInstance;
+use self::mmaps::PerfRing;
+pub use self::mmaps::mapped_files;
 
 #[derive(Debug)]
-pub(crate) struct Tracker {
+pub(crate) struct WriteTracker {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// Accumulates the writes to a file system for one reader.
 #[derive(Debug)]
-pub struct Watch {
-    tracker: Arc<Tracker>,
+pub struct WriteWatch {
+    tracker: Arc<WriteTracker>,
     number: u64,
 }
 
@@ -48,21 +48,21 @@ pub struct Watch {
 struct Shared {
     device: u64,
     /// The kernel's list of the CPUs that have a buffer here.
-    processors: String,
-    trace: Trace,
-    rings: Vec<Ring>,
+    cpus: String,
+    trace: TraceInstance,
+    rings: Vec<PerfRing>,
     block_bytes: u64,
     /// Started when the first reader asks for names; `None` if the kernel refused.
-    names: OnceLock<Option<Names>>,
+    names: OnceLock<Option<NameWatcher>>,
     direct: Mutex<DirectWrites>,
     /// Held also while the kernel's buffers are read.
     readers: Mutex<BTreeMap<u64, Collected>>,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Collected {
-    changes: Changes,
+    changes: WrittenRanges,
     count: usize,
     /// Writes that may end after a freeze without another event.
     unfinished: Vec<(u64, Range<u64>)>,
@@ -71,7 +71,7 @@ struct Collected {
     cuts: BTreeMap<u64, u64>,
     /// Truncated inodes without a cut, which count as changed everywhere.
     uncut: BTreeSet<u64>,
-    touched: Touched,
+    touched: MetadataChanges,
 }
 
 /// An event from the kernel. The first field is the inode.
@@ -94,57 +94,58 @@ enum Event {
     NamesLost,
 }
 
-impl Tracker {
+impl WriteTracker {
     /// Starts tracking the file system that holds `dir`. `owner` becomes part of the trace
     /// instance's name.
-    pub(crate) fn start(folder: &Path, owner: &str) -> io::Result<Arc<Self>> {
-        let (device, processors) = (folder.metadata()?.dev(), std::fs::read_to_string(ONLINE)?);
-        let numbers = parse_list(&processors).ok_or(io::ErrorKind::InvalidData)?;
-        let wanted = events::of_file_system(folder)?;
+    pub(crate) fn start(dir: &Path, owner: &str) -> io::Result<Arc<Self>> {
+        let (device, cpus) = (dir.metadata()?.dev(), std::fs::read_to_string(ONLINE_CPUS_PATH)?);
+        let numbers = parse_cpu_list(&cpus).ok_or(io::ErrorKind::InvalidData)?;
+        let wanted = tracepoints::for_file_system(dir)?;
         let about = |what| move |error| io::Error::other(format!("{what}: {error}"));
-        let trace = Trace::open(owner, device, &wanted, &numbers).map_err(about("trace events"))?;
-        let rings = numbers.iter().map(|cpu| Ring::open(*cpu).map_err(about("perf events")));
+        let trace =
+            TraceInstance::open(owner, device, &wanted, &numbers).map_err(about("trace events"))?;
+        let rings = numbers.iter().map(|cpu| PerfRing::open(*cpu).map_err(about("perf events")));
         let shared = Arc::new(Shared {
             device,
-            processors,
+            cpus,
             trace,
             rings: rings.collect::<io::Result<_>>()?,
-            block_bytes: statfs(folder)?.block_size().unsigned_abs(),
+            block_bytes: statfs(dir)?.block_size().unsigned_abs(),
             names: OnceLock::new(),
             direct: Mutex::default(),
             readers: Mutex::default(),
-            is_over: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
         });
         let own = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("tracker".into()).spawn(move || own.run())?;
         Ok(Arc::new(Self { shared, thread: Some(thread) }))
     }
 
-    pub(crate) fn watch(self: Arc<Self>, folder: &Path) -> io::Result<Watch> {
-        if folder.metadata()?.dev() != self.shared.device {
+    pub(crate) fn watch(self: Arc<Self>, dir: &Path) -> io::Result<WriteWatch> {
+        if dir.metadata()?.dev() != self.shared.device {
             return Err(io::Error::other("it is a file system of its own"));
         }
         let mut readers = self.shared.collect();
         let number = readers.last_key_value().map_or(0, |(last, _)| last + 1);
         readers.insert(number, Collected::default());
         drop(readers);
-        Ok(Watch { tracker: self, number })
+        Ok(WriteWatch { tracker: self, number })
     }
 }
 
-impl Drop for Tracker {
+impl Drop for WriteTracker {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-impl Watch {
+impl WriteWatch {
     /// Returns the changes since the previous call. The first call reports them as unknown.
-    pub fn take(&self) -> Changes {
+    pub fn take(&self) -> WrittenRanges {
         let shared = &self.tracker.shared;
         let is_tracked = shared.trace.is_on()
-            && std::fs::read_to_string(ONLINE).is_ok_and(|now| now == shared.processors);
+            && std::fs::read_to_string(ONLINE_CPUS_PATH).is_ok_and(|now| now == shared.cpus);
         let mut readers = shared.collect();
         let next = readers.entry(self.number).or_default();
         for inode in std::mem::take(&mut next.uncut) {
@@ -154,34 +155,36 @@ impl Watch {
         next.touched = touched;
         next.changes.ranges = is_tracked.then(BTreeMap::new);
         unfinished.into_iter().for_each(|(inode, range)| next.add(&Event::Written(inode, range)));
-        Changes { ranges: changes.ranges.filter(|_| is_tracked), is_tracked, ..changes }
+        WrittenRanges { ranges: changes.ranges.filter(|_| is_tracked), is_tracked, ..changes }
     }
 
     /// Returns the names and inodes that changed since the previous call. The first call reports
     /// them as unknown.
-    pub fn take_touched(&self, folder: &Path) -> Touched {
+    pub fn take_touched(&self, dir: &Path) -> MetadataChanges {
         let shared = &self.tracker.shared;
         let start = || {
             let failed = |error: &io::Error| {
                 tracing::warn!(%error, "fanotify is unavailable, so each sync lists all files");
             };
-            Names::open(folder).inspect_err(failed).ok()
+            NameWatcher::open(dir).inspect_err(failed).ok()
         };
-        let Some(names) = shared.names.get_or_init(start) else { return Touched::Untracked };
-        let Ok(was_watching) = names.keep_watching(folder) else { return Touched::Untracked };
+        let Some(names) = shared.names.get_or_init(start) else {
+            return MetadataChanges::Untracked;
+        };
+        let Ok(was_watching) = names.keep_watching(dir) else { return MetadataChanges::Untracked };
         let mut readers = shared.collect();
         if !was_watching {
             readers.values_mut().for_each(|reader| reader.add(&Event::NamesLost));
         }
-        let empty = Touched::Known { inodes: BTreeSet::new(), names: BTreeSet::new() };
+        let empty = MetadataChanges::Known { inodes: BTreeSet::new(), names: BTreeSet::new() };
         match std::mem::replace(&mut readers.entry(self.number).or_default().touched, empty) {
-            Touched::Untracked => Touched::Lost,
+            MetadataChanges::Untracked => MetadataChanges::Lost,
             touched => touched,
         }
     }
 }
 
-impl Drop for Watch {
+impl Drop for WriteWatch {
     fn drop(&mut self) {
         self.tracker.shared.collect().remove(&self.number);
     }
@@ -191,7 +194,7 @@ impl Shared {
     fn run(&self) {
         let rings = self.rings.iter().map(|ring| PollFd::new(ring.fd(), PollFlags::POLLIN));
         let mut rings: Vec<PollFd<'_>> = rings.collect();
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             let _ = poll(&mut rings, PERIOD_MS);
             rings.retain(|ring| ring.revents().is_none_or(|got| PollFlags::POLLIN.contains(got)));
             drop(self.collect());
@@ -201,7 +204,7 @@ impl Shared {
     /// Drains the kernel's buffers.
     fn collect(&self) -> MutexGuard<'_, BTreeMap<u64, Collected>> {
         let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(&event));
+        let mut tell = |event: Event| readers.values_mut().for_each(|item| item.add(&event));
         let mut direct = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
         self.trace.drain(&mut |event| match event {
             // The last block that stays is zeroed in part.
@@ -222,12 +225,12 @@ impl Collected {
         if !matches!(event, Event::Touched(_) | Event::Named(..) | Event::NamesLost) {
             return self.add_write(event.clone());
         }
-        let Touched::Known { inodes, names } = &mut self.touched else { return };
+        let MetadataChanges::Known { inodes, names } = &mut self.touched else { return };
         let has_room = inodes.len() + names.len() < NAMES_MAX;
         match event {
             Event::Touched(inode) if has_room => _ = inodes.insert(*inode),
             Event::Named(dir, name) if has_room => _ = names.insert((*dir, name.clone())),
-            _ => self.touched = Touched::Lost,
+            _ => self.touched = MetadataChanges::Lost,
         }
     }
 
@@ -284,7 +287,7 @@ impl Collected {
 }
 
 /// Parses a list such as `0-3,8`.
-fn parse_list(text: &str) -> Option<Vec<i32>> {
+fn parse_cpu_list(text: &str) -> Option<Vec<i32>> {
     let mut numbers = Vec::new();
     for part in text.trim().split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -294,7 +297,7 @@ fn parse_list(text: &str) -> Option<Vec<i32>> {
 }
 
 /// Reads a native integer of 2, 4 or 8 bytes.
-fn number(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
+fn read_uint(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
     Some(match *bytes.get(offset..offset + size)? {
         [a, b] => u16::from_ne_bytes([a, b]).into(),
         [a, b, c, d] => u32::from_ne_bytes([a, b, c, d]).into(),
@@ -302,7 +305,7 @@ fn number(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
     })
 }
 
-const ONLINE: &str = "/sys/devices/system/cpu/online";
+const ONLINE_CPUS_PATH: &str = "/sys/devices/system/cpu/online";
 
 /// A CPU's trace buffer can hold all the events of this period.
 const PERIOD_MS: u8 = 100;

@@ -4,68 +4,68 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use backup::{Repository, Saved, Source};
+use backup::{BackupSource, Repository, SavedBackup};
 use base::{Millis, Timestamp};
 use runtime::VolumeWriters;
 use types::volume_policy::{BACKUP, BACKUP_BEFORE, EMPTY_START_PERIOD};
-use types::{BackupKeep, PruneResult, RepositoryId};
+use types::{BackupRetention, PruneResult, RepositoryId};
 
 use super::repository::{Access, open_for, policy};
-use super::{Member, Results, Work};
-use crate::link::OnDuty;
+use super::{JobMember, JobResults, RunningJob};
+use crate::blocking_stream::CancellableWriters;
 use crate::lock;
 
 /// A large backup is read back in full this often. Old backups expire only then.
 const READ_BACK_PERIOD: Millis = Millis::from_secs(7 * 86_400);
 
 /// A member whose directory and repository are in order.
-struct Ready<'a> {
-    member: &'a Member,
+struct PreparedBackup<'a> {
+    member: &'a JobMember,
     repository: Repository,
     target: String,
     created: Timestamp,
     is_after_empty_start: bool,
 }
 
-impl Work {
-    pub(super) async fn back_up(self: &Arc<Self>) -> io::Result<Results> {
+impl RunningJob {
+    pub(super) async fn back_up(self: &Arc<Self>) -> io::Result<JobResults> {
         let mut done = Vec::new();
         for member in &self.members {
             let command = policy(&member.order.volume)?.before;
             let Some(command) = command.filter(|command| !done.contains(command)) else { continue };
-            let ran = member.duty.run_before(command.clone()).await;
+            let ran = member.worker.run_before_command(command.clone()).await;
             ran.map_err(|error| io::Error::other(format!("{BACKUP_BEFORE}: {error}")))?;
             done.push(command);
         }
         self.blocking(|work| Ok(work.save_all())).await
     }
 
-    fn save_all(&self) -> Results {
-        let prepared: Vec<io::Result<Ready<'_>>> =
+    fn save_all(&self) -> JobResults {
+        let prepared: Vec<io::Result<PreparedBackup<'_>>> =
             self.members.iter().map(|member| self.prepare(member)).collect();
-        let ready: Vec<&Ready<'_>> = prepared.iter().flatten().collect();
+        let ready: Vec<&PreparedBackup<'_>> = prepared.iter().flatten().collect();
         let saved = self.save(&ready).unwrap_or_else(|error| {
             ready.iter().map(|_| Err(io::Error::other(error.to_string()))).collect()
         });
         // A moment can be restored only while every member keeps it, so old backups go only when
         // all members have a new one that was read back.
-        let read_back = saved.iter().flatten().filter(|one| one.is_read_back).count();
+        let read_back = saved.iter().flatten().filter(|item| item.is_read_back).count();
         let policies = self.members.iter().filter_map(|member| member.order.volume.policy().backup);
-        let keep = policies.fold(BackupKeep::default(), |all, policy| all.union(policy.keep));
+        let keep = policies.fold(BackupRetention::default(), |all, policy| all.union(policy.keep));
         let keep = (read_back == self.members.len()).then_some(keep);
         let mut saved = saved.into_iter();
-        let conclude = |ready: io::Result<Ready<'_>>| {
+        let conclude = |ready: io::Result<PreparedBackup<'_>>| {
             let ready = ready?;
             ready.conclude(&saved.next().ok_or(io::ErrorKind::UnexpectedEof)??, keep)
         };
         prepared.into_iter().map(conclude).collect()
     }
 
-    fn prepare<'a>(&self, member: &'a Member) -> io::Result<Ready<'a>> {
+    fn prepare<'a>(&self, member: &'a JobMember) -> io::Result<PreparedBackup<'a>> {
         let name = member.name();
         let target = policy(&member.order.volume)?.target;
         let absent = || io::Error::other(format!("no task has made volume {name} yet"));
-        let local = member.duty.own_folder()?.ok_or_else(absent)?;
+        let local = member.worker.own_directory()?.ok_or_else(absent)?;
         let created = Timestamp(local.created_at_ms);
         member.check_directory()?;
         if self.job.is_scheduled && member.order.volume.backups.is_other_data(created) {
@@ -73,7 +73,7 @@ impl Work {
             lock(&member.findings).data_created = Some(created);
             return Err(io::Error::other("the volume was created again since its last backup"));
         }
-        if Path::new(&target).starts_with(member.duty.node.runtime.volumes().dir().join(name)) {
+        if Path::new(&target).starts_with(member.worker.host.runtime.volumes().dir().join(name)) {
             return Err(io::Error::other(format!("{BACKUP}: name a folder outside the volume")));
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
@@ -86,29 +86,36 @@ impl Work {
         let is_after_empty_start = state.empty_start.is_some()
             || state.is_other_data(created)
             || may_be_restored && repository.snapshots(name)?.are_of_earlier_volume(created.0);
-        Ok(Ready { member, repository, target, created, is_after_empty_start })
+        Ok(PreparedBackup { member, repository, target, created, is_after_empty_start })
     }
 
-    fn save(&self, ready: &[&Ready<'_>]) -> io::Result<Vec<io::Result<Saved>>> {
-        let duty = &self.first().duty;
-        let mut each: Vec<VolumeWriters> =
-            ready.iter().map(|one| duty.node.runtime.volume_writers(one.member.name())).collect();
+    fn save(&self, ready: &[&PreparedBackup<'_>]) -> io::Result<Vec<io::Result<SavedBackup>>> {
+        let worker = &self.first().worker;
+        let mut each: Vec<VolumeWriters> = ready
+            .iter()
+            .map(|item| worker.host.runtime.volume_writers(item.member.name()))
+            .collect();
         each.iter().try_for_each(VolumeWriters::check_shims)?;
         let mut writers = VolumeWriters::together(each.iter_mut().collect());
-        let reads_all = ready.iter().any(|one| one.is_read_back_due());
-        let sources: Vec<Source<'_>> =
-            ready.iter().map(|one| one.source(&self.members, reads_all)).collect();
+        let reads_all = ready.iter().any(|item| item.is_read_back_due());
+        let sources: Vec<BackupSource<'_>> =
+            ready.iter().map(|item| item.source(&self.members, reads_all)).collect();
         let proceed = || {
             // What was read from a disk that has gone is not the volume.
             let failure =
-                ready.iter().find_map(|one| one.member.duty.slot.status().failure.clone());
-            failure.map_or_else(|| self.check(), |why| Err(io::Error::other(why)))
+                ready.iter().find_map(|item| item.member.worker.shared.status().failure.clone());
+            failure.map_or_else(|| self.check_current(), |reason| Err(io::Error::other(reason)))
         };
-        backup::save(&sources, &self.scratch.0, &mut OnDuty(duty, &mut writers), &proceed)
+        backup::save(
+            &sources,
+            &self.scratch.0,
+            &mut CancellableWriters(worker, &mut writers),
+            &proceed,
+        )
     }
 }
 
-impl Ready<'_> {
+impl PreparedBackup<'_> {
     fn is_read_back_due(&self) -> bool {
         let state = &self.member.order.volume.backups;
         let now = interfaces::Clock::now(&clock::SystemClock);
@@ -117,13 +124,13 @@ impl Ready<'_> {
             || state.repository_at(&self.target) != self.repository.id()
     }
 
-    fn source(&self, members: &[Member], reads_all: bool) -> Source<'_> {
+    fn source(&self, members: &[JobMember], reads_all: bool) -> BackupSource<'_> {
         let volume = &self.member.order.volume;
-        let others = members.iter().map(Member::name).filter(|name| *name != volume.name);
-        Source {
+        let others = members.iter().map(JobMember::name).filter(|name| *name != volume.name);
+        BackupSource {
             repository: &self.repository,
             volume: &volume.name,
-            directory: self.member.duty.node.runtime.volumes().path(&volume.name),
+            directory: self.member.worker.host.runtime.volumes().path(&volume.name),
             group: others.map(str::to_owned).collect(),
             created_ms: self.created.0,
             is_after_empty_start: self.is_after_empty_start,
@@ -131,14 +138,14 @@ impl Ready<'_> {
         }
     }
 
-    fn conclude(&self, saved: &Saved, keep: Option<BackupKeep>) -> io::Result<String> {
+    fn conclude(&self, saved: &SavedBackup, keep: Option<BackupRetention>) -> io::Result<String> {
         let Self { member, repository, target, .. } = self;
         // If two volumes created the repository at the same time, the later ID is the one that
         // stays. If the share was unmounted meanwhile, there is none.
         let gone = || io::Error::other(format!("{target} lost its repository during the backup"));
         let id = repository.read_id()?.ok_or_else(gone)?;
         let warning = (!saved.damaged.is_empty()).then(|| {
-            let names = backup::some_of(&saved.damaged);
+            let names = backup::summarize_names(&saved.damaged);
             format!("older backups may depend on damaged or missing files in {target}: {names}")
         });
         let is_due = member.order.volume.backups.prune_due.is_some() || warning.is_some();
@@ -163,12 +170,12 @@ impl Ready<'_> {
     }
 }
 
-impl Member {
+impl JobMember {
     /// Refuses a directory that is not the volume's own, such as a mount point without its disk.
     fn check_directory(&self) -> io::Result<()> {
-        let node = &self.duty.node;
+        let node = &self.worker.host;
         match node.runtime.volumes().check_directory(self.name()) {
-            Err(fault) if node.is_failure(&self.duty.slot, &fault) => {
+            Err(fault) if node.is_failure(&self.worker.shared, &fault) => {
                 Err(io::Error::other(fault.to_string()))
             }
             _ => Ok(()),
@@ -176,7 +183,7 @@ impl Member {
     }
 
     fn prune(&self, repository: &Repository) -> io::Result<()> {
-        repository.prune(&|| self.duty.check())
+        repository.prune(&|| self.worker.check_current())
     }
 
     pub(super) fn prune_again(&self) -> io::Result<String> {

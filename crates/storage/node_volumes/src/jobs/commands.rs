@@ -7,65 +7,66 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use interfaces::runtime::ContainerConfig;
-use runtime::{Attach, ExecConfig, Limits, StreamEvent};
+use runtime::{AttachOptions, ExecConfig, ResourceLimits, StreamEvent};
 use tokio::sync::mpsc;
 use types::{ContainerSpec, Mount, MountKind, VerifyContainer, VerifyMount};
 
-use crate::duty::Duty;
+use crate::worker::VolumeWorker;
 
-const COMMAND_LIMIT: Duration = Duration::from_secs(3_600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The end of a command's output goes into the volume's record.
-const SAID_BYTES_MAX: usize = 300;
+const OUTPUT_TAIL_BYTES: usize = 300;
 
-impl Duty {
-    pub(super) async fn run_before(&self, command: String) -> io::Result<()> {
-        let runtime = &self.node.runtime;
-        let task = runtime.task_with_volume(&self.slot.name);
+impl VolumeWorker {
+    pub(super) async fn run_before_command(&self, command: String) -> io::Result<()> {
+        let runtime = &self.host.runtime;
+        let task = runtime.task_with_volume(&self.shared.name);
         let task = task.ok_or_else(|| io::Error::other("no task runs with the volume"))?;
         let args = vec!["/bin/sh".into(), "-c".into(), command];
         let exec = runtime.create_exec(&task, ExecConfig { args, ..ExecConfig::default() });
-        let streams = Attach { stderr: true, lossless: true, ..Attach::default() };
+        let streams = AttachOptions { stderr: true, lossless: true, ..AttachOptions::default() };
         let started = runtime.start_exec(&exec.map_err(io::Error::other)?, Some(streams)).await;
         let (mut reader, mut writer) =
             started.map_err(io::Error::other)?.ok_or(io::ErrorKind::BrokenPipe)?;
-        let mut said = Vec::new();
+        let mut tail = Vec::new();
         let read = async {
             loop {
                 match reader.next().await? {
-                    StreamEvent::Output { bytes, .. } => keep_tail(&mut said, &bytes),
+                    StreamEvent::Output { bytes, .. } => keep_tail(&mut tail, &bytes),
                     StreamEvent::Missed(_) => {}
-                    StreamEvent::Ended(code) => return Some(code),
+                    StreamEvent::Exited(code) => return Some(code),
                 }
             }
         };
-        let words = match self.during(tokio::time::timeout(COMMAND_LIMIT, read)).await {
-            Ok(Ok(Some(0))) => return Ok(()),
-            Ok(Ok(Some(code))) => {
-                format!("exit code {code}: {}", String::from_utf8_lossy(&said).trim())
-            }
-            Ok(Err(_)) => "it has not ended within an hour".into(),
-            _ => "it was broken off".into(),
-        };
+        let message =
+            match self.unless_superseded(tokio::time::timeout(COMMAND_TIMEOUT, read)).await {
+                Ok(Ok(Some(0))) => return Ok(()),
+                Ok(Ok(Some(code))) => {
+                    format!("exit code {code}: {}", String::from_utf8_lossy(&tail).trim())
+                }
+                Ok(Err(_)) => "it has not ended within an hour".into(),
+                _ => "it was broken off".into(),
+            };
         let _ = writer.hang_up().await;
-        Err(io::Error::other(words))
+        Err(io::Error::other(message))
     }
 
     /// Runs `command` with the `restored` directories, by volume name, where the service mounts
     /// those volumes. The container gets no other mounts, no secrets and no network.
-    pub(super) async fn run_check(
+    pub(super) async fn run_verify_command(
         &self,
         command: String,
         container: VerifyContainer,
         restored: &[(&str, &Path)],
     ) -> io::Result<()> {
-        let runtime = &self.node.runtime;
+        let runtime = &self.host.runtime;
         let mount = |wanted: &VerifyMount| {
             let (_, directory) = restored.iter().find(|(name, _)| *name == wanted.volume)?;
             Some(bind(directory, wanted))
         };
         // The tag may have moved since the task started.
-        let task = runtime.task_with_volume(&self.slot.name).and_then(|id| runtime.facts(&id));
+        let task = runtime.task_with_volume(&self.shared.name).and_then(|id| runtime.inspect(&id));
         let spec = ContainerSpec {
             mounts: container.mounts.iter().filter_map(mount).collect::<io::Result<_>>()?,
             image: task.map_or(container.image, |task| task.image_id),
@@ -75,38 +76,38 @@ impl Duty {
             env: container.env,
             ..ContainerSpec::default()
         };
-        let limits = Limits {
+        let limits = ResourceLimits {
             memory: container.memory_bytes.try_into().unwrap_or(0),
             nano_cpus: container.cpu_nanos.try_into().unwrap_or(0),
-            ..Limits::default()
+            ..ResourceLimits::default()
         };
         let config = ContainerConfig { spec, ..ContainerConfig::default() };
         let (sender, mut output) = mpsc::channel::<(bool, Bytes)>(16);
-        let mut said = Vec::new();
+        let mut tail = Vec::new();
         // The container is killed when `output` is dropped.
         let run = async {
             let collect = async {
                 while let Some((_, bytes)) = output.recv().await {
-                    keep_tail(&mut said, &bytes);
+                    keep_tail(&mut tail, &bytes);
                 }
             };
             tokio::join!(runtime.run_throwaway(config, limits, sender), collect).0
         };
-        let ended = self.during(tokio::time::timeout(COMMAND_LIMIT, run)).await?;
+        let ended = self.unless_superseded(tokio::time::timeout(COMMAND_TIMEOUT, run)).await?;
         let code = ended.map_err(|_| io::Error::other("it has not ended within an hour"))?;
         match code.map_err(io::Error::other)? {
             0 => Ok(()),
             code => Err(io::Error::other(format!(
                 "exit code {code}: {}",
-                String::from_utf8_lossy(&said).trim()
+                String::from_utf8_lossy(&tail).trim()
             ))),
         }
     }
 }
 
-fn keep_tail(said: &mut Vec<u8>, bytes: &[u8]) {
-    said.extend_from_slice(bytes);
-    said.drain(..said.len().saturating_sub(SAID_BYTES_MAX));
+fn keep_tail(tail: &mut Vec<u8>, bytes: &[u8]) {
+    tail.extend_from_slice(bytes);
+    tail.drain(..tail.len().saturating_sub(OUTPUT_TAIL_BYTES));
 }
 
 /// A container wrote the restored files, so a subpath may be a link to anywhere on the host.

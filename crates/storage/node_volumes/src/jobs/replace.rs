@@ -12,30 +12,30 @@ use base::Timestamp;
 use runtime::{Volume, VolumeMark};
 use types::{VolumeAction, VolumePhase};
 
-use super::restore::Fetched;
-use super::{Member, Results, Work};
+use super::restore::FetchedBackup;
+use super::{JobMember, JobResults, RunningJob};
 use crate::lock;
 
 /// A member that has its new data, and the name under which the old data is retained.
-type Replaced<'a> = (&'a Member, Option<String>);
+type Replaced<'a> = (&'a JobMember, Option<String>);
 
-impl Work {
+impl RunningJob {
     /// Finishes a replacement that an earlier daemon has begun; `None` if there was none.
-    pub(super) fn resume_replacing(&self) -> io::Result<Option<Results>> {
+    pub(super) fn resume_replacing(&self) -> io::Result<Option<JobResults>> {
         let is_stopped = self.members.iter().all(|member| member.present_mark().is_some());
         if !is_stopped || !self.pending_dir().exists() && !self.is_replaced(self.first()) {
             return Ok(None);
         }
-        let fetched = |member: &Member| {
+        let fetched = |member: &JobMember| {
             let is_pending = self.pending_dir().join(member.order.volume.id.to_string()).exists();
             let source = "its backup".to_owned();
             (is_pending || self.is_replaced(member))
-                .then(|| Fetched { source, notes: String::new() })
+                .then(|| FetchedBackup { source, notes: String::new() })
         };
         self.swap_all(&self.members.iter().map(fetched).collect::<Vec<_>>()).map(Some)
     }
 
-    pub(super) fn replace_all(&self, fetched: &[Option<Fetched>]) -> io::Result<Results> {
+    pub(super) fn replace_all(&self, fetched: &[Option<FetchedBackup>]) -> io::Result<JobResults> {
         let commit = || {
             let pending = self.pending_dir();
             let parent = self.pending_root();
@@ -48,11 +48,11 @@ impl Work {
         self.swap_all(fetched)
     }
 
-    fn swap_all(&self, fetched: &[Option<Fetched>]) -> io::Result<Results> {
+    fn swap_all(&self, fetched: &[Option<FetchedBackup>]) -> io::Result<JobResults> {
         let mut replaced = Vec::new();
-        let mut swap = |member, fetched: &Option<Fetched>| -> io::Result<String> {
-            let name = Member::name(member);
-            let Some(Fetched { source, notes }) = fetched else {
+        let mut swap = |member, fetched: &Option<FetchedBackup>| -> io::Result<String> {
+            let name = JobMember::name(member);
+            let Some(FetchedBackup { source, notes }) = fetched else {
                 let first = self.first().name();
                 member.note_created()?;
                 return Ok(format!(
@@ -60,7 +60,7 @@ impl Work {
                 ));
             };
             let staged = self.pending_dir().join(member.order.volume.id.to_string());
-            let had_disk = member.duty.node.runtime.volumes().has_own_disk(name);
+            let had_disk = member.worker.host.runtime.volumes().has_own_disk(name);
             let kept = self.swap(member, &staged, source)?;
             let mut message = describe(name, source, kept.as_deref()) + notes;
             if had_disk {
@@ -70,10 +70,10 @@ impl Work {
             replaced.push((member, kept));
             Ok(message)
         };
-        let messages = self.members.iter().zip(fetched).map(|(member, one)| swap(member, one));
+        let messages = self.members.iter().zip(fetched).map(|(member, item)| swap(member, item));
         let messages: io::Result<Vec<String>> = messages.collect();
         // A stopping daemon leaves the rest to the next one.
-        if messages.is_err() && self.first().duty.slot.orders.has_changed().is_err() {
+        if messages.is_err() && self.first().worker.shared.orders.has_changed().is_err() {
             return messages.map(|_| Vec::new());
         }
         if messages.is_err() {
@@ -83,8 +83,8 @@ impl Work {
         Ok(messages?.into_iter().map(Ok).collect())
     }
 
-    pub(super) fn use_retained(&self) -> io::Result<Results> {
-        let node = &self.first().duty.node;
+    pub(super) fn use_retained(&self) -> io::Result<JobResults> {
+        let node = &self.first().worker.host;
         let mut sources = Vec::new();
         for member in &self.members {
             let action = member.order.volume.job.as_ref().map(|job| &job.action);
@@ -92,7 +92,9 @@ impl Work {
                 return Err(io::ErrorKind::InvalidInput.into());
             };
             if !self.is_replaced(member) {
-                if node.local(kept)?.is_none_or(|one| one.kept.is_none() || !one.options.is_empty())
+                if node
+                    .local_volume(kept)?
+                    .is_none_or(|item| item.kept.is_none() || !item.options.is_empty())
                 {
                     return Err(io::Error::other(format!("{kept} is no kept data on this node")));
                 }
@@ -101,7 +103,7 @@ impl Work {
             sources.push((member, kept));
         }
         let mut replaced = Vec::new();
-        let mut results = Results::new();
+        let mut results = JobResults::new();
         for (member, kept) in sources {
             let swapped = self.swap(member, &node.runtime.volumes().dir().join(kept), kept);
             let before = swapped.inspect_err(|_| self.undo(&replaced))?;
@@ -112,16 +114,16 @@ impl Work {
     }
 
     /// Replaces the member's data unless this job has done so already.
-    fn swap(&self, member: &Member, staged: &Path, source: &str) -> io::Result<Option<String>> {
-        let duty = &member.duty;
-        let _folder = lock(&duty.slot.folder);
+    fn swap(&self, member: &JobMember, staged: &Path, source: &str) -> io::Result<Option<String>> {
+        let worker = &member.worker;
+        let _dir = lock(&worker.shared.directory_lock);
         let mut kept = None;
         if !self.is_replaced(member) {
-            duty.check()?;
+            worker.check_current()?;
             let mark = member.present_mark().ok_or(io::ErrorKind::Interrupted)?;
             // The record of a lost volume may be damaged too.
-            let present = duty
-                .own_folder()
+            let present = worker
+                .own_directory()
                 .or_else(|error| member.is_rescued().then_some(None).ok_or(error))?;
             let mut volume = present.unwrap_or_else(|| {
                 let mut volume = new_volume(member.name());
@@ -136,8 +138,8 @@ impl Work {
             }
             volume.mark = Some(VolumeMark { job: Some(self.job.number), ..mark });
             let reason = format!("was replaced by {source}");
-            kept = duty.node.runtime.replace_volume(staged, volume, &reason)?;
-            duty.slot.status().promotion_warning = None;
+            kept = worker.host.runtime.replace_volume(staged, volume, &reason)?;
+            worker.shared.status().promotion_warning = None;
         }
         member.note_created().map(|()| kept)
     }
@@ -146,13 +148,13 @@ impl Work {
     /// whose data was lost is left without a directory, so that no task starts on the wrong one.
     pub(super) fn undo(&self, replaced: &[Replaced<'_>]) {
         for member in self.members.iter().filter(|member| member.present_mark().is_some()) {
-            let runtime = &member.duty.node.runtime;
-            let kept = replaced.iter().find(|(one, _)| one.name() == member.name());
+            let runtime = &member.worker.host.runtime;
+            let kept = replaced.iter().find(|(item, _)| item.name() == member.name());
             let reason = "was put aside by a restore that failed";
-            let _folder = lock(&member.duty.slot.folder);
+            let _dir = lock(&member.worker.shared.directory_lock);
             let undone = match kept.and_then(|(_, kept)| kept.as_ref()) {
-                _ if member.is_rescued() => runtime.keep_volume(member.name(), reason),
-                Some(kept) => member.duty.own_folder().and_then(|volume| {
+                _ if member.is_rescued() => runtime.retain_volume(member.name(), reason),
+                Some(kept) => member.worker.own_directory().and_then(|volume| {
                     let mut volume = volume.ok_or(io::ErrorKind::NotFound)?;
                     volume.mark = member.present_mark();
                     runtime.replace_volume(&runtime.volumes().dir().join(kept), volume, reason)
@@ -165,8 +167,8 @@ impl Work {
         }
     }
 
-    fn is_replaced(&self, member: &Member) -> bool {
-        let local = member.duty.node.local(member.name()).ok().flatten();
+    fn is_replaced(&self, member: &JobMember) -> bool {
+        let local = member.worker.host.local_volume(member.name()).ok().flatten();
         let mark =
             member.present_mark().map(|mark| VolumeMark { job: Some(self.job.number), ..mark });
         mark.is_some() && local.and_then(|local| local.mark) == mark
@@ -175,8 +177,8 @@ impl Work {
     fn pending_root(&self) -> PathBuf {
         let first = self.first();
         first
-            .duty
-            .node
+            .worker
+            .host
             .runtime
             .volumes()
             .dir()
@@ -189,25 +191,25 @@ impl Work {
     }
 }
 
-impl Member {
+impl JobMember {
     /// By the present order, since the data may have gone missing during the job.
     pub(super) fn is_rescued(&self) -> bool {
-        let order = self.duty.slot.orders.borrow();
+        let order = self.worker.shared.orders.borrow();
         order.as_ref().and_then(|order| order.volume.job.as_ref()).is_some_and(|job| job.is_rescue)
     }
 
     /// The mark for new data; `None` unless the managers have stopped the volume's tasks for the
     /// job. A rescue has raised the generation since the job began.
     fn present_mark(&self) -> Option<VolumeMark> {
-        let order = self.duty.slot.orders.borrow();
+        let order = self.worker.shared.orders.borrow();
         let volume = &order.as_ref()?.volume;
         let is_stopped = volume.phase == VolumePhase::Replacing
             && super::has_same_job(volume, &self.order.volume);
-        is_stopped.then(|| VolumeMark { generation: volume.generation, ..self.duty.own_mark() })
+        is_stopped.then(|| VolumeMark { generation: volume.generation, ..self.worker.own_mark() })
     }
 
     fn note_created(&self) -> io::Result<()> {
-        let created = self.duty.own_folder()?.map(|volume| Timestamp(volume.created_at_ms));
+        let created = self.worker.own_directory()?.map(|volume| Timestamp(volume.created_at_ms));
         lock(&self.findings).data_created = created;
         Ok(())
     }

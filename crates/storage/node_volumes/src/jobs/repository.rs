@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use backup::{Bucket, BucketAccess, Repository, Snapshots, Target};
+use backup::{BackupList, BackupTarget, Repository, S3Bucket, S3Credentials};
 use interfaces::volumes::{BackupKeys, VolumeOrder};
 use types::volume_policy::{BACKUP, BACKUP_SECRET, BackupPolicy};
 use types::{ErrorCode, Fault, Volume};
@@ -14,27 +14,32 @@ use types::{ErrorCode, Fault, Volume};
 use crate::blocking;
 
 /// Limits the whole listing, which may take many requests.
-const LIST_LIMIT: Duration = Duration::from_secs(300);
+const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<Snapshots, Fault> {
+pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<BackupList, Fault> {
     let listed = blocking(move || match open(&volume, keys.as_ref(), Access::Read, false) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Snapshots::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BackupList::default()),
         opened => opened?.snapshots(&volume.name),
     });
     let late = |_| Err(io::Error::other("the backup target does not respond"));
-    let listed = tokio::time::timeout(LIST_LIMIT, listed).await.unwrap_or_else(late);
+    let listed = tokio::time::timeout(LIST_TIMEOUT, listed).await.unwrap_or_else(late);
     listed.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
 }
 
 /// A directory, or `s3://BUCKET/PREFIX` with the content of its secret. Needs a tokio runtime.
-pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<Target> {
+pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarget> {
     let Some(place) = target.strip_prefix("s3://") else {
-        return Ok(Target::Folder(target.into()));
+        return Ok(BackupTarget::Directory(target.into()));
     };
     let absent = || io::Error::other(format!("{BACKUP_SECRET}: there is no such secret"));
-    let access = BucketAccess::parse(secret.ok_or_else(absent)?)?;
+    let access = S3Credentials::parse(secret.ok_or_else(absent)?)?;
     let client = runtime::http_client(&access.endpoint).map_err(io::Error::other)?;
-    Ok(Target::S3(Box::new(Bucket::new(place, access, client, tokio::runtime::Handle::current())?)))
+    Ok(BackupTarget::S3(Box::new(S3Bucket::new(
+        place,
+        access,
+        client,
+        tokio::runtime::Handle::current(),
+    )?)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,32 +6,32 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use backup::{Repository, Snapshot, Snapshots};
+use backup::{BackupList, BackupSnapshot, Repository};
 use base::Timestamp;
 use types::volume_policy::VERIFY_COMMAND;
 use types::{RepositoryId, VolumeAction, VolumePhase};
 
 use super::replace::new_volume;
 use super::repository::{Access, open_for, policy};
-use super::{Member, Results, Work};
+use super::{JobMember, JobResults, RunningJob};
 use crate::lock;
 
 /// A member's backup, in its staging directory.
-pub(super) struct Fetched {
+pub(super) struct FetchedBackup {
     /// Names the backup and its size.
     pub(super) source: String,
     /// Empty, or remarks that each begin with a semicolon.
     pub(super) notes: String,
 }
 
-impl Work {
-    pub(super) async fn restore(self: &Arc<Self>, at: Option<Timestamp>) -> io::Result<Results> {
+impl RunningJob {
+    pub(super) async fn restore(self: &Arc<Self>, at: Option<Timestamp>) -> io::Result<JobResults> {
         if let Some(results) = self.blocking(Self::resume_replacing).await? {
             return Ok(results);
         }
         let fetched = self.blocking(move |work| {
             for member in &work.members {
-                member.duty.node.runtime.check_volume_of_tasks(member.name())?;
+                member.worker.host.runtime.check_no_standalone_user(member.name())?;
             }
             work.fetch(at)
         });
@@ -47,7 +47,7 @@ impl Work {
             self.members
                 .iter()
                 .for_each(|member| member.report(&self.job, Ok(String::new()), true));
-            self.first().duty.node.publish();
+            self.first().worker.host.publish();
             self.wait_for_stop().await?;
         }
         self.blocking(move |work| work.replace_all(&fetched)).await
@@ -55,77 +55,80 @@ impl Work {
 
     /// Waits until the managers have stopped the tasks, or have ended the job.
     async fn wait_for_stop(&self) -> io::Result<()> {
-        let mut reports = self.first().duty.node.report.subscribe();
-        let is_stopped = |member: &Member| {
-            let order = member.duty.slot.orders.borrow();
+        let mut reports = self.first().worker.host.report.subscribe();
+        let is_stopped = |member: &JobMember| {
+            let order = member.worker.shared.orders.borrow();
             order.as_ref().is_some_and(|order| order.volume.phase == VolumePhase::Replacing)
         };
         while !self.members.iter().all(is_stopped) {
-            self.check()?;
+            self.check_current()?;
             reports.changed().await.map_err(io::Error::other)?;
         }
-        self.check()
+        self.check_current()
     }
 
     pub(super) fn restore_as(&self, at: Option<Timestamp>, name: &str) -> io::Result<String> {
-        let node = &self.first().duty.node;
-        if node.local(name)?.is_some() {
+        let node = &self.first().worker.host;
+        if node.local_volume(name)?.is_some() {
             return Err(io::Error::other(format!("--as: volume {name} exists: name a new one")));
         }
         let fetched = self.fetch(at)?.pop().flatten();
-        let Fetched { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
+        let FetchedBackup { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
         node.runtime.volumes().add(&self.staged(self.first()), new_volume(name))?;
         Ok(format!("{name} has the data of {source}{notes}"))
     }
 
-    pub(super) async fn verify(self: &Arc<Self>) -> io::Result<Results> {
+    pub(super) async fn verify(self: &Arc<Self>) -> io::Result<JobResults> {
         let fetched = self.blocking(|work| work.fetch(None)).await?;
-        let directories: Vec<PathBuf> = self.members.iter().map(|one| self.content(one)).collect();
+        let directories: Vec<PathBuf> =
+            self.members.iter().map(|item| self.content(item)).collect();
         let restored = self.members.iter().zip(&directories);
-        let restored: Vec<_> = restored.map(|(one, path)| (one.name(), path.as_path())).collect();
+        let restored: Vec<_> = restored.map(|(item, path)| (item.name(), path.as_path())).collect();
         let mut passed = Vec::new();
         for member in &self.members {
             let command = policy(&member.order.volume)?.verify_command;
-            let Some(command) = command.filter(|one| !passed.contains(one)) else { continue };
+            let Some(command) = command.filter(|item| !passed.contains(item)) else { continue };
             let container = member.order.backup_keys.clone().and_then(|keys| keys.verify);
             let unset = || io::Error::other("set this label on the mount of a service");
             let checked = match container.ok_or_else(unset) {
-                Ok(container) => member.duty.run_check(command.clone(), container, &restored).await,
+                Ok(container) => {
+                    member.worker.run_verify_command(command.clone(), container, &restored).await
+                }
                 Err(error) => Err(error),
             };
             checked.map_err(|error| io::Error::other(format!("{VERIFY_COMMAND}: {error}")))?;
             passed.push(command);
         }
         let checked = if passed.is_empty() { "" } else { ", and passed its check" };
-        let describe = |(member, fetched): (&Member, Option<Fetched>)| {
-            let Fetched { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
+        let describe = |(member, fetched): (&JobMember, Option<FetchedBackup>)| {
+            let FetchedBackup { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
             Ok(format!("{}: {source} is verified: it was restored{checked}{notes}", member.name()))
         };
         Ok(self.members.iter().zip(fetched).map(describe).collect())
     }
 
     /// The directory that becomes the member's volume by a rename.
-    fn staged(&self, member: &Member) -> PathBuf {
+    fn staged(&self, member: &JobMember) -> PathBuf {
         self.scratch.0.join(member.order.volume.id.to_string())
     }
 
-    fn content(&self, member: &Member) -> PathBuf {
+    fn content(&self, member: &JobMember) -> PathBuf {
         self.staged(member).join(local_volumes::CONTENT_DIR)
     }
 
     /// `None` for a member that was not in the group at that moment, and keeps its data.
-    fn fetch(&self, at: Option<Timestamp>) -> io::Result<Vec<Option<Fetched>>> {
+    fn fetch(&self, at: Option<Timestamp>) -> io::Result<Vec<Option<FetchedBackup>>> {
         let opened = self.members.iter().map(|member| self.open(member));
-        let (repositories, lists): (Vec<Repository>, Vec<Snapshots>) =
+        let (repositories, lists): (Vec<Repository>, Vec<BackupList>) =
             opened.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
         let now = interfaces::Clock::now(&clock::SystemClock).0;
-        let choice = backup::choose(&lists[0], &lists[1..], at.map(|at| at.0), now)?;
+        let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)?;
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
         for ((member, list), same) in self.members.iter().zip(&lists).skip(1).zip(choice.others) {
             chosen.push(match same {
                 Some(snapshot) => Some((snapshot, Vec::new())),
                 None if member.is_rescued() || self.job.action == VolumeAction::Verify => {
-                    let mut own = backup::choose(list, &[], at.map(|at| at.0), now)?;
+                    let mut own = backup::choose_snapshot(list, &[], at.map(|at| at.0), now)?;
                     own.notes.push(format!("it is from another moment than {}", lists[0].volume));
                     Some((own.snapshot, own.notes))
                 }
@@ -135,7 +138,7 @@ impl Work {
         let mut all = Vec::new();
         for (at, chosen) in chosen.into_iter().enumerate() {
             let member = &self.members[at];
-            let fetch = |(snapshot, mut notes): (Snapshot, Vec<String>)| {
+            let fetch = |(snapshot, mut notes): (BackupSnapshot, Vec<String>)| {
                 notes.extend(self.check_latest(member, &lists[at])?);
                 self.download(member, &repositories[at], &snapshot, &notes)
             };
@@ -144,7 +147,7 @@ impl Work {
         Ok(all)
     }
 
-    fn open(&self, member: &Member) -> io::Result<(Repository, Snapshots)> {
+    fn open(&self, member: &JobMember) -> io::Result<(Repository, BackupList)> {
         let name = member.name();
         let target = policy(&member.order.volume)?.target;
         let repository = match open_for(&member.order, Access::Read, self.job.accepts_repository) {
@@ -163,11 +166,11 @@ impl Work {
     }
 
     /// An older backup can be restored in place of a vanished one, but proves nothing about it.
-    fn check_latest(&self, member: &Member, list: &Snapshots) -> io::Result<Option<String>> {
+    fn check_latest(&self, member: &JobMember, list: &BackupList) -> io::Result<Option<String>> {
         let volume = &member.order.volume;
         let is_same = volume.backups.repository_at(&policy(volume)?.target).is_some();
         let latest = volume.backups.latest.filter(|_| is_same && !self.job.accepts_repository);
-        let lost = latest.filter(|latest| list.all.iter().all(|one| one.time_ms != latest.0));
+        let lost = latest.filter(|latest| list.all.iter().all(|item| item.time_ms != latest.0));
         let problem = lost.map(|time| {
             format!("the last backup of {}, made at {time}, is missing or damaged", volume.name)
         });
@@ -181,29 +184,31 @@ impl Work {
 
     fn download(
         &self,
-        member: &Member,
+        member: &JobMember,
         repository: &Repository,
-        snapshot: &Snapshot,
+        snapshot: &BackupSnapshot,
         notes: &[String],
-    ) -> io::Result<Fetched> {
+    ) -> io::Result<FetchedBackup> {
         std::fs::create_dir(self.staged(member))?;
-        repository.restore(snapshot, &self.content(member), &|| self.check()).map_err(|error| {
-            let hint = match error.kind() {
-                io::ErrorKind::InvalidData => "; `restore --at TIME` takes an older backup",
-                _ => "",
-            };
-            io::Error::other(format!("backup {snapshot} of {}: {error}{hint}", member.name()))
-        })?;
+        repository.restore(snapshot, &self.content(member), &|| self.check_current()).map_err(
+            |error| {
+                let hint = match error.kind() {
+                    io::ErrorKind::InvalidData => "; `restore --at TIME` takes an older backup",
+                    _ => "",
+                };
+                io::Error::other(format!("backup {snapshot} of {}: {error}{hint}", member.name()))
+            },
+        )?;
         lock(&member.findings).backup_time = Some(Timestamp(snapshot.time_ms));
-        Ok(Fetched {
-            source: format!("backup {snapshot} ({})", show_size(snapshot.size_bytes)),
+        Ok(FetchedBackup {
+            source: format!("backup {snapshot} ({})", format_size(snapshot.size_bytes)),
             notes: notes.iter().flat_map(|note| ["; ", note]).collect(),
         })
     }
 }
 
 /// In decimal units with three significant digits, as `volume backups` shows sizes.
-fn show_size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let mut size = bytes as f64;
     let mut units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"].into_iter();
     let mut unit = units.next().unwrap_or_default();
@@ -219,7 +224,7 @@ fn show_size(bytes: u64) -> String {
 mod tests {
     #[test]
     fn sizes_have_three_digits() {
-        let shown = [0, 999, 1_234, 999_999, 61_250_000, u64::MAX].map(super::show_size);
+        let shown = [0, 999, 1_234, 999_999, 61_250_000, u64::MAX].map(super::format_size);
         assert_eq!(shown, ["0B", "999B", "1.23kB", "1MB", "61.3MB", "18.4EB"]);
     }
 }

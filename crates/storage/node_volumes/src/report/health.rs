@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Millis;
-use interfaces::volumes::Directory;
-use runtime::DirectoryFault;
+use interfaces::volumes::VolumeDirState;
+use runtime::VolumeDirError;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 
-use crate::slot::Slot;
-use crate::{Node, lock, now};
+use crate::shared_state::SharedVolume;
+use crate::{VolumeHost, lock, now};
 
 /// How long a failed read counts. Nothing is read while it does, so it has to expire.
 const READ_FAILURE_LASTS: Millis = Millis::from_secs(60);
 
 /// The outcome of the last check, beyond each slot's `failure`.
 #[derive(Default)]
-pub(crate) struct Health {
+pub(crate) struct DirectoryHealth {
     /// Volumes whose disk returns errors, so that not even an empty start is possible here.
     pub(super) failing: BTreeSet<VolumeId>,
     /// Warnings about volumes that have another volume mounted inside them.
@@ -28,20 +28,22 @@ pub(crate) struct Health {
     pub(super) unreadable: Option<String>,
 }
 
-impl Node {
+impl VolumeHost {
     /// Renews each slot's `failure`. Blocks.
-    pub(super) fn check_directories(&self) -> Health {
-        let slots: Vec<Arc<Slot>> = lock(&self.slots).values().cloned().collect();
-        let mut health = Health::default();
+    pub(super) fn check_directories(&self) -> DirectoryHealth {
+        let slots: Vec<Arc<SharedVolume>> = lock(&self.volumes).values().cloned().collect();
+        let mut health = DirectoryHealth::default();
         let mut failures = BTreeMap::new();
         for slot in &slots {
             if let Some(fault) = self.find_fault(slot) {
                 health
                     .failing
-                    .extend(matches!(fault, DirectoryFault::Failing(_)).then_some(slot.id));
+                    .extend(matches!(fault, VolumeDirError::Failing(_)).then_some(slot.id));
                 failures.insert(slot.id, (&slot.name, fault.to_string()));
             }
-            health.nested.extend(self.nested_volume(slot, &slots).map(|words| (slot.id, words)));
+            health
+                .nested
+                .extend(self.nested_volume(slot, &slots).map(|message| (slot.id, message)));
         }
         for slot in &slots {
             // The group has to fail over to one moment, so its other volumes stop syncing too.
@@ -50,10 +52,11 @@ impl Node {
                 let order = order.as_ref().filter(|order| self.is_replicating(&order.volume))?;
                 let (name, failure) = order.group.iter().find_map(|id| failures.get(id))?;
                 let other = slots.iter().find(|other| other.name == **name)?;
-                let is_protected = record(other).is_some_and(|one| self.is_replicating(&one));
+                let is_protected = record(other).is_some_and(|item| self.is_replicating(&item));
                 is_protected.then(|| format!("its task also needs {name}, and {failure}"))
             };
-            let failure = failures.get(&slot.id).map(|(_, words)| words.clone()).or_else(of_group);
+            let failure =
+                failures.get(&slot.id).map(|(_, message)| message.clone()).or_else(of_group);
             let before = std::mem::replace(&mut slot.status().failure, failure.clone());
             if let Some(failure) = failure.filter(|_| before.is_none()) {
                 tracing::error!(volume = slot.name, failure, "volume's data is missing");
@@ -64,14 +67,14 @@ impl Node {
 
     /// `true` if this node is the volume's primary, and its standby has a complete copy.
     pub(crate) fn is_replicating(&self, volume: &Volume) -> bool {
-        volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
+        volume.primary == Some(self.id) && volume.is_leased() && volume.standby_is_complete
     }
 
-    fn find_fault(&self, slot: &Slot) -> Option<DirectoryFault> {
+    fn find_fault(&self, slot: &SharedVolume) -> Option<VolumeDirError> {
         let volume = record(slot);
         let has_directory =
-            slot.status().found.as_ref().is_some_and(|found| found.state == ReplicaState::Open);
-        let is_primary = volume.as_ref().is_some_and(|volume| volume.home == Some(self.id));
+            slot.status().data.as_ref().is_some_and(|found| found.state == ReplicaState::Open);
+        let is_primary = volume.as_ref().is_some_and(|volume| volume.primary == Some(self.id));
         let is_changing = volume.as_ref().is_some_and(|volume| {
             is_primary && matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
         });
@@ -85,40 +88,44 @@ impl Node {
         }
         if volume.is_some() && !is_primary {
             // Read after the check, in case the directory was given up in between.
-            let has_record = self.local(&slot.name).is_ok_and(|local| local.is_some());
+            let has_record = self.local_volume(&slot.name).is_ok_and(|local| local.is_some());
             return checked.err().filter(|fault| prevents_return(fault, has_record));
         }
         // One bad sector is no reason to stop a task that has nowhere else to go.
-        if volume.is_some_and(|volume| self.is_replicating(&volume) && can_escape(slot, &volume)) {
-            return Some(DirectoryFault::Failing(std::io::Error::other("a file cannot be read")));
+        if volume.is_some_and(|volume| {
+            self.is_replicating(&volume) && should_fail_over_after_read_error(slot, &volume)
+        }) {
+            return Some(VolumeDirError::Failing(std::io::Error::other("a file cannot be read")));
         }
         checked.err().filter(|fault| self.is_failure(slot, fault))
     }
 
     /// `true` if the fault means that the volume's data is missing.
-    pub(crate) fn is_failure(&self, slot: &Slot, fault: &DirectoryFault) -> bool {
+    pub(crate) fn is_failure(&self, slot: &SharedVolume, fault: &VolumeDirError) -> bool {
         let found = match fault {
-            DirectoryFault::Unmounted => Directory::Unmounted,
-            DirectoryFault::Failing(_) => Directory::Failing,
-            DirectoryFault::Replaced => Directory::Replaced,
-            DirectoryFault::Gone | DirectoryFault::NoRecord
+            VolumeDirError::Unmounted => VolumeDirState::Unmounted,
+            VolumeDirError::Failing(_) => VolumeDirState::Failing,
+            VolumeDirError::Replaced => VolumeDirState::Replaced,
+            VolumeDirError::Gone | VolumeDirError::NoRecord
                 if self.runtime.volumes().tombstones().contains(&slot.id) =>
             {
-                Directory::Removed
+                VolumeDirState::Removed
             }
-            DirectoryFault::Gone | DirectoryFault::NoRecord => Directory::Gone,
-            DirectoryFault::Unknown(_) => return false,
+            VolumeDirError::Gone | VolumeDirError::NoRecord => VolumeDirState::Gone,
+            VolumeDirError::Unknown(_) => return false,
         };
         found.is_missing_data(record(slot).is_none_or(|volume| volume.expects_data()))
     }
 
-    fn nested_volume(&self, slot: &Slot, all: &[Arc<Slot>]) -> Option<String> {
-        let is_protected =
-            |slot: &Slot| record(slot).is_some_and(|volume| volume.policy().protection().is_some());
+    fn nested_volume(&self, slot: &SharedVolume, all: &[Arc<SharedVolume>]) -> Option<String> {
+        let is_protected = |slot: &SharedVolume| {
+            record(slot).is_some_and(|volume| volume.policy().protection().is_some())
+        };
         if !is_protected(slot) {
             return None;
         }
-        let is_bare = |name: &String| !all.iter().any(|one| one.name == *name && is_protected(one));
+        let is_bare =
+            |name: &String| !all.iter().any(|item| item.name == *name && is_protected(item));
         let inside = self.runtime.volumes_inside(&slot.name);
         let (_, target) = inside.into_iter().find(|(name, _)| is_bare(name))?;
         Some(format!(
@@ -131,25 +138,25 @@ impl Node {
 
 /// `true` if a failed move must not go back to a former primary with this fault. That holds for
 /// unprotected volumes too, because the move's target would then delete the only copy.
-fn prevents_return(fault: &DirectoryFault, has_record: bool) -> bool {
+fn prevents_return(fault: &VolumeDirError, has_record: bool) -> bool {
     match fault {
         // A node that gives its directory up removes the record in the same rename.
-        DirectoryFault::Gone => has_record,
-        DirectoryFault::Unknown(_) => false,
+        VolumeDirError::Gone => has_record,
+        VolumeDirError::Unknown(_) => false,
         _ => true,
     }
 }
 
 /// `true` if a read has failed recently, at a time when the copy was fresh enough for a failover.
-fn can_escape(slot: &Slot, volume: &Volume) -> bool {
+fn should_fail_over_after_read_error(slot: &SharedVolume, volume: &Volume) -> bool {
     let status = slot.status();
     let late = loss_bound::late_after(volume.policy().max_loss);
-    status.read_failed_at.zip(status.copied_at).is_some_and(|(failed, copied)| {
+    status.read_failed_at.zip(status.synced_at).is_some_and(|(failed, copied)| {
         now().0 < failed.0 + READ_FAILURE_LASTS.0 && failed.0 <= copied.0 + late.0
     })
 }
 
-fn record(slot: &Slot) -> Option<Volume> {
+fn record(slot: &SharedVolume) -> Option<Volume> {
     slot.orders.borrow().as_ref().map(|order| order.volume.clone())
 }
 
@@ -159,8 +166,8 @@ mod tests {
 
     #[test]
     fn a_former_primary_that_has_only_its_record_left_has_failed() {
-        assert!(prevents_return(&DirectoryFault::Gone, true));
-        assert!(prevents_return(&DirectoryFault::Replaced, true));
-        assert!(!prevents_return(&DirectoryFault::Gone, false));
+        assert!(prevents_return(&VolumeDirError::Gone, true));
+        assert!(prevents_return(&VolumeDirError::Replaced, true));
+        assert!(!prevents_return(&VolumeDirError::Gone, false));
     }
 }

@@ -4,16 +4,16 @@ use std::io::{Read, Write};
 use std::thread::JoinHandle;
 
 use super::*;
-use crate::frame::{Patch, State, Step};
+use crate::frame::{CopyState, PatchStep, TreePatch};
 
 /// A standby that serves one stream, and returns its checksums and the error that ended it.
 struct Stream {
     link: UnixStream,
-    standby: JoinHandle<(Checksums, io::Error)>,
+    standby: JoinHandle<(CopyChecksums, io::Error)>,
 }
 
 impl Stream {
-    fn open(dir: PathBuf, sums: Checksums, directories: Vec<PathBuf>) -> Self {
+    fn open(dir: PathBuf, sums: CopyChecksums, directories: Vec<PathBuf>) -> Self {
         let (link, mut theirs) = UnixStream::pair().unwrap();
         let standby = std::thread::spawn(move || {
             let Ok(Frame::Rounds(head)) = Frame::read(&mut theirs) else { panic!("no greeting") };
@@ -21,12 +21,13 @@ impl Stream {
             let mut serve = || -> io::Result<()> {
                 copy.check_same_directory(&head, None)?;
                 let scratch = dir.with_file_name("scratch");
-                let reusable = Reusable { directories: &directories, scratch: &scratch };
-                welcome(&mut theirs, &mut copy, &head, reusable)?;
+                let reusable = ReusableData { directories: &directories, scratch: &scratch };
+                answer_greeting(&mut theirs, &mut copy, &head, reusable)?;
                 loop {
-                    let received = receive(&mut theirs, &mut copy, &dir.with_file_name("built"))?;
-                    if let Received::Prepared(_) = received {
-                        commit_round(&mut theirs, &mut copy, |_| Replica::commit(&dir))?;
+                    let received =
+                        handle_request(&mut theirs, &mut copy, &dir.with_file_name("built"))?;
+                    if let HandledRequest::Prepared(_) = received {
+                        commit_sync(&mut theirs, &mut copy, |_| Replica::commit(&dir))?;
                     }
                 }
             };
@@ -36,7 +37,7 @@ impl Stream {
         Self { link, standby }
     }
 
-    fn close(self) -> (Checksums, io::Error) {
+    fn close(self) -> (CopyChecksums, io::Error) {
         drop(self.link);
         self.standby.join().unwrap()
     }
@@ -49,22 +50,24 @@ impl Pair {
 
     fn connect(&mut self, generation: u64, directories: &[&Path]) -> Stream {
         let directories = directories.iter().map(|path| path.to_path_buf()).collect();
-        let mut stream = Stream::open(self.copy_dir(), Checksums::default(), directories);
-        self.sender.greet(&mut stream.link, Head { generation, ..Head::default() }).unwrap();
+        let mut stream = Stream::open(self.copy_dir(), CopyChecksums::default(), directories);
+        self.sender
+            .greet(&mut stream.link, SyncHeader { generation, ..SyncHeader::default() })
+            .unwrap();
         stream
     }
 
-    fn sync(&mut self, stream: &mut Stream) -> Round {
-        self.sender.round(&mut stream.link, &mut self.writers).unwrap()
+    fn sync_over(&mut self, stream: &mut Stream) -> SyncStats {
+        self.sender.sync(&mut stream.link, &mut self.writers).unwrap()
     }
 
-    fn verify(&mut self, stream: &mut Stream) -> Verdict {
+    fn verify(&mut self, stream: &mut Stream) -> VerifyOutcome {
         let batch = || self.sender.verify(&mut stream.link, 3 * BLOCK_BYTES).unwrap();
-        std::iter::repeat_with(batch).find(|verdict| *verdict != Verdict::Unfinished).unwrap()
+        std::iter::repeat_with(batch).find(|verdict| *verdict != VerifyOutcome::Unfinished).unwrap()
     }
 
     fn object(&self, name: &str) -> PathBuf {
-        let inode = self.home.join(name).metadata().unwrap().ino();
+        let inode = self.primary.join(name).metadata().unwrap().ino();
         self.copy_dir().join("objects").join(inode.to_string())
     }
 
@@ -79,11 +82,11 @@ impl Pair {
     /// Puts an equal directory with other inodes in the place of the primary's.
     fn fail_over(&mut self) -> PathBuf {
         let former = self.dir.path().join("former");
-        fs::rename(&self.home, &former).unwrap();
+        fs::rename(&self.primary, &former).unwrap();
         let copied =
-            std::process::Command::new("cp").arg("-a").args([&former, &self.home]).status();
+            std::process::Command::new("cp").arg("-a").args([&former, &self.primary]).status();
         assert!(copied.unwrap().success());
-        self.sender = Sender::new(self.home.clone());
+        self.sender = ReplicationSender::new(self.primary.clone());
         former
     }
 }
@@ -96,30 +99,30 @@ fn overwrite(path: &Path, offset: u64) {
 fn damaged_truncated_and_vanished_objects_are_found_and_repaired() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
-    assert_eq!(pair.verify(&mut stream), Verdict::Verified);
+    pair.sync_over(&mut stream);
+    assert_eq!(pair.verify(&mut stream), VerifyOutcome::Verified);
     overwrite(&pair.object("a"), 20_000);
     File::options().write(true).open(pair.object("b")).unwrap().set_len(70_000).unwrap();
     fs::remove_file(pair.object("dir/c")).unwrap();
     overwrite(&pair.object("dir/d"), 90_000);
     let mut repaired = 0;
-    while let Verdict::Damaged(_) = pair.verify(&mut stream) {
-        repaired += pair.sync(&mut stream).bytes.div_ceil(BLOCK_BYTES);
+    while let VerifyOutcome::Damaged(_) = pair.verify(&mut stream) {
+        repaired += pair.sync_over(&mut stream).bytes.div_ceil(BLOCK_BYTES);
     }
     assert_eq!(repaired, 1 + 2 + 10);
     let (sums, _) = stream.close();
     assert!(sums.damaged_blocks() == 0 && sums.verified_at().is_some());
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
 }
 
 #[test]
 fn a_write_to_a_vanished_object_does_not_hide_the_loss() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     fs::remove_file(pair.object("a")).unwrap();
     pair.change((3, 0, 0, 1)).unwrap();
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     assert_eq!(stream.close().0.damaged_blocks(), 9);
 }
 
@@ -127,44 +130,46 @@ fn a_write_to_a_vanished_object_does_not_hide_the_loss() {
 fn a_copy_with_a_damaged_state_starts_over_with_its_objects() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     stream.close();
     fs::write(pair.copy_dir().join("state"), [0xff; 100]).unwrap();
-    assert_eq!(Replica::peek(&pair.copy_dir()).unwrap(), None);
+    assert_eq!(Replica::read_header(&pair.copy_dir()).unwrap(), None);
     let mut stream = pair.connect(1, &[]);
-    assert_eq!(pair.sync(&mut stream).bytes, 0);
+    assert_eq!(pair.sync_over(&mut stream).bytes, 0);
     stream.close();
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
 }
 
 #[test]
 fn the_rest_of_a_copy_with_a_vanished_object_can_be_built_after_a_restart() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     stream.close();
     fs::remove_file(pair.object("a")).unwrap();
-    let mut copy = Replica::open(&pair.copy_dir(), &Head::default(), Checksums::default()).unwrap();
+    let mut copy =
+        Replica::open(&pair.copy_dir(), &SyncHeader::default(), CopyChecksums::default()).unwrap();
     let dest = pair.dir.path().join("built");
     assert!(copy.build(&dest).is_err());
     copy.fill_gaps().and_then(|()| copy.build(&dest)).unwrap();
     assert_eq!(copy.checksums().damaged_blocks(), 10);
-    assert_eq!(fs::read(dest.join("b")).unwrap(), fs::read(pair.home.join("b")).unwrap());
+    assert_eq!(fs::read(dest.join("b")).unwrap(), fs::read(pair.primary.join("b")).unwrap());
 }
 
 #[test]
 fn a_standby_finds_damage_without_its_primary() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     pair.change((0, 1, 8_192, 16_384)).unwrap();
     pair.change((4, 2, 50_000, 0)).unwrap();
-    pair.sync(&mut stream);
-    let mut copy = Replica::open(&pair.copy_dir(), &Head::default(), stream.close().0).unwrap();
-    while !copy.check_alone(3 * BLOCK_BYTES).unwrap() {}
+    pair.sync_over(&mut stream);
+    let mut copy =
+        Replica::open(&pair.copy_dir(), &SyncHeader::default(), stream.close().0).unwrap();
+    while !copy.scrub_locally(3 * BLOCK_BYTES).unwrap() {}
     assert!(copy.checksums().damaged_blocks() == 0 && copy.checksums().verified_at().is_some());
     overwrite(&pair.object("b"), 9_000);
-    while !copy.check_alone(3 * BLOCK_BYTES).unwrap() {}
+    while !copy.scrub_locally(3 * BLOCK_BYTES).unwrap() {}
     assert_eq!(copy.checksums().damaged_blocks(), 1);
 }
 
@@ -172,23 +177,23 @@ fn a_standby_finds_damage_without_its_primary() {
 fn a_proof_covers_what_was_verified_before_it_and_what_is_sent_after_it() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     pair.verify(&mut stream);
     pair.sender.set_proving(true);
     assert!(!pair.sender.is_proven());
-    assert!(pair.verify(&mut stream) == Verdict::Verified && pair.sender.is_proven());
+    assert!(pair.verify(&mut stream) == VerifyOutcome::Verified && pair.sender.is_proven());
     pair.change((3, 0, 0, 1)).unwrap();
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     assert!(!pair.sender.is_proven());
     // The standby applies the sync before it responds to the next request.
-    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    pair.sender.request_build(&mut stream.link).unwrap();
     overwrite(&pair.object("a"), 100);
-    assert!(pair.verify(&mut stream) == Verdict::Damaged(1) && !pair.sender.is_proven());
-    pair.sync(&mut stream);
-    assert!(pair.verify(&mut stream) == Verdict::Verified && pair.sender.is_proven());
-    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    assert!(pair.verify(&mut stream) == VerifyOutcome::Damaged(1) && !pair.sender.is_proven());
+    pair.sync_over(&mut stream);
+    assert!(pair.verify(&mut stream) == VerifyOutcome::Verified && pair.sender.is_proven());
+    pair.sender.request_build(&mut stream.link).unwrap();
     let content = |dir: &Path| fs::read(dir.join("a")).unwrap();
-    assert_eq!(content(&pair.dir.path().join("built")), content(&pair.home));
+    assert_eq!(content(&pair.dir.path().join("built")), content(&pair.primary));
 }
 
 #[test]
@@ -196,12 +201,12 @@ fn a_trial_build_leaves_no_attribute_behind() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
     if pair.change((9, 0, 1, 0)).is_ok() {
-        pair.sync(&mut stream);
-        pair.sender.ask_to_build(&mut stream.link).unwrap();
-        xattr::remove(pair.home.join("a"), "user.note").unwrap();
+        pair.sync_over(&mut stream);
+        pair.sender.request_build(&mut stream.link).unwrap();
+        xattr::remove(pair.primary.join("a"), "user.note").unwrap();
     }
-    pair.sync(&mut stream);
-    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    pair.sync_over(&mut stream);
+    pair.sender.request_build(&mut stream.link).unwrap();
     assert_eq!(xattr::get(pair.dir.path().join("built/a"), "user.note").unwrap_or(None), None);
 }
 
@@ -209,31 +214,33 @@ fn a_trial_build_leaves_no_attribute_behind() {
 fn a_sync_that_could_not_be_promoted_is_refused() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     let mut tree = pair.sender.scanner.tree().clone();
-    tree.entries[1].attributes.push(Attribute { name: "user.big".into(), value: vec![0; 70_000] });
-    let head = Head { generation: 1, round: 2, ..Head::default() };
-    Frame::End(State { head, tree }).write(&mut stream.link).unwrap();
+    tree.entries[1]
+        .attributes
+        .push(ExtendedAttribute { name: "user.big".into(), value: vec![0; 70_000] });
+    let head = SyncHeader { generation: 1, round: 2, ..SyncHeader::default() };
+    Frame::End(CopyState { head, tree }).write(&mut stream.link).unwrap();
     let error = stream.close().1.to_string();
     assert!(error.contains("./a: cannot set its owner, mode and 70000 bytes"), "{error}");
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
 }
 
 #[test]
 fn after_a_failover_only_differences_go_to_a_former_standby() {
     let mut pair = Pair::filled();
-    fs::hard_link(pair.home.join("a"), pair.home.join("dir/link")).unwrap();
+    fs::hard_link(pair.primary.join("a"), pair.primary.join("dir/link")).unwrap();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     stream.close();
     let before = described(&pair.fail_over());
     pair.change((3, 0, 0, 1)).unwrap();
     pair.connect(2, &[]).close();
     assert_eq!(pair.opened(), before, "the copy stays whole until the next commit");
     let mut stream = pair.connect(2, &[]);
-    assert_eq!(pair.sync(&mut stream).bytes, BLOCK_BYTES);
+    assert_eq!(pair.sync_over(&mut stream).bytes, BLOCK_BYTES);
     stream.close();
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
 }
 
 #[test]
@@ -244,9 +251,9 @@ fn a_retained_directory_saves_the_transfer_and_stays_intact() {
     pair.change((3, 0, 0, 1)).unwrap();
     pair.change((4, 1, 2 * BLOCK_BYTES, 0)).unwrap();
     let mut stream = pair.connect(2, &[&retained]);
-    assert_eq!(pair.sync(&mut stream).bytes, BLOCK_BYTES);
+    assert_eq!(pair.sync_over(&mut stream).bytes, BLOCK_BYTES);
     stream.close();
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
     assert_eq!(described(&retained), before);
 }
 
@@ -254,31 +261,31 @@ fn a_retained_directory_saves_the_transfer_and_stays_intact() {
 fn a_directory_that_moved_away_becomes_a_copy() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     stream.close();
     safefs::remove(&pair.copy_dir()).unwrap();
-    let sender = std::mem::replace(&mut pair.sender, Sender::new(PathBuf::new()));
+    let sender = std::mem::replace(&mut pair.sender, ReplicationSender::new(PathBuf::new()));
     let former = pair.fail_over();
     sender.into_copy(&former, &pair.copy_dir()).unwrap();
     safefs::remove(&former).unwrap();
-    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(pair.opened(), described(&pair.primary));
     let mut stream = pair.connect(2, &[]);
-    assert_eq!(pair.sync(&mut stream).bytes, 0);
+    assert_eq!(pair.sync_over(&mut stream).bytes, 0);
 }
 
 #[test]
 fn another_directory_is_refused_unless_a_restore_explains_it() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
-    let before = described(&pair.home);
-    fs::rename(&pair.home, pair.dir.path().join("unmounted")).unwrap();
-    fs::create_dir(&pair.home).unwrap();
-    assert!(pair.sender.round(&mut stream.link, &mut pair.writers).is_err());
+    pair.sync_over(&mut stream);
+    let before = described(&pair.primary);
+    fs::rename(&pair.primary, pair.dir.path().join("unmounted")).unwrap();
+    fs::create_dir(&pair.primary).unwrap();
+    assert!(pair.sender.sync(&mut stream.link, &mut pair.writers).is_err());
     stream.close();
     for (replaced_by, is_refused) in [(0, true), (7, false)] {
-        let mut stream = Stream::open(pair.copy_dir(), Checksums::default(), Vec::new());
-        let head = Head { generation: 1, replaced_by, ..Head::default() };
+        let mut stream = Stream::open(pair.copy_dir(), CopyChecksums::default(), Vec::new());
+        let head = SyncHeader { generation: 1, replaced_by, ..SyncHeader::default() };
         assert_eq!(pair.sender.greet(&mut stream.link, head).is_err(), is_refused);
         assert_eq!(is_other_directory(&stream.close().1), is_refused);
         assert_eq!(pair.opened(), before);
@@ -289,21 +296,21 @@ fn another_directory_is_refused_unless_a_restore_explains_it() {
 fn a_directory_that_was_rolled_back_is_refused() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
-    pair.sync(&mut stream);
-    let Some(snapshot) = xattr::get(&pair.home, progress::ATTRIBUTE).unwrap_or(None) else {
+    pair.sync_over(&mut stream);
+    let Some(snapshot) = xattr::get(&pair.primary, sync_counter::ATTRIBUTE).unwrap_or(None) else {
         // Only root can set the attribute.
         return assert!(!nix::unistd::geteuid().is_root());
     };
     pair.change((3, 0, 0, 1)).unwrap();
-    pair.sync(&mut stream);
+    pair.sync_over(&mut stream);
     stream.close();
     assert_eq!(pair.sender.scanner.tree().entries[0].attributes, []);
-    pair.sender = Sender::new(pair.home.clone());
+    pair.sender = ReplicationSender::new(pair.primary.clone());
     pair.connect(1, &[]).close();
-    xattr::set(&pair.home, progress::ATTRIBUTE, &snapshot).unwrap();
-    let mut stream = Stream::open(pair.copy_dir(), Checksums::default(), Vec::new());
-    let head = Head { generation: 1, ..Head::default() };
-    assert!(Sender::new(pair.home.clone()).greet(&mut stream.link, head).is_err());
+    xattr::set(&pair.primary, sync_counter::ATTRIBUTE, &snapshot).unwrap();
+    let mut stream = Stream::open(pair.copy_dir(), CopyChecksums::default(), Vec::new());
+    let head = SyncHeader { generation: 1, ..SyncHeader::default() };
+    assert!(ReplicationSender::new(pair.primary.clone()).greet(&mut stream.link, head).is_err());
     assert!(is_other_directory(&stream.close().1));
 }
 
@@ -319,16 +326,23 @@ fn a_group_has_one_moment_after_a_crash_at_any_point_of_the_commit() {
             let dir = pair.copy_dir();
             standbys.push(std::thread::spawn(move || {
                 let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
-                let mut copy = Replica::open(&dir, &head, Checksums::default())?;
+                let mut copy = Replica::open(&dir, &head, CopyChecksums::default())?;
                 let scratch = &dir.with_file_name("unused");
-                welcome(&mut theirs, &mut copy, &head, Reusable { directories: &[], scratch })?;
-                receive(&mut theirs, &mut copy, scratch)?;
-                commit_round(&mut theirs, &mut copy, |_| {
+                answer_greeting(
+                    &mut theirs,
+                    &mut copy,
+                    &head,
+                    ReusableData { directories: &[], scratch },
+                )?;
+                handle_request(&mut theirs, &mut copy, scratch)?;
+                commit_sync(&mut theirs, &mut copy, |_| {
                     (at < committed).then(|| Replica::commit(&dir)).transpose()?;
-                    Err(bad("killed"))
+                    Err(invalid_data("killed"))
                 })
             }));
-            pair.sender.greet(&mut ours, Head { id: at.to_string(), ..Head::default() }).unwrap();
+            pair.sender
+                .greet(&mut ours, SyncHeader { id: at.to_string(), ..SyncHeader::default() })
+                .unwrap();
             links.push(ours);
         }
         let mut senders = pairs.each_mut().map(|pair| &mut pair.sender);
@@ -336,11 +350,11 @@ fn a_group_has_one_moment_after_a_crash_at_any_point_of_the_commit() {
         assert!(sync_together(&mut senders, &mut links, &mut NoWriters).is_err());
         standbys.into_iter().for_each(|standby| assert!(standby.join().unwrap().is_err()));
         finish_group_commits(&dirs).unwrap();
-        let heads = dirs.map(|dir| Replica::peek(&dir).unwrap().unwrap());
+        let heads = dirs.map(|dir| Replica::read_header(&dir).unwrap().unwrap());
         assert_eq!(heads.each_ref().map(|head| head.round), [u64::from(committed > 0); 2]);
         assert_eq!(heads[0].moment_ms, heads[1].moment_ms);
         if committed > 0 {
-            pairs.iter().for_each(|pair| assert_eq!(pair.opened(), described(&pair.home)));
+            pairs.iter().for_each(|pair| assert_eq!(pair.opened(), described(&pair.primary)));
         }
     }
 }
@@ -371,11 +385,11 @@ fn a_standby_from_the_earlier_release_is_sent_only_frames_that_it_knows() {
     (0..5).for_each(|_| Frame::Done(()).write(&mut responses).unwrap());
     let mut link = Script(io::Cursor::new(responses), Vec::new());
     let mut pair = Pair::filled();
-    pair.sender.greet(&mut link, Head::default()).unwrap();
+    pair.sender.greet(&mut link, SyncHeader::default()).unwrap();
     pair.sender.set_proving(true);
     for _ in 0..2 {
-        pair.sender.round(&mut link, &mut pair.writers).unwrap();
-        assert_eq!(pair.sender.verify(&mut link, 1).unwrap(), Verdict::Unsupported);
+        pair.sender.sync(&mut link, &mut pair.writers).unwrap();
+        assert_eq!(pair.sender.verify(&mut link, 1).unwrap(), VerifyOutcome::Unsupported);
     }
     assert!(!pair.sender.is_proven());
     let mut sent = &link.1[..];
@@ -387,10 +401,10 @@ fn a_standby_from_the_earlier_release_is_sent_only_frames_that_it_knows() {
 
 #[test]
 fn a_patch_cannot_use_an_entry_twice() {
-    let old = Tree { entries: vec![Entry::default(); 3] };
-    let step = Step { count: 3, ..Step::default() };
-    let twice = Tree { entries: vec![Entry::default(); 6] };
-    let checksum = Patch::between(&old, &twice, Head::default()).unwrap().checksum;
-    let patch = Patch { steps: vec![step.clone(), step], checksum, ..Patch::default() };
+    let old = FileTree { entries: vec![TreeEntry::default(); 3] };
+    let step = PatchStep { count: 3, ..PatchStep::default() };
+    let twice = FileTree { entries: vec![TreeEntry::default(); 6] };
+    let checksum = TreePatch::between(&old, &twice, SyncHeader::default()).unwrap().checksum;
+    let patch = TreePatch { steps: vec![step.clone(), step], checksum, ..TreePatch::default() };
     assert!(patch.apply(&old).is_err());
 }

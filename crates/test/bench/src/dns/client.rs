@@ -13,20 +13,20 @@ use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, sendmmsg};
 use nix::unistd::gettid;
 
-use super::{MEASURED, prefer};
+use super::{MEASURED, raise_priority};
 use crate::network::rig::enter;
 
 /// Queries that are sent in rotation.
 #[derive(Clone)]
-pub(super) struct Questions(Arc<[Vec<u8>]>);
+pub(super) struct Queries(Arc<[Vec<u8>]>);
 
-impl Questions {
+impl Queries {
     pub(super) fn of(questions: impl IntoIterator<Item = Vec<u8>>) -> Self {
         Self(questions.into_iter().collect())
     }
 }
 
-pub(crate) fn question(name: &str) -> Vec<u8> {
+pub(crate) fn address_query(name: &str) -> Vec<u8> {
     let mut message = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         message.push(label.len() as u8);
@@ -37,25 +37,25 @@ pub(crate) fn question(name: &str) -> Vec<u8> {
 }
 
 /// Responses per second with [`WINDOW`] queries in flight.
-pub(super) fn rate(namespace: &File, asked: &Questions, core: usize) -> Result<f64> {
-    let asked = asked.clone();
+pub(super) fn rate(namespace: &File, requested: &Queries, core: usize) -> Result<f64> {
+    let requested = requested.clone();
     enter(namespace, move || {
         let socket = begin(core)?;
         let (mut buffers, mut next) = (vec![[0; ANSWER_BYTES]; BATCH], 0);
         let mut headers: MultiHeaders<SockaddrIn> = MultiHeaders::preallocate(BATCH, None);
         let mut counted: Option<Instant> = None;
         let (mut under_way, mut answers) = (0, 0_u64);
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             while under_way < WINDOW {
                 let count = BATCH.min(WINDOW - under_way);
-                send(&socket, &mut headers, &asked, &mut next, count)?;
+                send(&socket, &mut headers, &requested, &mut next, count)?;
                 under_way += count;
             }
             let count = receive(&socket, &mut headers, &mut buffers)?;
             under_way -= count;
             match counted {
-                None if begun.elapsed() > WARM_UP => counted = Some(Instant::now()),
+                None if started.elapsed() > WARM_UP => counted = Some(Instant::now()),
                 None => {}
                 Some(since) => {
                     answers += count as u64;
@@ -69,22 +69,22 @@ pub(super) fn rate(namespace: &File, asked: &Questions, core: usize) -> Result<f
 }
 
 /// Sorted nanoseconds from each question to its answer.
-pub(super) fn latencies(namespace: &File, asked: &Questions, core: usize) -> Result<Vec<u64>> {
-    let asked = asked.clone();
+pub(super) fn latencies(namespace: &File, requested: &Queries, core: usize) -> Result<Vec<u64>> {
+    let requested = requested.clone();
     enter(namespace, move || {
         let socket = begin(core)?;
         let (mut buffer, mut times) = ([0; ANSWER_BYTES], Vec::new());
-        let begun = Instant::now();
-        for question in asked.0.iter().cycle() {
+        let started = Instant::now();
+        for question in requested.0.iter().cycle() {
             let sent = Instant::now();
             socket.send(question)?;
             let length = socket.recv(&mut buffer).context("no answer")?;
             let took = sent.elapsed();
             check(&buffer[..length])?;
-            if begun.elapsed() > WARM_UP {
+            if started.elapsed() > WARM_UP {
                 times.push(took.as_nanos() as u64);
             }
-            if begun.elapsed() > WARM_UP + MEASURED {
+            if started.elapsed() > WARM_UP + MEASURED {
                 break;
             }
         }
@@ -99,21 +99,21 @@ fn begin(core: usize) -> Result<UdpSocket> {
     let thread = gettid();
     sched_setaffinity(thread, &set).with_context(|| format!("core {core}"))?;
     // As the one that answers.
-    prefer(&thread.to_string());
+    raise_priority(&thread.to_string());
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect("127.0.0.11:53")?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 
 fn send(
     socket: &UdpSocket,
     headers: &mut MultiHeaders<SockaddrIn>,
-    asked: &Questions,
+    requested: &Queries,
     next: &mut usize,
     count: usize,
 ) -> Result<()> {
-    let all = &asked.0;
+    let all = &requested.0;
     let slices: [[IoSlice<'_>; 1]; BATCH] =
         std::array::from_fn(|at| [IoSlice::new(&all[(*next + at) % all.len()])]);
     let flags = MsgFlags::empty();
@@ -162,4 +162,4 @@ const WINDOW: usize = 64;
 const BATCH: usize = 32;
 const ANSWER_BYTES: usize = 512;
 const WARM_UP: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);

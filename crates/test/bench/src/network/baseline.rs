@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::rig::{address, new_namespace, pair, path_of, run_in};
+use super::rig::{address, new_namespace, path_of, run_in, veth_pair};
 use crate::figure::median;
 
 /// The microseconds that adding this many routes takes, including the start of `ip`.
@@ -63,7 +63,7 @@ pub(super) fn container() -> Result<f64> {
 
 fn cabled() -> Result<[File; 2]> {
     let ends = [new_namespace()?, new_namespace()?];
-    pair(&ends[0], "eth0", &ends[1], "eth0")?;
+    veth_pair(&ends[0], "eth0", &ends[1], "eth0")?;
     for end in &ends {
         run_in(end, "ip link set eth0 up")?;
     }

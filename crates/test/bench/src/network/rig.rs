@@ -10,9 +10,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use base::Id;
-use datapath::{DataPath, EncryptionMode, NetworkOptions};
+use datapath::{DataPath, DataPathOptions, EncryptionMode};
 use nix::sched::{CloneFlags, setns, unshare};
-use types::{NetworkDriver, NetworkMapUpdate, NetworkPart, OwnEncryption, OwnPart, PeerPart};
+use types::{
+    LocalEncryption, LocalNodePart, NetworkDriver, NetworkMapUpdate, NetworkPart, PeerPart,
+};
 
 /// The shared link, 192.0.2.0/24.
 pub(crate) struct Rig {
@@ -36,9 +38,9 @@ impl Rig {
     }
 
     /// Adds a namespace with the address 192.0.2.NUMBER.
-    pub(super) fn plug(&self, number: u32) -> Result<File> {
+    pub(super) fn add_namespace(&self, number: u32) -> Result<File> {
         let namespace = new_namespace()?;
-        pair(&self.wire, &format!("p{number}"), &namespace, "eth0")?;
+        veth_pair(&self.wire, &format!("p{number}"), &namespace, "eth0")?;
         run_in(&self.wire, &format!("ip link set p{number} master br0 up"))?;
         run_in(&namespace, &format!("ip addr add 192.0.2.{number}/24 dev eth0"))?;
         run_in(&namespace, "ip link set eth0 up")?;
@@ -48,14 +50,14 @@ impl Rig {
 
 impl Host {
     pub(crate) async fn open(rig: &Rig, number: u32) -> Result<Self> {
-        let namespace = rig.plug(number)?;
+        let namespace = rig.add_namespace(number)?;
         // As `/run` is: in memory.
         let in_memory = Path::new("/dev/shm");
         let dir = match in_memory.is_dir() {
             true => tempfile::tempdir_in(in_memory)?,
             false => tempfile::tempdir()?,
         };
-        let options = NetworkOptions {
+        let options = DataPathOptions {
             run_dir: dir.path().to_owned(),
             instance_id: format!("bench{number}"),
             subnet: None,
@@ -71,7 +73,7 @@ impl Host {
     }
 
     /// A first network map, with these networks and hosts 1 and 2 on them.
-    pub(crate) fn told(&self, networks: &[NetworkPart]) -> NetworkMapUpdate {
+    pub(crate) fn initial_network_map(&self, networks: &[NetworkPart]) -> NetworkMapUpdate {
         let others = [1, 2].into_iter().filter(|number| *number != self.number);
         let peers = networks.iter().flat_map(|part| {
             others.clone().map(|number| PeerPart {
@@ -86,11 +88,11 @@ impl Host {
         });
         NetworkMapUpdate {
             full: true,
-            own: Some(OwnPart {
+            own: Some(LocalNodePart {
                 node: id(u128::from(self.number)),
                 number: self.number,
                 data_path_port: 4789,
-                encryption: OwnEncryption::default(),
+                encryption: LocalEncryption::default(),
             }),
             networks: networks.to_vec(),
             peers: peers.collect(),
@@ -144,9 +146,9 @@ pub(crate) fn path_of(namespace: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }
 
-pub(super) fn pair(one: &File, name: &str, other: &File, far: &str) -> Result<()> {
+pub(super) fn veth_pair(item: &File, name: &str, other: &File, far: &str) -> Result<()> {
     let path = path_of(other);
-    run_in(one, &format!("ip link add {name} type veth peer name {far} netns {path}"))
+    run_in(item, &format!("ip link add {name} type veth peer name {far} netns {path}"))
 }
 
 pub(crate) fn run_in(namespace: &File, line: &str) -> Result<()> {

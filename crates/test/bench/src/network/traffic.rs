@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use interfaces::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, NodeNetworking};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Linger;
 use types::{
@@ -19,36 +19,37 @@ use types::{
 };
 
 use super::rig::{
-    Host, INGRESS, Rig, enter, host_address, id, network_part, new_namespace, open, pair, run_in,
+    Host, INGRESS, Rig, enter, host_address, id, network_part, new_namespace, open, run_in,
+    veth_pair,
 };
 
 /// A client's namespace, and the address that it connects to.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct TrafficPath {
     from: File,
     to: IpAddr,
     port: u16,
 }
 
-pub(super) struct Lines {
+pub(super) struct TrafficPaths {
     hosts: [Host; 2],
     /// On a network without virtual addresses.
-    plain: Line,
-    overlay: Line,
-    service: Line,
-    bridge: Line,
-    mesh_own: Line,
-    mesh_other: Line,
-    route: Line,
+    plain: TrafficPath,
+    overlay: TrafficPath,
+    service: TrafficPath,
+    bridge: TrafficPath,
+    mesh_own: TrafficPath,
+    mesh_other: TrafficPath,
+    route: TrafficPath,
     /// Through the other node, which replaces the client's address.
-    hidden: Line,
+    masqueraded: TrafficPath,
     servers: Vec<Server>,
 }
 
-impl Lines {
-    pub(super) async fn lay(rig: &Rig) -> Result<Self> {
+impl TrafficPaths {
+    pub(super) async fn set_up(rig: &Rig) -> Result<Self> {
         let hosts = [Host::open(rig, 1).await?, Host::open(rig, 2).await?];
-        let client = rig.plug(100)?;
+        let client = rig.add_namespace(100)?;
         for host in &hosts {
             host.path.update(network_map(host)).await?;
         }
@@ -60,11 +61,11 @@ impl Lines {
             connect(&hosts[1], "plain-far", attachment(PLAIN, [10, 9, 0, 2]), None).await?;
         let (bridged, bridged_far) = bridge(&hosts)?;
         let routed = route(&hosts[1], &client)?;
-        hide(&hosts[0])?;
+        add_snat(&hosts[0])?;
         let servers = [&far, &plain_far, &bridged_far, &routed].map(Server::start);
         let servers = servers.into_iter().collect::<Result<Vec<_>>>()?;
-        let line = |from: &File, to: IpAddr, port| -> Result<Line> {
-            Ok(Line { from: from.try_clone()?, to, port })
+        let line = |from: &File, to: IpAddr, port| -> Result<TrafficPath> {
+            Ok(TrafficPath { from: from.try_clone()?, to, port })
         };
         Ok(Self {
             plain: line(&plain, [10, 9, 0, 2].into(), PORT)?,
@@ -74,29 +75,31 @@ impl Lines {
             mesh_own: line(&client, host_address(2), PUBLISHED)?,
             mesh_other: line(&client, host_address(1), PUBLISHED)?,
             route: line(&client, [10, 78, 0, 2].into(), PORT)?,
-            hidden: line(&client, host_address(1), HIDDEN)?,
+            masqueraded: line(&client, host_address(1), HIDDEN)?,
             hosts,
             servers,
         })
     }
 
-    pub(super) fn comparisons(&self) -> [(&'static str, &Line, &Line, &'static str); 5] {
+    pub(super) fn comparisons(
+        &self,
+    ) -> [(&'static str, &TrafficPath, &TrafficPath, &'static str); 5] {
         let bridge = "VXLAN bridge";
         [
             ("network without services", &self.plain, &self.bridge, bridge),
             ("network with services, direct", &self.overlay, &self.bridge, bridge),
             ("virtual address", &self.service, &self.bridge, bridge),
             ("mesh through the task's own node", &self.mesh_own, &self.route, "direct route"),
-            ("mesh through another node", &self.mesh_other, &self.hidden, "SNAT"),
+            ("mesh through another node", &self.mesh_other, &self.masqueraded, "SNAT"),
         ]
     }
 
-    pub(super) fn overlay_and_bridge(&self) -> (&Line, &Line) {
+    pub(super) fn overlay_and_bridge(&self) -> (&TrafficPath, &TrafficPath) {
         (&self.overlay, &self.bridge)
     }
 
     /// The host of the clients, and the line to a virtual address.
-    pub(super) fn client_side(&self) -> (&Host, &Line) {
+    pub(super) fn client_side(&self) -> (&Host, &TrafficPath) {
         (&self.hosts[0], &self.service)
     }
 
@@ -112,12 +115,12 @@ impl Lines {
 
 fn network_map(host: &Host) -> types::NetworkMapUpdate {
     let networks: [NetworkPart; 3] = [network_part(1), network_part(PLAIN), network_part(INGRESS)];
-    let mut told = host.told(&networks);
+    let mut reported = host.initial_network_map(&networks);
     for (network, v4, backend) in
         [(1, [10, 8, 0, 1], [10, 9, 0, 2]), (INGRESS, [10, 255, 9, 9], [10, 255, 0, 2])]
     {
         let (network, service) = (id(1000 + u128::from(network)), id(2000 + u128::from(network)));
-        told.services.push(ServicePart {
+        reported.services.push(ServicePart {
             network,
             service,
             name: "service".into(),
@@ -134,15 +137,15 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
                 host: String::new(),
             }],
         });
-        told.endpoints.push(endpoint(network, 2, backend, Some(service)));
+        reported.endpoints.push(endpoint(network, 2, backend, Some(service)));
     }
     // The client, so that there is a way back to it.
-    told.endpoints.push(endpoint(id(1001), 1, [10, 9, 0, 1], None));
+    reported.endpoints.push(endpoint(id(1001), 1, [10, 9, 0, 1], None));
     for number in [1, 2] {
         let network = id(1000 + u128::from(PLAIN));
-        told.endpoints.push(endpoint(network, number, [10, 9, 0, number as u8], None));
+        reported.endpoints.push(endpoint(network, number, [10, 9, 0, number as u8], None));
     }
-    told
+    reported
 }
 
 fn endpoint(
@@ -190,7 +193,7 @@ fn bridge(hosts: &[Host; 2]) -> Result<(File, File)> {
     for (number, host) in (1..).zip(hosts) {
         let other = 3 - number;
         let end = new_namespace()?;
-        pair(&host.namespace, "vb", &end, "eth0")?;
+        veth_pair(&host.namespace, "vb", &end, "eth0")?;
         for line in [
             "ip link add bx type bridge".to_owned(),
             format!(
@@ -214,7 +217,7 @@ fn bridge(hosts: &[Host; 2]) -> Result<(File, File)> {
 /// A namespace behind a host, reached by a route.
 fn route(host: &Host, client: &File) -> Result<File> {
     let end = new_namespace()?;
-    pair(&host.namespace, "vr", &end, "eth0")?;
+    veth_pair(&host.namespace, "vr", &end, "eth0")?;
     run_in(&host.namespace, "ip addr add 10.78.0.1/24 dev vr")?;
     run_in(&host.namespace, "ip link set vr up")?;
     run_in(&end, "ip addr add 10.78.0.2/24 dev eth0")?;
@@ -225,7 +228,7 @@ fn route(host: &Host, client: &File) -> Result<File> {
 }
 
 /// Sets up SNAT as other routing meshes do, so that the server sees the node's address.
-fn hide(host: &Host) -> Result<()> {
+fn add_snat(host: &Host) -> Result<()> {
     for line in [
         "ip addr add 10.77.0.101/24 dev bx".to_owned(),
         "sysctl -q -w net.ipv4.ip_forward=1".to_owned(),
@@ -271,10 +274,10 @@ impl Drop for Server {
 }
 
 fn serve(stream: &mut TcpStream) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let mut asked = [0; 8];
-    stream.read_exact(&mut asked)?;
-    let mut left = u64::from_be_bytes(asked);
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let mut requested = [0; 8];
+    stream.read_exact(&mut requested)?;
+    let mut left = u64::from_be_bytes(requested);
     if left == ECHO {
         stream.set_nodelay(true)?;
         let mut byte = [0];
@@ -293,9 +296,9 @@ fn serve(stream: &mut TcpStream) -> std::io::Result<()> {
 }
 
 fn fetch(to: SocketAddr, bytes: u64) -> Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(&bytes.to_be_bytes())?;
     let mut buffer = vec![0; CHUNK];
     let mut left = bytes;
@@ -311,7 +314,7 @@ fn fetch(to: SocketAddr, bytes: u64) -> Result<()> {
 }
 
 /// One connection after another, for a while.
-pub(super) fn microseconds_per_connection(line: &Line) -> Result<f64> {
+pub(super) fn microseconds_per_connection(line: &TrafficPath) -> Result<f64> {
     let to = SocketAddr::from((line.to, line.port));
     enter(&line.from, move || {
         for _ in 0..WARM_UP {
@@ -328,12 +331,12 @@ pub(super) fn microseconds_per_connection(line: &Line) -> Result<f64> {
 }
 
 /// Over one open connection, there and back.
-pub(super) fn microseconds_per_round_trip(line: &Line) -> Result<f64> {
+pub(super) fn microseconds_per_round_trip(line: &TrafficPath) -> Result<f64> {
     let to = SocketAddr::from((line.to, line.port));
     enter(&line.from, move || {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&ECHO.to_be_bytes())?;
         let (mut begin, mut count, mut byte) = (Instant::now(), 0u32, [0]);
         while begin.elapsed() < MEASURED {
@@ -349,7 +352,7 @@ pub(super) fn microseconds_per_round_trip(line: &Line) -> Result<f64> {
     .with_context(|| format!("{}:{}", line.to, line.port))
 }
 
-pub(super) fn milliseconds_per_gibibyte(line: &Line) -> Result<f64> {
+pub(super) fn milliseconds_per_gibibyte(line: &TrafficPath) -> Result<f64> {
     let to = SocketAddr::from((line.to, line.port));
     enter(&line.from, move || {
         fetch(to, GIBIBYTE / 16)?;
@@ -371,4 +374,4 @@ const GIBIBYTE: u64 = 1 << 30;
 const CHUNK: usize = 128 * 1024;
 const WARM_UP: u32 = 50;
 const MEASURED: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@
 use anyhow::{Context, Result};
 use integration::{Bank, Host, joined};
 
-use crate::docker::installed;
+use crate::docker::find_program;
 use crate::figure::{Figure, median};
 
 /// Two periods of syncs.
@@ -17,18 +17,18 @@ const RUN_SECONDS: &str = "20";
 /// # Errors
 /// When pgbench is not installed or fails.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
-    installed("pgbench").context("pgbench is needed: run tests/integration/servers")?;
+    find_program("pgbench").context("pgbench is needed: run tests/integration/servers")?;
     let lab = joined(1, 1)?;
     let bank = Bank::without_load(&lab, &[])?;
-    pgbench(bank.home()?, &["--initialize", "--scale=10"])?;
+    pgbench(bank.primary()?, &["--initialize", "--scale=10"])?;
     let mut plain = Vec::new();
     let mut replicated = Vec::new();
     for _ in 0..rounds {
         bank.set_labels(&["shoal.copies=1"])?;
-        bank.holder()?;
-        replicated.push(transactions_per_second(bank.home()?)?);
+        bank.standby()?;
+        replicated.push(transactions_per_second(bank.primary()?)?);
         bank.set_labels(&[])?;
-        plain.push(transactions_per_second(bank.home()?)?);
+        plain.push(transactions_per_second(bank.primary()?)?);
     }
     let plain = median(&plain);
     let replicated = median(&replicated);

@@ -37,7 +37,7 @@ pub fn measure() -> Result<Vec<Figure>> {
     wait_until("the failover", LONG, || Ok(directory(first).exists()))?;
     change(first)?;
     let before = received_bytes(second)?;
-    second.mend().and_then(|()| second.start())?;
+    second.reconnect().and_then(|()| second.start())?;
     wait_for_copy(&lab, second)?;
     let failed_over = received_bytes(second)? - before;
 

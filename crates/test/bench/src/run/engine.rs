@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use super::sandbox::Sandbox;
 use crate::containers::{BUSYBOX, IMAGE};
-use crate::create::until;
-use crate::docker::{add_private_paths, cgroup_parent, installed};
+use crate::create::poll_until;
+use crate::docker::{add_private_paths, cgroup_parent, find_program};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum EngineKind {
     Shoal,
     Docker,
     Podman,
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     Buildah,
 }
 
-impl Kind {
+impl EngineKind {
     pub(crate) const RUNNERS: [Self; 4] = [Self::Shoal, Self::Docker, Self::Podman, Self::Runc];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -42,34 +42,34 @@ impl Kind {
 }
 
 pub(crate) struct Engine {
-    pub(crate) kind: Kind,
+    pub(crate) kind: EngineKind,
     program: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     daemon: Option<Child>,
     sandbox: Sandbox,
 }
 
 impl Engine {
     /// Returns once it has the image and has run a first container.
-    pub(crate) fn start(kind: Kind, host: &Host, archive: &Path) -> Result<Self> {
+    pub(crate) fn start(kind: EngineKind, host: &Host, archive: &Path) -> Result<Self> {
         let program = match kind {
-            Kind::Shoal => program("shoal", "SHOAL_BIN", false)?.canonicalize()?,
-            _ => installed(kind.name()).context("it is not installed")?,
+            EngineKind::Shoal => program("shoal", "SHOAL_BIN", false)?.canonicalize()?,
+            _ => find_program(kind.name()).context("it is not installed")?,
         };
-        let folder = host.data_dir().parent().context("the host has no folder")?.to_owned();
-        let mut engine = Self { kind, program, folder, daemon: None, sandbox: Sandbox::new(host)? };
-        fs::write(engine.folder.join("containers.conf"), PODMAN_CONFIG)?;
+        let dir = host.data_dir().parent().context("the host has no folder")?.to_owned();
+        let mut engine = Self { kind, program, dir, daemon: None, sandbox: Sandbox::new(host)? };
+        fs::write(engine.dir.join("containers.conf"), PODMAN_CONFIG)?;
         engine.start_daemon()?;
-        if kind == Kind::Runc {
-            engine.make_bundles(&archive.with_file_name("fs"))?;
-        } else if kind == Kind::Buildah {
+        if kind == EngineKind::Runc {
+            engine.create_bundles(&archive.with_file_name("fs"))?;
+        } else if kind == EngineKind::Buildah {
             engine.output(
                 engine.client().arg("pull").arg(format!("docker-archive:{}", archive.display())),
             )?;
         } else {
             engine.output(engine.client().args(["image", "load", "-q", "-i"]).arg(archive))?;
         }
-        if kind != Kind::Buildah {
+        if kind != EngineKind::Buildah {
             engine.run_true()?;
         }
         let version = engine.output(engine.sandbox.command(&engine.program).arg("--version"))?;
@@ -78,28 +78,28 @@ impl Engine {
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.folder.join(if self.kind == Kind::Shoal { "run/shoal.sock" } else { "docker.sock" })
+        self.dir.join(if self.kind == EngineKind::Shoal { "run/shoal.sock" } else { "docker.sock" })
     }
 
     /// Waits until its socket takes connections.
     pub(crate) fn start_daemon(&mut self) -> Result<()> {
         let mut command = self.sandbox.command(&self.program);
         match self.kind {
-            Kind::Shoal => {
+            EngineKind::Shoal => {
                 command.args(["daemon", "--config", "/dev/null"]);
-                command.arg("--data-dir").arg(self.folder.join("data"));
-                command.arg("--run-dir").arg(self.folder.join("run"));
+                command.arg("--data-dir").arg(self.dir.join("data"));
+                command.arg("--run-dir").arg(self.dir.join("run"));
             }
-            Kind::Docker => {
-                add_private_paths(&mut command, &self.folder)?;
+            EngineKind::Docker => {
+                add_private_paths(&mut command, &self.dir)?;
                 // Without it containers end with the daemon.
                 command.arg("--live-restore");
             }
-            Kind::Podman | Kind::Runc | Kind::Buildah => return Ok(()),
+            EngineKind::Podman | EngineKind::Runc | EngineKind::Buildah => return Ok(()),
         }
         let mut daemon = self.logged(&mut command)?.spawn()?;
-        let listens = until("the daemon's socket", || {
-            ensure!(daemon.try_wait()?.is_none(), "the daemon ended: {}", self.last_words());
+        let listens = poll_until("the daemon's socket", || {
+            ensure!(daemon.try_wait()?.is_none(), "the daemon ended: {}", self.log_tail());
             Ok(UnixStream::connect(self.socket()).is_ok())
         });
         self.daemon = Some(daemon);
@@ -112,34 +112,36 @@ impl Engine {
         if daemon.try_wait()?.is_none() {
             kill(Pid::from_raw(daemon.id().try_into()?), Signal::SIGTERM)?;
         }
-        until("the daemon's end", || Ok(daemon.try_wait()?.is_some())).map(|()| true)
+        poll_until("the daemon's end", || Ok(daemon.try_wait()?.is_some())).map(|()| true)
     }
 
     fn client(&self) -> Command {
         let mut command = match self.kind {
-            Kind::Shoal => Command::new(&self.program),
-            Kind::Docker => Command::new("docker"),
-            Kind::Podman | Kind::Runc | Kind::Buildah => self.sandbox.command(&self.program),
+            EngineKind::Shoal => Command::new(&self.program),
+            EngineKind::Docker => Command::new("docker"),
+            EngineKind::Podman | EngineKind::Runc | EngineKind::Buildah => {
+                self.sandbox.command(&self.program)
+            }
         };
         match self.kind {
-            Kind::Shoal | Kind::Docker => {
-                command.env("DOCKER_CONFIG", &self.folder).env_remove("DOCKER_CONTEXT");
+            EngineKind::Shoal | EngineKind::Docker => {
+                command.env("DOCKER_CONFIG", &self.dir).env_remove("DOCKER_CONTEXT");
                 command.arg("-H").arg(format!("unix://{}", self.socket().display()));
             }
-            Kind::Podman | Kind::Buildah => {
-                command.env("CONTAINERS_CONF_OVERRIDE", self.folder.join("containers.conf"));
+            EngineKind::Podman | EngineKind::Buildah => {
+                command.env("CONTAINERS_CONF_OVERRIDE", self.dir.join("containers.conf"));
                 command.env_remove("CONTAINER_HOST").env_remove("CONTAINER_CONNECTION");
-                command.arg("--root").arg(self.folder.join("data"));
+                command.arg("--root").arg(self.dir.join("data"));
             }
-            Kind::Runc => {}
+            EngineKind::Runc => {}
         }
         command
     }
 
     /// runc has no images: a bundle for each program.
-    fn make_bundles(&self, root: &Path) -> Result<()> {
+    fn create_bundles(&self, root: &Path) -> Result<()> {
         for args in [TRUE, SLEEP] {
-            let bundle = self.folder.join(args[1]);
+            let bundle = self.dir.join(args[1]);
             fs::create_dir(&bundle)?;
             self.output(self.client().args(["spec", "--bundle"]).arg(&bundle))?;
             let path = bundle.join("config.json");
@@ -156,12 +158,12 @@ impl Engine {
     fn run(&self, mode: &str, number: usize, args: &[&str]) -> Command {
         let mut command = self.client();
         command.arg("run");
-        if self.kind == Kind::Podman {
+        if self.kind == EngineKind::Podman {
             command.args(["--cgroup-parent", &cgroup_parent()]);
         }
-        if self.kind == Kind::Runc {
+        if self.kind == EngineKind::Runc {
             command.args((mode == "-d").then_some(mode));
-            command.arg("--bundle").arg(self.folder.join(args[1]));
+            command.arg("--bundle").arg(self.dir.join(args[1]));
             command.arg(format!("shoal-bench-{}-{number}", std::process::id()));
         } else {
             command.args([mode, "--pull", "never", IMAGE]).args(args);
@@ -176,7 +178,7 @@ impl Engine {
     pub(crate) fn build(&self, context: &Path) -> Result<()> {
         let mut command = self.client();
         command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "-t", "built"]);
-        if self.kind == Kind::Buildah {
+        if self.kind == EngineKind::Buildah {
             // Its package has no helper for networks.
             command.args([
                 "--layers",
@@ -195,21 +197,21 @@ impl Engine {
         for mut client in (0..count).map(spawn).collect::<Result<Vec<Child>>>()? {
             failed += usize::from(!client.wait()?.success());
         }
-        ensure!(failed == 0, "{failed} containers did not start: {}", self.last_words());
+        ensure!(failed == 0, "{failed} containers did not start: {}", self.log_tail());
         Ok(())
     }
 
     pub(crate) fn running(&self) -> Result<Vec<String>> {
-        let list = if self.kind == Kind::Runc { "list" } else { "ps" };
+        let list = if self.kind == EngineKind::Runc { "list" } else { "ps" };
         Ok(self.output(self.client().args([list, "-q"]))?.lines().map(str::to_owned).collect())
     }
 
     pub(crate) fn remove_all(&self) -> Result<()> {
         let (words, at_once): (&[&str], _) = match self.kind {
-            Kind::Shoal | Kind::Docker => (&["rm", "-f"], usize::MAX),
-            Kind::Podman => (&["rm", "-f", "-t", "0"], usize::MAX),
-            Kind::Runc => (&["delete", "-f"], 1),
-            Kind::Buildah => (&["rm"], usize::MAX),
+            EngineKind::Shoal | EngineKind::Docker => (&["rm", "-f"], usize::MAX),
+            EngineKind::Podman => (&["rm", "-f", "-t", "0"], usize::MAX),
+            EngineKind::Runc => (&["delete", "-f"], 1),
+            EngineKind::Buildah => (&["rm"], usize::MAX),
         };
         let remove = |ids| self.output(self.client().args(words).args(ids)).map(drop);
         self.running()?.chunks(at_once).try_for_each(remove)
@@ -217,18 +219,18 @@ impl Engine {
 
     /// No pipes: a detached container of runc would keep them open.
     fn logged<'a>(&self, command: &'a mut Command) -> Result<&'a mut Command> {
-        let log = File::options().create(true).append(true).open(self.folder.join("log"))?;
+        let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
         Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log))
     }
 
     fn output(&self, command: &mut Command) -> Result<String> {
         let output = self.logged(command)?.stdout(Stdio::piped()).output()?;
-        ensure!(output.status.success(), "{command:?}: {}", self.last_words());
+        ensure!(output.status.success(), "{command:?}: {}", self.log_tail());
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    fn last_words(&self) -> String {
-        let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+    fn log_tail(&self) -> String {
+        let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(3)..].join("\n")
     }

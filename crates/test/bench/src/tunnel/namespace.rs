@@ -5,13 +5,13 @@ use std::fs::File;
 
 use anyhow::Result;
 
-use super::Wire;
+use super::Underlay;
 use crate::network::rig;
 
 /// A network namespace.
-pub(super) struct Space(File);
+pub(super) struct Namespace(File);
 
-impl Space {
+impl Namespace {
     pub(super) fn new() -> Result<Self> {
         rig::new_namespace().map(Self)
     }
@@ -39,13 +39,13 @@ impl Space {
 }
 
 /// Two hosts joined by a veth pair, 192.0.2.1 and 192.0.2.2.
-pub(super) fn cabled(wire: Wire) -> Result<[Space; 2]> {
-    let hosts = [Space::new()?, Space::new()?];
+pub(super) fn linked_hosts(wire: Underlay) -> Result<[Namespace; 2]> {
+    let hosts = [Namespace::new()?, Namespace::new()?];
     hosts[0]
         .run(&format!("ip link add eth0 type veth peer name eth0 netns {}", hosts[1].path()))?;
     for (host, number) in hosts.iter().zip(1..) {
         host.run(&format!("ip addr add 192.0.2.{number}/24 dev eth0"))?;
-        if wire == Wire::Packets {
+        if wire == Underlay::Packets {
             host.run("ethtool -K eth0 tso off gso off tx-udp-segmentation off gro on")?;
         }
         host.run("ip link set eth0 up")?;

@@ -1,7 +1,7 @@
 //! Starts one node's tunnel process, either Shoal's or boringtun's, configures its peers, and reads
 //! its resource usage.
 //!
-//! The process is stopped when its [`Node`] is dropped.
+//! The process is stopped when its [`TunnelNode`] is dropped.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,23 +12,24 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 use tunnel::{
-    Engine, EngineOptions, Lifetime, Offload, PeerConfig, PrivateKey, PublicKey, Socket, Tun,
+    DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
+    TunnelSocket,
 };
 
-use super::await_that;
-use super::space::Space;
+use super::namespace::Namespace;
+use super::wait_until;
 
 /// Which implementation a node runs.
 #[derive(Debug, Clone)]
-pub(super) enum Kind {
+pub(super) enum TunnelKind {
     Ours,
     Peer(PathBuf),
 }
 
 /// A running tunnel process.
-pub(super) struct Node {
+pub(super) struct TunnelNode {
     child: Child,
-    kind: Kind,
+    kind: TunnelKind,
     pub(super) link: String,
     number: u8,
     generation: u8,
@@ -36,10 +37,15 @@ pub(super) struct Node {
     key: PrivateKey,
 }
 
-impl Node {
+impl TunnelNode {
     /// Starts the process in `host` with its device in `inside`, and routes all tunnel addresses to
     /// it. For boringtun the two must be the same namespace.
-    pub(super) fn start(kind: &Kind, host: &Space, inside: &Space, number: u8) -> Result<Self> {
+    pub(super) fn start(
+        kind: &TunnelKind,
+        host: &Namespace,
+        inside: &Namespace,
+        number: u8,
+    ) -> Result<Self> {
         let node = Self::start_generation(kind, host, inside, number, 0)?;
         inside.run(&format!("ip addr add {}/32 dev lo", inner(number)))?;
         inside.run(&format!(
@@ -53,22 +59,22 @@ impl Node {
     /// Starts another process with a new key next to the existing one, without routing anything to
     /// it.
     pub(super) fn start_generation(
-        kind: &Kind,
-        host: &Space,
-        inside: &Space,
+        kind: &TunnelKind,
+        host: &Namespace,
+        inside: &Namespace,
         number: u8,
         generation: u8,
     ) -> Result<Self> {
         let link = format!("tb{number}g{generation}x{}", std::process::id());
         let mut command = match kind {
-            Kind::Ours => {
+            TunnelKind::Ours => {
                 let mut command = Command::new(std::env::current_exe()?);
                 let node = format!("{number},{generation},{link},{}", inside.path());
                 command.args(["--tunnel-node", &node]);
                 command.stdin(Stdio::piped()).stdout(Stdio::piped());
                 command
             }
-            Kind::Peer(program) => {
+            TunnelKind::Peer(program) => {
                 let mut command = Command::new(program);
                 command.args(["--foreground", "--disable-drop-privileges", &link]);
                 command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -79,13 +85,13 @@ impl Node {
         let key = key(number, generation);
         let mut node = Self { child, kind: kind.clone(), link, number, generation, key };
         match kind {
-            Kind::Ours => node.expect_line()?,
-            Kind::Peer(_) => {
+            TunnelKind::Ours => node.expect_line()?,
+            TunnelKind::Peer(_) => {
                 let path = node.control();
-                await_that("the peer's socket", || UnixStream::connect(&path).is_ok())?;
+                wait_until("the peer's socket", || UnixStream::connect(&path).is_ok())?;
                 let secret: String = node.key.to_bytes().iter().map(hex).collect();
                 let port = port(generation);
-                node.tell(&format!("private_key={secret}\nlisten_port={port}\n"))?;
+                node.send_uapi(&format!("private_key={secret}\nlisten_port={port}\n"))?;
             }
         }
         inside.run(&format!("ip link set {} mtu {MTU} txqueuelen 10000 up", node.link))?;
@@ -96,19 +102,19 @@ impl Node {
     pub(super) fn add_peer(&mut self, other: u8) -> Result<()> {
         let public = key(other, self.generation).public();
         let endpoint = SocketAddr::from(([192, 0, 2, other], port(self.generation)));
-        if let Kind::Peer(_) = self.kind {
+        if let TunnelKind::Peer(_) = self.kind {
             let public: String = public.as_bytes().iter().map(hex).collect();
-            return self.tell(&format!(
+            return self.send_uapi(&format!(
                 "public_key={public}\nendpoint={endpoint}\nallowed_ip={}/32\n",
                 inner(other)
             ));
         }
-        self.order(&format!("{public} {endpoint} {}\n\n", inner(other)))
+        self.send_commands(&format!("{public} {endpoint} {}\n\n", inner(other)))
     }
 
     /// Waits until all peers have a session. Only Shoal's tunnel supports this.
     pub(super) fn await_sessions(&mut self) -> Result<()> {
-        self.order("sessions\n")
+        self.send_commands("sessions\n")
     }
 
     /// Adds peers that have no known endpoint.
@@ -122,11 +128,11 @@ impl Node {
             format!("{public} - {address}\n")
         };
         let lines: String = (0..count).map(line).collect();
-        self.order(&format!("{lines}\n"))
+        self.send_commands(&format!("{lines}\n"))
     }
 
     /// Sends lines to Shoal's tunnel process, and waits until it has applied them.
-    fn order(&mut self, lines: &str) -> Result<()> {
+    fn send_commands(&mut self, lines: &str) -> Result<()> {
         let input = self.child.stdin.as_mut().context("the daemon has no input")?;
         input.write_all(lines.as_bytes())?;
         self.expect_line()
@@ -147,7 +153,7 @@ impl Node {
     }
 
     /// Uses WireGuard's cross-platform configuration protocol.
-    fn tell(&self, lines: &str) -> Result<()> {
+    fn send_uapi(&self, lines: &str) -> Result<()> {
         let mut stream = UnixStream::connect(self.control())?;
         stream.write_all(format!("set=1\n{lines}\n").as_bytes())?;
         let mut answer = String::new();
@@ -171,7 +177,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for TunnelNode {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -188,12 +194,12 @@ pub fn run(arguments: &str) -> Result<()> {
     let (link, space) = (word()?.to_owned(), word()?.to_owned());
     let opened = std::thread::spawn(move || -> Result<Tun> {
         setns(std::fs::File::open(space)?, CloneFlags::CLONE_NEWNET)?;
-        Ok(Tun::open(&link, Lifetime::Temporary, Offload::Tunnel)?)
+        Ok(Tun::open(&link, DeviceLifetime::Temporary, Offload::Tunnel)?)
     });
     let tun = opened.join().map_err(|_| anyhow::anyhow!("the device's thread panicked"))??;
-    let socket = Socket::open(([0, 0, 0, 0], port(generation)).into())?;
-    let options = EngineOptions { address: inner(number), handshakes_per_second: 2000 };
-    let engine = Engine::start(&key(number, generation), tun, socket, options)?;
+    let socket = TunnelSocket::open(([0, 0, 0, 0], port(generation)).into())?;
+    let options = TunnelOptions { address: inner(number), handshakes_per_second: 2000 };
+    let engine = TunnelEngine::start(&key(number, generation), tun, socket, options)?;
     println!("done");
     let mut peers = Vec::new();
     for line in std::io::stdin().lock().lines() {
@@ -205,8 +211,8 @@ pub fn run(arguments: &str) -> Result<()> {
             continue;
         }
         if line == "sessions" {
-            let have_sessions = || engine.observe().peers.iter().all(|peer| peer.has_session);
-            await_that("sessions with all peers", have_sessions)?;
+            let have_sessions = || engine.status().peers.iter().all(|peer| peer.has_session);
+            wait_until("sessions with all peers", have_sessions)?;
             println!("done");
             continue;
         }

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
-use integration::Load;
+use integration::DatagramStream;
 
-use super::Wire;
-use super::lines::Hosts;
-use super::node::{Kind, Node, inner};
-use super::space::Space;
+use super::Underlay;
+use super::namespace::Namespace;
+use super::node::{TunnelKind, TunnelNode, inner};
+use super::topology::Hosts;
 
 /// Number of datagrams that were sent, and of those that were lost.
 #[derive(Debug, Clone, Copy, Default)]
@@ -21,13 +21,14 @@ pub(super) struct DatagramCounts {
 
 /// Starts a second key generation next to the first, switches each node to it in turn, and stops
 /// the first.
-pub(super) fn change_keys() -> Result<DatagramCounts> {
-    let Hosts { spaces, nodes: old } = Hosts::lay(&Kind::Ours, Wire::Segments)?;
+pub(super) fn rotate_keys() -> Result<DatagramCounts> {
+    let Hosts { spaces, nodes: old } = Hosts::set_up(&TunnelKind::Ours, Underlay::Segments)?;
     let there = begin(&spaces[0], &spaces[1], 2)?;
     let back = begin(&spaces[1], &spaces[0], 1)?;
     std::thread::sleep(BEFORE);
-    let start =
-        |at: usize| Node::start_generation(&Kind::Ours, &spaces[at], &spaces[at], at as u8 + 1, 1);
+    let start = |at: usize| {
+        TunnelNode::start_generation(&TunnelKind::Ours, &spaces[at], &spaces[at], at as u8 + 1, 1)
+    };
     let mut new = [start(0)?, start(1)?];
     new[0].add_peer(2)?;
     new[1].add_peer(1)?;
@@ -42,14 +43,14 @@ pub(super) fn change_keys() -> Result<DatagramCounts> {
     }
     drop(old);
     std::thread::sleep(AFTER);
-    let (there, back) = (there.end()?, back.end()?);
+    let (there, back) = (there.finish()?, back.finish()?);
     let sent = there.sent + back.sent;
     Ok(DatagramCounts { sent, lost: sent - there.received - back.received })
 }
 
-fn begin(from: &Space, to: &Space, other: u8) -> Result<Load> {
+fn begin(from: &Namespace, to: &Namespace, other: u8) -> Result<DatagramStream> {
     let target = SocketAddr::from((inner(other), TARGET_PORT));
-    Load::begin(from.path().as_ref(), to.path().as_ref(), target, RATE, BYTES)
+    DatagramStream::start(from.path().as_ref(), to.path().as_ref(), target, RATE, BYTES)
 }
 
 const BYTES: usize = 1300;

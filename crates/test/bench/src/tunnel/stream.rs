@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::node::Node;
-use super::space::Space;
-use super::{PATIENCE, in_path};
+use super::namespace::Namespace;
+use super::node::TunnelNode;
+use super::{TIMEOUT, in_path};
 
 /// Throughput of one stream.
 #[derive(Debug, Clone, Copy)]
@@ -26,18 +26,18 @@ pub(super) struct Flow {
 
 /// Program that sends the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sender {
+pub(super) enum StreamSender {
     /// A loop of ours with Linux's own congestion control, cubic: the timers of one that paces are
     /// charged to whoever runs, and would be measured too.
-    Usual,
+    Builtin,
     /// The program that is known for it, with the congestion control of this host.
     Iperf,
 }
 
-impl Sender {
+impl StreamSender {
     /// The senders that are available on this machine.
     pub(super) fn all() -> Vec<Self> {
-        let mut all = vec![Self::Usual];
+        let mut all = vec![Self::Builtin];
         if in_path(IPERF).is_some() {
             all.push(Self::Iperf);
         } else {
@@ -48,16 +48,21 @@ impl Sender {
 
     pub(super) fn name(self) -> String {
         match self {
-            Self::Usual => USUAL.to_owned(),
+            Self::Builtin => DEFAULT_CONGESTION_CONTROL.to_owned(),
             Self::Iperf => format!("{IPERF}, {}", hosts_congestion_control()),
         }
     }
 
     /// One stream from the first to the second.
-    pub(super) fn flow(self, spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Flow> {
+    pub(super) fn flow(
+        self,
+        spaces: &[Namespace; 2],
+        to: IpAddr,
+        nodes: &[TunnelNode; 2],
+    ) -> Result<Flow> {
         match self {
-            Self::Usual => flow_of_ours(spaces, to, nodes),
-            Self::Iperf => flow_of_iperf(spaces, to, nodes),
+            Self::Builtin => builtin_flow(spaces, to, nodes),
+            Self::Iperf => iperf_flow(spaces, to, nodes),
         }
     }
 }
@@ -69,15 +74,19 @@ fn hosts_congestion_control() -> String {
 }
 
 /// Measures after a warm-up.
-fn flow_of_ours(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Flow> {
+fn builtin_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) -> Result<Flow> {
     let listener = spaces[1].enter(move || Ok(TcpListener::bind((to, 0))?))?;
     let there = listener.local_addr()?;
     let (measure, measured) = std::sync::mpsc::sync_channel(0);
     let sender = spaces[0].try_clone()?;
     let sending = std::thread::spawn(move || {
         sender.enter(move || {
-            let mut stream = TcpStream::connect_timeout(&there, PATIENCE)?;
-            setsockopt(&stream, sockopt::TcpCongestion, &OsString::from(USUAL))?;
+            let mut stream = TcpStream::connect_timeout(&there, TIMEOUT)?;
+            setsockopt(
+                &stream,
+                sockopt::TcpCongestion,
+                &OsString::from(DEFAULT_CONGESTION_CONTROL),
+            )?;
             let chunk = vec![7; 1 << 20];
             // Until the receiver goes.
             while stream.write_all(&chunk).is_ok() {}
@@ -86,14 +95,14 @@ fn flow_of_ours(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Fl
     });
     let receiving = std::thread::spawn(move || -> Result<(f64, f64)> {
         let (mut stream, _) = listener.accept()?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut buffer = vec![0; 1 << 20];
         let mut read = |limit: Duration| -> Result<(f64, f64)> {
-            let (begun, mut bytes) = (Instant::now(), 0);
-            while begun.elapsed() < limit {
+            let (started, mut bytes) = (Instant::now(), 0);
+            while started.elapsed() < limit {
                 bytes += stream.read(&mut buffer)?;
             }
-            Ok((bytes as f64 * BITS / GIGA, begun.elapsed().as_secs_f64()))
+            Ok((bytes as f64 * BITS / GIGA, started.elapsed().as_secs_f64()))
         };
         read(WARM)?;
         measure.send(())?;
@@ -113,7 +122,7 @@ fn flow_of_ours(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Fl
 }
 
 /// Includes the warm-up.
-fn flow_of_iperf(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Flow> {
+fn iperf_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) -> Result<Flow> {
     let to = to.to_string();
     let mut server = Command::new(IPERF);
     server.args(["-s", "-1", "-B", &to, "--forceflush"]);
@@ -126,12 +135,12 @@ fn flow_of_iperf(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<F
     client.args(["-c", &to, "-J", "-t", &TIME.as_secs().to_string()]);
     let output = spaces[0].enter(move || Ok(client.stdin(Stdio::null()).output()?))?;
     let after = times(nodes)?;
-    let said: serde_json::Value =
+    let message: serde_json::Value =
         serde_json::from_slice(&output.stdout).context("iperf3 says no JSON")?;
-    if let Some(error) = said["error"].as_str() {
+    if let Some(error) = message["error"].as_str() {
         bail!("iperf3: {error}");
     }
-    let received = &said["end"]["sum_received"];
+    let received = &message["end"]["sum_received"];
     let number = |name: &str| received[name].as_f64().with_context(|| format!("no {name}"));
     Ok(flow(number("bytes")? * BITS / GIGA, number("seconds")?, before, after))
 }
@@ -142,14 +151,14 @@ struct Server(Child);
 impl Server {
     fn await_readiness(&mut self) -> Result<()> {
         let output = self.0.stdout.as_mut().context("iperf3 has no output")?;
-        let mut said = Vec::new();
-        while !said.windows(READY.len()).any(|part| part == READY.as_bytes()) {
+        let mut message = Vec::new();
+        while !message.windows(READY.len()).any(|part| part == READY.as_bytes()) {
             let mut part = [0; 256];
             let count = output.read(&mut part)?;
             if count == 0 {
                 bail!("iperf3 ends at once");
             }
-            said.extend_from_slice(&part[..count]);
+            message.extend_from_slice(&part[..count]);
         }
         Ok(())
     }
@@ -162,7 +171,7 @@ impl Drop for Server {
     }
 }
 
-fn times(nodes: &[Node; 2]) -> Result<[f64; 2]> {
+fn times(nodes: &[TunnelNode; 2]) -> Result<[f64; 2]> {
     Ok([nodes[0].cpu_seconds()?, nodes[1].cpu_seconds()?])
 }
 
@@ -174,7 +183,7 @@ fn flow(gigabits: f64, seconds: f64, before: [f64; 2], after: [f64; 2]) -> Flow 
     }
 }
 
-const USUAL: &str = "cubic";
+const DEFAULT_CONGESTION_CONTROL: &str = "cubic";
 const IPERF: &str = "iperf3";
 /// Output of the iperf3 server when it takes connections.
 const READY: &str = "Server listening";

@@ -7,31 +7,31 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::node::{Kind, MTU, Node, inner};
-use super::space::{Space, cabled};
-use super::stream::{Flow, Sender};
-use super::{Wire, await_that};
+use super::namespace::{Namespace, linked_hosts};
+use super::node::{MTU, TunnelKind, TunnelNode, inner};
+use super::stream::{Flow, StreamSender};
+use super::{Underlay, wait_until};
 
 /// Two hosts with a tunnel between them.
 pub(super) struct Hosts {
-    pub(super) spaces: [Space; 2],
-    pub(super) nodes: [Node; 2],
+    pub(super) spaces: [Namespace; 2],
+    pub(super) nodes: [TunnelNode; 2],
 }
 
 impl Hosts {
-    pub(super) fn lay(kind: &Kind, wire: Wire) -> Result<Self> {
-        let spaces = cabled(wire)?;
-        let start = |at: usize| Node::start(kind, &spaces[at], &spaces[at], at as u8 + 1);
+    pub(super) fn set_up(kind: &TunnelKind, wire: Underlay) -> Result<Self> {
+        let spaces = linked_hosts(wire)?;
+        let start = |at: usize| TunnelNode::start(kind, &spaces[at], &spaces[at], at as u8 + 1);
         let mut nodes = [start(0)?, start(1)?];
         nodes[0].add_peer(2)?;
         nodes[1].add_peer(1)?;
         let hosts = Self { spaces, nodes };
         let answers = || round_trips(&hosts.spaces, inner(2).into(), 1).is_ok();
-        await_that("the tunnel answers", answers)?;
+        wait_until("the tunnel answers", answers)?;
         Ok(hosts)
     }
 
-    pub(super) fn stream(&self, sender: Sender) -> Result<Flow> {
+    pub(super) fn stream(&self, sender: StreamSender) -> Result<Flow> {
         sender.flow(&self.spaces, inner(2).into(), &self.nodes)
     }
 
@@ -44,17 +44,19 @@ impl Hosts {
 
     /// Milliseconds from the order to add a peer, known to the other side already, to an answer.
     pub(super) fn first_packet() -> Result<f64> {
-        let spaces = cabled(Wire::Segments)?;
-        let start = |at: usize| Node::start(&Kind::Ours, &spaces[at], &spaces[at], at as u8 + 1);
+        let spaces = linked_hosts(Underlay::Segments)?;
+        let start = |at: usize| {
+            TunnelNode::start(&TunnelKind::Ours, &spaces[at], &spaces[at], at as u8 + 1)
+        };
         let mut nodes = [start(0)?, start(1)?];
         // The cable's own first packet is not meant.
         round_trips(&spaces, [192, 0, 2, 2].into(), 1)?;
         nodes[1].add_peer(1)?;
         let (echo, client) = echo(&spaces, inner(2).into())?;
-        let begun = Instant::now();
+        let started = Instant::now();
         nodes[0].add_peer(2)?;
         trip(&client)?;
-        let took = begun.elapsed();
+        let took = started.elapsed();
         drop(client);
         drop(echo);
         Ok(took.as_secs_f64() * 1e3)
@@ -64,34 +66,36 @@ impl Hosts {
 /// Two containers on a network over a tunnel: a link to the network's namespace on each node, which
 /// routes to VXLAN, which was made beside the tunnel.
 pub(super) struct Containers {
-    containers: [Space; 2],
-    nodes: [Node; 2],
-    _spaces: Vec<Space>,
+    containers: [Namespace; 2],
+    nodes: [TunnelNode; 2],
+    _spaces: Vec<Namespace>,
 }
 
 impl Containers {
-    pub(super) fn lay(wire: Wire) -> Result<Self> {
-        let hosts = cabled(wire)?;
-        let insides = [Space::new()?, Space::new()?];
-        let start = |at: usize| Node::start(&Kind::Ours, &hosts[at], &insides[at], at as u8 + 1);
+    pub(super) fn set_up(wire: Underlay) -> Result<Self> {
+        let hosts = linked_hosts(wire)?;
+        let insides = [Namespace::new()?, Namespace::new()?];
+        let start = |at: usize| {
+            TunnelNode::start(&TunnelKind::Ours, &hosts[at], &insides[at], at as u8 + 1)
+        };
         let mut nodes = [start(0)?, start(1)?];
         nodes[0].add_peer(2)?;
         nodes[1].add_peer(1)?;
         let sandboxes = [sandbox(&insides[0], 1)?, sandbox(&insides[1], 2)?];
         let containers = [container(&sandboxes[0], 1)?, container(&sandboxes[1], 2)?];
         let answers = || round_trips(&containers, [10, 77, 2, 2].into(), 1).is_ok();
-        await_that("the network answers", answers)?;
+        wait_until("the network answers", answers)?;
         let spaces = hosts.into_iter().chain(insides).chain(sandboxes).collect();
         Ok(Self { containers, nodes, _spaces: spaces })
     }
 
-    pub(super) fn stream(&self, sender: Sender) -> Result<Flow> {
+    pub(super) fn stream(&self, sender: StreamSender) -> Result<Flow> {
         sender.flow(&self.containers, [10, 77, 2, 2].into(), &self.nodes)
     }
 }
 
-fn sandbox(inside: &Space, own: u8) -> Result<Space> {
-    let space = Space::new()?;
+fn sandbox(inside: &Namespace, own: u8) -> Result<Namespace> {
+    let space = Namespace::new()?;
     let other = 3 - own;
     inside.run(&format!(
         "ip link add vx address 02:00:00:00:00:0{own} mtu {mtu} type vxlan id 4097 local {local} \
@@ -109,8 +113,8 @@ fn sandbox(inside: &Space, own: u8) -> Result<Space> {
     Ok(space)
 }
 
-fn container(sandbox: &Space, own: u8) -> Result<Space> {
-    let space = Space::new()?;
+fn container(sandbox: &Namespace, own: u8) -> Result<Namespace> {
+    let space = Namespace::new()?;
     let mtu = MTU - 50;
     sandbox.run(&format!(
         "ip link add c0 mtu {mtu} type veth peer name eth0 mtu {mtu} netns {}",
@@ -125,14 +129,14 @@ fn container(sandbox: &Space, own: u8) -> Result<Space> {
 }
 
 /// Milliseconds of one, on average.
-fn round_trips(spaces: &[Space; 2], to: IpAddr, count: u32) -> Result<f64> {
+fn round_trips(spaces: &[Namespace; 2], to: IpAddr, count: u32) -> Result<f64> {
     let (_echo, client) = echo(spaces, to)?;
     trip(&client)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..count {
         trip(&client)?;
     }
-    Ok(begun.elapsed().as_secs_f64() * 1e3 / f64::from(count))
+    Ok(started.elapsed().as_secs_f64() * 1e3 / f64::from(count))
 }
 
 fn trip(client: &UdpSocket) -> Result<()> {
@@ -142,16 +146,16 @@ fn trip(client: &UdpSocket) -> Result<()> {
 }
 
 /// Stops the echo server when it is dropped.
-struct Ending(UdpSocket, SocketAddr);
+struct EchoGuard(UdpSocket, SocketAddr);
 
-impl Drop for Ending {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         let _ = self.0.send_to(b"", self.1);
     }
 }
 
 /// A server that answers, and a client that asks it.
-fn echo(spaces: &[Space; 2], to: IpAddr) -> Result<(Ending, UdpSocket)> {
+fn echo(spaces: &[Namespace; 2], to: IpAddr) -> Result<(EchoGuard, UdpSocket)> {
     let server = spaces[1].enter(move || Ok(UdpSocket::bind((to, 0))?))?;
     let address = server.local_addr()?;
     let ending = spaces[1].enter(move || Ok(UdpSocket::bind((to, 0))?))?;
@@ -167,7 +171,7 @@ fn echo(spaces: &[Space; 2], to: IpAddr) -> Result<(Ending, UdpSocket)> {
         client.set_read_timeout(Some(Duration::from_secs(1)))?;
         Ok(client)
     })?;
-    Ok((Ending(ending, address), client))
+    Ok((EchoGuard(ending, address), client))
 }
 
 const ROUND_TRIPS: u32 = 2000;

@@ -72,7 +72,7 @@ impl History {
             None => opened.written,
         };
         let lost = Millis(before.0.saturating_sub(opened.written.0));
-        let reported = volume.arrival.and_then(|arrival| arrival.loss).unwrap_or(Millis::ZERO);
+        let reported = volume.handover.and_then(|arrival| arrival.loss).unwrap_or(Millis::ZERO);
         match lost <= reported && reported <= volume.policy().max_loss {
             true => Ok(()),
             false => Err(format!("{lost:?} of writes are lost, and {reported:?} were reported")),
@@ -85,7 +85,7 @@ impl History {
         volume: &Volume,
         moment: Timestamp,
     ) -> Result<(), String> {
-        let Some(arrival) = volume.arrival else { return Ok(()) };
+        let Some(arrival) = volume.handover else { return Ok(()) };
         match *self.promoted.entry(arrival.at).or_insert(moment) {
             first if first == moment => Ok(()),
             first => Err(format!("one volume failed over to {first}, and another to {moment}")),

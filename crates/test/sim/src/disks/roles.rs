@@ -1,10 +1,10 @@
 //! How a node's data changes its role: copies are promoted, and old data is deleted or retained.
 
 use base::Millis;
-use types::last_copy::{self, Deletion, LastCopy};
-use types::{ArrivalKind, NodeId, ReplicaState, Volume, VolumePhase};
+use types::last_copy::{self, Deletion, LastCopyError};
+use types::{HandoverKind, NodeId, ReplicaState, Volume, VolumePhase};
 
-use super::{Data, Disks, Memory};
+use super::{DaemonMemory, Data, Disks};
 
 impl Disks {
     pub(super) fn follow(
@@ -19,18 +19,18 @@ impl Disks {
         let part = node.parts.entry(volume.id).or_default();
         part.name.clone_from(&volume.name);
         part.memory.problem = None;
-        if volume.holder == Some(id) {
-            part.word(volume.generation, own);
+        if volume.standby == Some(id) {
+            part.promise(volume.generation, own);
         }
-        if volume.home != Some(id) {
-            self.give_up(id, volume);
+        if volume.primary != Some(id) {
+            self.retire_data(id, volume);
             return Ok(());
         }
         let is_open = part.directory.is_some_and(|data| data.generation == volume.generation);
         if is_open || volume.phase == VolumePhase::Replacing {
             return Ok(());
         }
-        let opened = match volume.arrival.map(|arrival| arrival.kind) {
+        let opened = match volume.handover.map(|arrival| arrival.kind) {
             None => Data::empty(volume.generation),
             // The volume has come back from a node that could not open it.
             Some(_) if volume.phase != VolumePhase::Opening => {
@@ -38,8 +38,10 @@ impl Disks {
                 self.history.check_loss(volume, data)?;
                 data
             }
-            Some(ArrivalKind::Empty) => Data::empty(volume.generation),
-            Some(ArrivalKind::Failover) if part.word(volume.generation - 1, own).close() > own => {
+            Some(HandoverKind::Empty) => Data::empty(volume.generation),
+            Some(HandoverKind::Failover)
+                if part.promise(volume.generation - 1, own).close() > own =>
+            {
                 return Ok(());
             }
             Some(_) if !can_open => {
@@ -48,11 +50,11 @@ impl Disks {
             }
             Some(kind) => {
                 let copy =
-                    part.copy.take().filter(|one| one.data.generation + 1 == volume.generation);
+                    part.copy.take().filter(|item| item.data.generation + 1 == volume.generation);
                 let copy =
                     copy.ok_or_else(|| format!("{} opens without a current copy", volume.name))?;
                 self.history.check_loss(volume, copy.data)?;
-                if kind == ArrivalKind::Move {
+                if kind == HandoverKind::Move {
                     self.openings.1 += 1;
                 } else {
                     self.history.check_moment(volume, copy.moment)?;
@@ -71,12 +73,12 @@ impl Disks {
         let part = self.node(id).parts.entry(volume.id).or_default();
         let old = part.directory.replace(data);
         part.retained.extend(old.into_iter().chain(part.copy.take().map(|copy| copy.data)));
-        part.memory = Memory::default();
+        part.memory = DaemonMemory::default();
         self.history.open(volume.id, data);
     }
 
     /// Deals with the data on a node that is not the primary.
-    fn give_up(&mut self, id: NodeId, volume: &Volume) {
+    fn retire_data(&mut self, id: NodeId, volume: &Volume) {
         let Some(part) = self.nodes.get_mut(&id).and_then(|node| node.parts.get_mut(&volume.id))
         else {
             return;
@@ -87,8 +89,8 @@ impl Disks {
         if let Some(data) = part.directory.take_if(|data| data.generation < volume.generation) {
             let was_moved = data.generation + 1 == volume.generation
                 && volume
-                    .arrival
-                    .is_some_and(|one| one.kind == ArrivalKind::Move && one.from == id);
+                    .handover
+                    .is_some_and(|item| item.kind == HandoverKind::Move && item.from == id);
             let is_sealed = matches!(part.memory.progress, Some(ReplicaState::Sealed { .. }));
             let deletion = Deletion::FormerPrimary {
                 is_unchanged: was_moved && is_sealed,
@@ -98,15 +100,15 @@ impl Disks {
                 Ok(_) => self.destroyed.push((volume.id, data)),
                 Err(_) => part.retained.push(data),
             }
-            part.memory = Memory { word: part.memory.word, ..Memory::default() };
+            part.memory = DaemonMemory { promise: part.memory.promise, ..DaemonMemory::default() };
         }
-        let Some(data) = part.copy.map(|copy| copy.data).filter(|_| volume.holder != Some(id))
+        let Some(data) = part.copy.map(|copy| copy.data).filter(|_| volume.standby != Some(id))
         else {
             return;
         };
         let generation = data.generation;
         match last_copy::check(Deletion::FormerStandby { volume, node: id, generation }) {
-            Err(LastCopy::NoOtherStandby) => return,
+            Err(LastCopyError::NoOtherStandby) => return,
             Err(_) => part.retained.push(data),
             Ok(_) => self.destroyed.push((volume.id, data)),
         }

@@ -1,15 +1,15 @@
 //! The requests from a primary to its standby, with or without a sync, and their answers.
 
 use base::{Millis, Timestamp};
-use interfaces::volumes::HolderAnswer;
+use interfaces::volumes::StandbyAck;
 use types::last_copy::{self, Deletion};
 use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
 
-use super::{Copy, Data, Disks, Node, SCRUB_PERIOD, SECOND};
+use super::{Data, Disks, SCRUB_PERIOD, SECOND, SimNode, StandbyCopy};
 
 /// A request. The same message comes back as the answer.
 #[derive(Clone)]
-pub(crate) struct Message {
+pub(crate) struct SyncMessage {
     pub from: NodeId,
     pub to: NodeId,
     is_answer: bool,
@@ -28,13 +28,13 @@ struct Item {
     sync: Option<(Data, ReplicaState)>,
 }
 
-impl Node {
+impl SimNode {
     /// The requests that are due, one for each consistency group.
-    pub(super) fn ask(&mut self, id: NodeId, now: Millis) -> Vec<Message> {
+    pub(super) fn due_requests(&mut self, id: NodeId, now: Millis) -> Vec<SyncMessage> {
         let orders = self.ends.orders.borrow().clone();
         let is_served = |volume: &Volume| {
             let directory = self.parts.get(&volume.id).and_then(|part| part.directory);
-            volume.home == Some(id)
+            volume.primary == Some(id)
                 && directory.is_some_and(|data| data.generation == volume.generation)
         };
         let mut left: Vec<_> = orders.iter().filter(|order| is_served(&order.volume)).collect();
@@ -44,17 +44,17 @@ impl Node {
             let together = left.extract_if(.., |other| {
                 !self.is_outdated
                     && first.group.contains(&other.volume.id)
-                    && other.volume.holder == first.volume.holder
+                    && other.volume.standby == first.volume.standby
             });
             group.extend(together.map(|order| &order.volume));
-            messages.extend(self.ask_for(&group, now));
+            messages.extend(self.request_for(&group, now));
         }
         messages
     }
 
-    fn ask_for(&mut self, group: &[&Volume], now: Millis) -> Option<Message> {
+    fn request_for(&mut self, group: &[&Volume], now: Millis) -> Option<SyncMessage> {
         let own = self.own_time();
-        let standby = group[0].holder;
+        let standby = group[0].standby;
         let state = |volume: &Volume| match (volume.phase, standby) {
             (VolumePhase::Sealing, _) => ReplicaState::Sealed { version: volume.version },
             (VolumePhase::CatchingUp | VolumePhase::Stopping, Some(holder)) => {
@@ -73,7 +73,7 @@ impl Node {
             is_asking |= memory.asked.0 + SECOND <= own.0;
             is_syncing |= state(volume) != ReplicaState::Open
                 || memory.synced.is_none()
-                || memory.sent.0 + volume.policy().round_period().0 <= own.0 + drift
+                || memory.sent.0 + volume.policy().sync_period().0 <= own.0 + drift
                 || self.stopping_since.is_some();
         }
         let to = standby.filter(|_| is_asking)?;
@@ -85,8 +85,8 @@ impl Node {
             let sync = part.directory.filter(|_| is_syncing).map(|data| (data, state(volume)));
             volumes.push(Item { id: volume.id, generation: volume.generation, sync });
         }
-        let from = group[0].home?;
-        Some(Message {
+        let from = group[0].primary?;
+        Some(SyncMessage {
             from,
             to,
             is_answer: false,
@@ -97,19 +97,20 @@ impl Node {
         })
     }
 
-    fn take_answer(&mut self, message: &Message) {
-        let Message { from: holder, asked, .. } = *message;
+    fn take_answer(&mut self, message: &SyncMessage) {
+        let SyncMessage { from: standby, asked: sent_at, .. } = *message;
         for &Item { id, generation, sync } in &message.volumes {
             let is_current = |data: Data| data.generation == generation;
-            let part = self.parts.get_mut(&id).filter(|one| one.directory.is_some_and(is_current));
+            let part =
+                self.parts.get_mut(&id).filter(|item| item.directory.is_some_and(is_current));
             let Some(memory) = part.map(|part| &mut part.memory) else { continue };
             if let Some((_, state)) = sync {
                 memory.progress = Some(state);
-                memory.synced = Some((holder, asked));
+                memory.synced = Some((standby, sent_at));
                 memory.is_verified = message.is_verified;
             }
-            let synced = memory.synced.filter(|(to, _)| *to == holder).map(|(_, at)| at);
-            let answer = HolderAnswer { holder, generation, asked, synced };
+            let synced = memory.synced.filter(|(to, _)| *to == standby).map(|(_, at)| at);
+            let answer = StandbyAck { standby, generation, sent_at, synced };
             self.ends.answers.send_modify(|answers| _ = answers.insert(id, answer));
         }
     }
@@ -117,8 +118,8 @@ impl Node {
 
 impl Disks {
     /// Returns the answer, if the message is a request that gets one.
-    pub(crate) fn deliver(&mut self, message: Message, now: Millis) -> Option<Message> {
-        let Message { from, to, .. } = message;
+    pub(crate) fn deliver(&mut self, message: SyncMessage, now: Millis) -> Option<SyncMessage> {
+        let SyncMessage { from, to, .. } = message;
         let node = self.nodes.get_mut(&to).filter(|node| node.fault.is_none())?;
         if message.is_answer {
             node.take_answer(&message);
@@ -128,10 +129,10 @@ impl Disks {
         let records = node.records();
         for item in &message.volumes {
             let volume = records.iter().find(|volume| volume.id == item.id)?;
-            let is_expected = (volume.home, volume.holder, volume.generation)
+            let is_expected = (volume.primary, volume.standby, volume.generation)
                 == (Some(from), Some(to), item.generation);
             let part = node.parts.get_mut(&item.id).filter(|part| part.directory.is_none())?;
-            if !is_expected || !part.word(item.generation, own).give(own) {
+            if !is_expected || !part.promise(item.generation, own).renew(own) {
                 return None;
             }
             part.memory.heard = Some(own);
@@ -144,7 +145,7 @@ impl Disks {
                 !node.is_outdated && (state != ReplicaState::Open || at.0 + SCRUB_PERIOD <= own.0)
             };
             let damaged_at = part.copy.and_then(|old| old.damaged_at).filter(|at| !is_found(at));
-            let copy = Copy {
+            let copy = StandbyCopy {
                 data: Data { is_corrupt: data.is_corrupt || damaged_at.is_some(), ..data },
                 frozen: Millis(own.0.saturating_sub(now.0 - message.sent.0)),
                 moment: Timestamp(message.sent.0),
@@ -157,6 +158,6 @@ impl Disks {
             }
         }
         let is_verified = !node.is_outdated;
-        Some(Message { from: to, to: from, is_answer: true, is_verified, ..message })
+        Some(SyncMessage { from: to, to: from, is_answer: true, is_verified, ..message })
     }
 }

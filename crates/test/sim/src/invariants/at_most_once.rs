@@ -8,9 +8,9 @@ use types::{ServiceId, SlotKey, TaskId};
 /// Remembers the slots of such tasks, because the store forgets them before their containers are
 /// gone.
 #[derive(Default)]
-pub(crate) struct Twice(BTreeMap<TaskId, (ServiceId, SlotKey)>);
+pub(crate) struct AtMostOnceCheck(BTreeMap<TaskId, (ServiceId, SlotKey)>);
 
-impl Twice {
+impl AtMostOnceCheck {
     pub(crate) fn check(
         &mut self,
         view: &Snapshot,

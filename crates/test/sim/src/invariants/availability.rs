@@ -8,9 +8,9 @@ use types::{ServiceId, ServiceMode, ServiceSpec, SlotKey, TaskState, UpdateConfi
 
 /// The number of desired containers that each service has had running.
 #[derive(Default)]
-pub(crate) struct Floors(BTreeMap<ServiceId, u64>);
+pub(crate) struct AvailabilityCheck(BTreeMap<ServiceId, u64>);
 
-impl Floors {
+impl AvailabilityCheck {
     pub(crate) fn check(
         &mut self,
         view: &Snapshot,
@@ -34,7 +34,7 @@ impl Floors {
             let runs = slots.get(&service.id).map_or(0, BTreeSet::len) as u64;
             let had = self.0.entry(service.id).or_default();
             *had = if runs >= replicas { replicas } else { (*had).min(replicas) };
-            let floor = had.saturating_sub(at_once(&service.spec));
+            let floor = had.saturating_sub(max_unavailable(&service.spec));
             if runs < floor {
                 let name = &service.spec.name;
                 return Err(format!("service {name} runs {runs} slots, fewer than {floor}"));
@@ -45,7 +45,7 @@ impl Floors {
 }
 
 /// The number of tasks that may be down at the same time.
-fn at_once(spec: &ServiceSpec) -> u64 {
+fn max_unavailable(spec: &ServiceSpec) -> u64 {
     let of = |config: &Option<UpdateConfig>| {
         let config = config.clone().unwrap_or_default();
         match (config.order, config.parallelism) {

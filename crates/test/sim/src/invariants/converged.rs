@@ -8,7 +8,7 @@ use types::{Service, ServiceId, ServiceMode, TaskState};
 /// Every update and rollback must finish, even if it fails.
 pub(crate) fn check_updates(view: &Snapshot) -> Result<(), String> {
     let goes_on = |service: &&std::sync::Arc<Service>| {
-        service.update.as_ref().is_some_and(|update| update.state.is_under_way())
+        service.update.as_ref().is_some_and(|update| update.state.is_in_progress())
     };
     match view.services().find(goes_on) {
         Some(service) => Err(format!("the update of {} goes on", service.spec.name)),
@@ -35,7 +35,7 @@ pub(crate) fn check_converged(
         if tasks.len() as u64 != replicas {
             return Err(format!("service {name} runs {} of {replicas}", tasks.len()));
         }
-        if service.balance.is_some_and(|balance| balance.moves > 0) {
+        if service.rebalance.is_some_and(|balance| balance.moves > 0) {
             return Err(format!("service {name} is still rebalanced"));
         }
         wanted.extend(tasks.iter().map(|task| task.id.to_string()));
@@ -53,7 +53,7 @@ pub(crate) fn check_converged(
 
 /// How many tasks run in the end: none of a job, which has done its work.
 fn replicas(view: &Snapshot, service: &Service) -> Result<u64, String> {
-    let nodes = view.nodes().filter(|node| node.takes_tasks()).count() as u64;
+    let nodes = view.nodes().filter(|node| node.is_schedulable()).count() as u64;
     let total = match service.spec.mode {
         ServiceMode::Replicated(replicas) => return Ok(replicas),
         ServiceMode::Global => return Ok(nodes),

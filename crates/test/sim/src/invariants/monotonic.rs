@@ -8,13 +8,13 @@ use types::{TaskId, TaskState};
 
 /// Index, time and task states of the previous check.
 #[derive(Default)]
-pub(crate) struct Backwards {
+pub(crate) struct MonotonicCheck {
     index: u64,
     time: Timestamp,
     tasks: BTreeMap<TaskId, (TaskState, TaskState)>,
 }
 
-impl Backwards {
+impl MonotonicCheck {
     pub(crate) fn check(&mut self, view: &Snapshot) -> Result<(), String> {
         if view.index() < self.index || view.time() < self.time {
             return Err(format!("index or time went back to {} {}", view.index(), view.time()));

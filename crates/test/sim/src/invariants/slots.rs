@@ -7,14 +7,14 @@ use state::Snapshot;
 use types::{ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateConfig, UpdateOrder};
 
 /// A node may be back for this long before its surplus tasks are told to stop.
-const JUST_BACK: Millis = Millis::from_secs(5);
+const RECONNECT_GRACE: Millis = Millis::from_secs(5);
 
 /// In the store, a slot has at most one task that is wanted to run; or two, where the older one
 /// does the work until the other runs. Those on lost nodes do not count.
 pub(crate) fn check_slots(view: &Snapshot) -> Result<(), String> {
     let mut slots: BTreeMap<(ServiceId, SlotKey), Vec<&Task>> = BTreeMap::new();
     for task in view.tasks().filter(|task| task.desired <= TaskState::Running) {
-        if is_away(view, task) {
+        if is_unreachable(view, task) {
             continue;
         }
         let Some(slot) = task.slot_key() else {
@@ -39,9 +39,9 @@ pub(crate) fn check_slots(view: &Snapshot) -> Result<(), String> {
 }
 
 /// The task's node is unreachable, or has not been back long enough to be told to stop it.
-fn is_away(view: &Snapshot, task: &Task) -> bool {
+fn is_unreachable(view: &Snapshot, task: &Task) -> bool {
     let node = view.node_of(task);
-    node.is_some_and(|node| node.is_lost() || node.status.since + JUST_BACK > view.time())
+    node.is_some_and(|node| node.is_lost() || node.status.since + RECONNECT_GRACE > view.time())
 }
 
 /// Its tasks may have their successors beside them, if only when a node is drained.
@@ -63,7 +63,7 @@ pub(crate) fn check_running(
     for (_, id) in running.iter().filter(|(host, _)| settled[*host]) {
         let Some(task) = id.parse().ok().and_then(|id| view.task(id)) else { continue };
         // One that is being stopped may run beside its successor only until it is stopped.
-        if task.desired != TaskState::Running || is_away(view, task) {
+        if task.desired != TaskState::Running || is_unreachable(view, task) {
             continue;
         }
         let Some(slot) = task.slot_key() else { continue };

@@ -15,7 +15,7 @@ use super::users::{for_rollback, spec};
 const STEPS: u64 = 8;
 const STEP_MAX: Millis = Millis::from_secs(12);
 /// Containers start and stop within tens of milliseconds.
-const LOOK: Duration = Duration::from_millis(20);
+const CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 impl World {
     pub(super) async fn maintain(&mut self) -> Result<(), String> {
@@ -23,15 +23,15 @@ impl World {
             self.create_replicated().await;
         }
         for _ in 0..STEPS {
-            match self.random.below(9) {
-                0..=3 => self.renew().await,
+            match self.random.random_below(9) {
+                0..=3 => self.update_image().await,
                 4 => self.roll_back().await,
                 5 => self.rebalance().await,
                 _ => self.set_availability().await,
             }
-            let end = self.clock.monotonic().0 + self.random.below(STEP_MAX.0);
+            let end = self.clock.monotonic().0 + self.random.random_below(STEP_MAX.0);
             while self.clock.monotonic().0 < end {
-                sleep(LOOK).await;
+                sleep(CHECK_PERIOD).await;
                 self.replace_leader_when_due().await;
                 if self.looks.is_multiple_of(10) {
                     self.check(true)?;
@@ -45,14 +45,14 @@ impl World {
 
     async fn create_replicated(&mut self) {
         self.names += 1;
-        let mut spec = spec(format!("s{}", self.names), 1 + self.random.below(5), "app:1");
-        let mut config = self.draw_update();
-        if self.random.below(3) > 0 {
+        let mut spec = spec(format!("s{}", self.names), 1 + self.random.random_below(5), "app:1");
+        let mut config = self.random_update_config();
+        if self.random.random_below(3) > 0 {
             config.order = UpdateOrder::StartFirst;
         }
         spec.update = Some(config.clone());
         spec.rollback = Some(for_rollback(config));
-        let id = ServiceId(self.random.mint());
+        let id = ServiceId(self.random.generate());
         while !self.write(Change::CreateService { id, spec: Arc::new(spec.clone()) }).await
             && self.group.committed().service(id).is_none()
         {}
@@ -60,15 +60,15 @@ impl World {
     }
 
     /// Another image, or one that does not even start where the old one goes on until it does.
-    async fn renew(&mut self) {
+    async fn update_image(&mut self) {
         let Some(id) = self.any_service() else { return };
         let Some(service) = self.group.committed().service(id).cloned() else { return };
         let mut spec = (*service.spec).clone();
         let starts_first =
             spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst);
-        let is_bad = starts_first && self.random.below(4) == 0;
+        let is_bad = starts_first && self.random.random_below(4) == 0;
         spec.task.container.args = if is_bad { vec!["exit 1".into()] } else { Vec::new() };
-        spec.task.container.image = format!("app:{}", self.random.below(100));
+        spec.task.container.image = format!("app:{}", self.random.random_below(100));
         let expect = service.meta.spec_version;
         self.write(Change::UpdateService { id, expect, spec: Arc::new(spec) }).await;
     }
@@ -77,12 +77,12 @@ impl World {
     async fn replace_leader_when_due(&mut self) {
         let is_due = match self.plan.leader_lost_at {
             Some(entry) => self.faults == 0 && self.group.committed().index() >= entry,
-            None => self.random.below(150) == 0,
+            None => self.random.random_below(150) == 0,
         };
         let Some(leader) = self.group.leader().filter(|_| is_due) else { return };
         self.faults += 1;
         self.stop_manager(leader);
-        sleep(Duration::from_millis(self.random.below(1_500))).await;
+        sleep(Duration::from_millis(self.random.random_below(1_500))).await;
         self.start_manager(leader);
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn node(number: usize, id: NodeId, managers: usize) -> Node {
         .then(|| ManagerStatus { raft_id: number as u64 + 1, address: address(number) });
     Node {
         id,
-        meta: types::Meta::default(),
+        meta: types::ObjectMeta::default(),
         spec: NodeSpec { role, availability: Availability::Active, ..NodeSpec::default() },
         description: description(number),
         status: NodeStatus::default(),
@@ -73,7 +73,7 @@ pub(super) fn node(number: usize, id: NodeId, managers: usize) -> Node {
 pub(super) fn cluster() -> Cluster {
     Cluster {
         id: ClusterId::MIN,
-        meta: types::Meta::default(),
+        meta: types::ObjectMeta::default(),
         spec: ClusterSpec {
             dispatcher_heartbeat: Millis::from_secs(1),
             down_grace: Millis::from_secs(5),
@@ -85,9 +85,9 @@ pub(super) fn cluster() -> Cluster {
         manager_token: String::new(),
         unlock_key: String::new(),
         trust: String::new(),
-        succession: None,
+        ca_rotation: None,
         restored: None,
-        backup_key: types::Secret("not drawn".into()),
+        backup_key: types::RedactedString("not drawn".into()),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,

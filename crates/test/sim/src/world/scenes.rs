@@ -4,23 +4,23 @@
 //! second time.
 
 use state::Change;
-use types::{EndpointSpec, PortSpec, ServiceSpec, wishes};
+use types::{EndpointSpec, PortSpec, ServiceSpec, labels};
 
 use super::users::spec;
-use super::volumes::Lines;
+use super::volumes::PeerLinks;
 use super::*;
 
 async fn create(world: &mut World, replicas: u64) -> ServiceId {
-    let id = ServiceId(world.random.mint());
+    let id = ServiceId(world.random.generate());
     let spec = Arc::new(spec("s1".into(), replicas, "app:1"));
     assert!(world.write(Change::CreateService { id, spec }).await);
     world.known.insert(id);
     id
 }
 
-pub fn a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while() {
+pub fn a_suspended_leader_is_replaced_and_notices_late() {
     in_virtual_time(async {
-        let mut world = World::new(Plan::new(5)).await;
+        let mut world = World::new(SimPlan::new(5)).await;
         create(&mut world, 4).await;
         let old = world.group.leader().expect("the cluster was founded");
         let until = Some(Millis(world.clock.monotonic().0 + 20_000));
@@ -35,8 +35,8 @@ pub fn a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while() {
         sleep(Duration::from_secs(20)).await;
         world.heal_due(Millis::MAX);
         sleep(Duration::from_secs(1)).await;
-        let heard = world.group.store(old).leadership().borrow().clone();
-        assert!(!heard.is_leader && heard.term >= term, "{heard:?}");
+        let received = world.group.store(old).leadership().borrow().clone();
+        assert!(!received.is_leader && received.term >= term, "{received:?}");
         assert_eq!(world.settle().await, Ok(()));
     });
 }
@@ -45,14 +45,14 @@ pub fn a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while() {
 /// not be stored meanwhile were dropped, so the nodes have to send them again.
 pub fn a_leader_that_is_elected_again_at_once_loses_no_report() {
     in_virtual_time(async {
-        let mut world = World::new(Plan::new(3)).await;
+        let mut world = World::new(SimPlan::new(3)).await;
         create(&mut world, 8).await;
         assert_eq!(world.settle().await, Ok(()));
         for offset in 0..60 {
             let leader = world.group.leader().expect("calm");
             let other = (leader + 1) % 3;
-            world.hosts[3].host.end_one(offset, 1);
-            world.hosts[4].host.end_one(offset, 1);
+            world.hosts[3].host.exit_nth(offset, 1);
+            world.hosts[4].host.exit_nth(offset, 1);
             sleep(Duration::from_millis(offset)).await;
             world.set_stopped(leader, true);
             world.kill_daemon(other);
@@ -68,7 +68,7 @@ pub fn a_leader_that_is_elected_again_at_once_loses_no_report() {
 /// The node may have spoken to the leader in between, and got a lease from it.
 pub fn a_leader_forgets_the_silences_of_an_earlier_term() {
     in_virtual_time(async {
-        let mut world = World::new(Plan::new(4)).await;
+        let mut world = World::new(SimPlan::new(4)).await;
         world.use_default_timing().await;
         sleep(Duration::from_secs(5)).await;
         world.cut(4, true);
@@ -85,7 +85,7 @@ pub fn a_leader_forgets_the_silences_of_an_earlier_term() {
 /// The loops decide on what they knew, since the news of the term has not reached them yet.
 pub fn decisions_of_an_earlier_term_are_not_stored() {
     in_virtual_time(async {
-        let mut world = World::new(Plan::new(4)).await;
+        let mut world = World::new(SimPlan::new(4)).await;
         world.use_default_timing().await;
         sleep(Duration::from_secs(5)).await;
         world.cut(4, true);
@@ -107,15 +107,15 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     let mut checked = [0, 0];
     for seed in 0..24 {
         in_virtual_time(async {
-            let plan = Plan { managers: 5, ..Plan::of_volumes(seed) };
-            let (mut world, mut lines) = (World::new(plan).await, Lines::default());
+            let plan = SimPlan { managers: 5, ..SimPlan::for_volumes(seed) };
+            let (mut world, mut lines) = (World::new(plan).await, PeerLinks::default());
             world.use_default_timing().await;
             if seed % 2 == 0 {
                 world.create_database().await;
             } else {
                 let mut spec = spec("ledger".into(), 1, "app:1");
-                spec.task.container.labels.insert(wishes::ISOLATION_STOP.into(), "15s".into());
-                let (id, spec) = (ServiceId(world.random.mint()), Arc::new(spec));
+                spec.task.container.labels.insert(labels::ISOLATION_STOP.into(), "15s".into());
+                let (id, spec) = (ServiceId(world.random.generate()), Arc::new(spec));
                 assert!(world.write(Change::CreateService { id, spec }).await);
             }
             assert_eq!(world.pass(&mut lines, 300).await, Ok(()));
@@ -136,10 +136,10 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
 }
 
 /// Adding a published port changes no task, so nothing else would cause an update to be sent.
-pub fn a_port_more_is_told_at_once_though_no_task_changes() {
+pub fn a_new_published_port_reaches_the_nodes_without_a_task_change() {
     in_virtual_time(async {
-        let mut world = World::new(Plan::new(4)).await;
-        let id = types::NetworkId(world.random.mint());
+        let mut world = World::new(SimPlan::new(4)).await;
+        let id = types::NetworkId(world.random.generate());
         let ingress = Arc::new(types::NetworkSpec::ingress());
         assert!(world.write(Change::CreateNetwork { id, spec: ingress }).await);
         let updated = |world: &World| -> Vec<u64> {
@@ -153,7 +153,7 @@ pub fn a_port_more_is_told_at_once_though_no_task_changes() {
             let ports = vec![PortSpec { target: 80, published: port, ..PortSpec::default() }];
             let endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });
             let spec = ServiceSpec { endpoint, ..spec(format!("s{port}"), 0, "app:1") };
-            let id = ServiceId(world.random.mint());
+            let id = ServiceId(world.random.generate());
             assert!(world.write(Change::CreateService { id, spec: Arc::new(spec) }).await);
             sleep(Duration::from_secs(1)).await;
             let after = updated(&world);

@@ -7,9 +7,9 @@ use base::Millis;
 use interfaces::Clock as _;
 use state::Change;
 use types::{
-    Availability, Balance, ContainerSpec, FailureAction, Labels, NodeId, ReplicatedJob,
+    Availability, ContainerSpec, FailureAction, Labels, NodeId, Rebalance, ReplicatedJob,
     RestartPolicy, ServiceId, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
-    UpdateState, UpdateStatus, wishes,
+    UpdateState, UpdateStatus, labels,
 };
 
 use super::World;
@@ -29,7 +29,7 @@ impl World {
         if !self.can_write() {
             return;
         }
-        match self.random.below(14) {
+        match self.random.random_below(14) {
             0..=3 => self.create_service().await,
             4..=7 => self.change_service().await,
             8 => self.remove_service().await,
@@ -44,27 +44,27 @@ impl World {
             return;
         }
         self.names += 1;
-        let (id, spec) = (ServiceId(self.random.mint()), self.draw_spec());
+        let (id, spec) = (ServiceId(self.random.generate()), self.random_spec());
         let done = self.write(Change::CreateService { id, spec: Arc::new(spec) }).await;
         if done || self.group.committed().service(id).is_some() {
             self.known.insert(id);
         }
     }
 
-    fn draw_spec(&mut self) -> ServiceSpec {
-        let (name, replicas) = (format!("s{}", self.names), self.random.below(8));
+    fn random_spec(&mut self) -> ServiceSpec {
+        let (name, replicas) = (format!("s{}", self.names), self.random.random_below(8));
         let mut spec = spec(name, replicas, "app:1");
-        match self.random.below(10) {
+        match self.random.random_below(10) {
             0 => spec.mode = ServiceMode::Global,
             1..=2 => {
                 spec.mode = ServiceMode::ReplicatedJob(ReplicatedJob {
-                    max_concurrent: self.random.below(4),
+                    max_concurrent: self.random.random_below(4),
                     total_completions: replicas,
                 });
             }
             3 => spec.mode = ServiceMode::GlobalJob,
             4..=5 => {
-                let label = wishes::ISOLATION_STOP.to_owned();
+                let label = labels::ISOLATION_STOP.to_owned();
                 spec.task.container.labels.insert(label, ISOLATION_STOP.to_owned());
                 return spec;
             }
@@ -72,31 +72,32 @@ impl World {
         }
         let is_job = spec.mode.is_job();
         if is_job {
-            spec.task.container.args = vec![format!("exit 0 after {}", self.random.below(9_000))];
-        } else if self.random.below(2) == 0 {
-            spec.update = Some(self.draw_update());
-            spec.rollback = Some(for_rollback(self.draw_update()));
-            spec.labels.insert(wishes::REBALANCE.to_owned(), "auto".to_owned());
+            spec.task.container.args =
+                vec![format!("exit 0 after {}", self.random.random_below(9_000))];
+        } else if self.random.random_below(2) == 0 {
+            spec.update = Some(self.random_update_config());
+            spec.rollback = Some(for_rollback(self.random_update_config()));
+            spec.labels.insert(labels::REBALANCE.to_owned(), "auto".to_owned());
         }
         spec
     }
 
-    pub(super) fn draw_update(&mut self) -> UpdateConfig {
+    pub(super) fn random_update_config(&mut self) -> UpdateConfig {
         let actions = [FailureAction::Pause, FailureAction::Continue, FailureAction::Rollback];
         let orders = [UpdateOrder::StopFirst, UpdateOrder::StartFirst];
         UpdateConfig {
-            parallelism: self.random.below(4),
-            delay: Millis(self.random.below(3_000)).into(),
-            monitor: Millis(self.random.below(5_000)).into(),
-            failure_action: actions[self.random.below(3) as usize],
-            max_failure_ratio: [0.0, 0.3][self.random.below(2) as usize],
-            order: orders[self.random.below(2) as usize],
+            parallelism: self.random.random_below(4),
+            delay: Millis(self.random.random_below(3_000)).into(),
+            monitor: Millis(self.random.random_below(5_000)).into(),
+            failure_action: actions[self.random.random_below(3) as usize],
+            max_failure_ratio: [0.0, 0.3][self.random.random_below(2) as usize],
+            order: orders[self.random.random_below(2) as usize],
         }
     }
 
     pub(super) fn any_service(&mut self) -> Option<ServiceId> {
         let count = self.known.len() as u64;
-        let nth = self.random.below(count.max(1)) as usize;
+        let nth = self.random.random_below(count.max(1)) as usize;
         self.known.iter().nth(nth).copied().filter(|_| self.can_write())
     }
 
@@ -106,13 +107,13 @@ impl World {
         let Some(service) = self.group.committed().service(id).cloned() else { return };
         let mut spec = (*service.spec).clone();
         if let ServiceMode::Replicated(replicas) = &mut spec.mode {
-            *replicas = self.random.below(9);
-            let is_bad = self.random.below(6) == 0;
+            *replicas = self.random.random_below(9);
+            let is_bad = self.random.random_below(6) == 0;
             spec.task.container.args = if is_bad { vec!["exit 1".into()] } else { Vec::new() };
-            let stopped = (self.random.below(12) == 0).to_string();
-            spec.labels.insert(wishes::STOPPED.to_owned(), stopped);
+            let stopped = (self.random.random_below(12) == 0).to_string();
+            spec.labels.insert(labels::STOPPED.to_owned(), stopped);
         }
-        spec.task.container.image = format!("app:{}", self.random.below(3));
+        spec.task.container.image = format!("app:{}", self.random.random_below(3));
         self.update(id, service.meta.spec_version, spec).await;
     }
 
@@ -148,10 +149,10 @@ impl World {
         let Some(id) = self.any_service() else { return };
         let view = self.group.committed();
         let Some(service) = view.service(id) else { return };
-        let moves = orchestrator::moves_for(&view, service);
+        let moves = orchestrator::rebalance_moves(&view, service);
         if moves > 0 && matches!(service.spec.mode, ServiceMode::Replicated(_)) {
-            let balance = Some(Balance { moves, since: self.clock.now() });
-            self.write(Change::SetBalance { id, balance }).await;
+            let balance = Some(Rebalance { moves, since: self.clock.now() });
+            self.write(Change::SetRebalance { id, balance }).await;
         }
     }
 
@@ -161,17 +162,17 @@ impl World {
         let away = view.nodes().filter(|node| node.spec.availability != Availability::Active);
         let away: Vec<NodeId> = away.map(|node| node.id).collect();
         let (id, availability) =
-            if away.len() >= 2 || (away.len() == 1 && self.random.below(2) == 0) {
-                (away[self.random.below(away.len() as u64) as usize], Availability::Active)
+            if away.len() >= 2 || (away.len() == 1 && self.random.random_below(2) == 0) {
+                (away[self.random.random_below(away.len() as u64) as usize], Availability::Active)
             } else {
-                let host = self.random.below(self.hosts.len() as u64) as usize;
+                let host = self.random.random_below(self.hosts.len() as u64) as usize;
                 let kinds = [Availability::Drain, Availability::Drain, Availability::Pause];
-                (self.hosts[host].node, kinds[self.random.below(3) as usize])
+                (self.hosts[host].node, kinds[self.random.random_below(3) as usize])
             };
-        self.make(id, availability).await;
+        self.update_availability(id, availability).await;
     }
 
-    async fn make(&self, id: NodeId, availability: Availability) -> bool {
+    async fn update_availability(&self, id: NodeId, availability: Availability) -> bool {
         let Some(node) = self.group.committed().node(id).cloned() else { return true };
         let spec = types::NodeSpec { availability, ..node.spec.clone() };
         self.write(Change::UpdateNode { id, expect: node.meta.spec_version, spec }).await
@@ -179,18 +180,18 @@ impl World {
 
     /// Reactivates all nodes, and repairs services that cannot run. Returns `true` if there were
     /// any.
-    pub(super) async fn mend(&self) -> bool {
+    pub(super) async fn repair(&self) -> bool {
         let mut was_needed = false;
         let view = self.group.committed();
         for node in view.nodes().filter(|node| node.spec.availability != Availability::Active) {
-            while !self.make(node.id, Availability::Active).await {}
+            while !self.update_availability(node.id, Availability::Active).await {}
         }
         for id in &self.known {
             while let Some(service) = self.group.committed().service(*id).cloned() {
                 let is_paused = service.update.as_ref().is_some_and(|u| u.state.is_paused());
                 let mut spec = (*service.spec).clone();
                 spec.task.container.args.retain(|arg| arg != "exit 1");
-                spec.labels.remove(wishes::STOPPED);
+                spec.labels.remove(labels::STOPPED);
                 let is_well = !is_paused && spec == *service.spec;
                 was_needed |= !is_well;
                 if is_well || self.update(*id, service.meta.spec_version, spec).await {
@@ -217,7 +218,7 @@ pub(super) fn spec(name: String, replicas: u64, image: &str) -> ServiceSpec {
         ..ContainerSpec::default()
     };
     let restart = RestartPolicy { delay: Millis::from_secs(1).into(), ..RestartPolicy::default() };
-    let deadline = (wishes::UPDATE_DEADLINE.to_owned(), UPDATE_DEADLINE.to_owned());
+    let deadline = (labels::UPDATE_DEADLINE.to_owned(), UPDATE_DEADLINE.to_owned());
     ServiceSpec {
         name,
         labels: Labels::from([deadline]),

@@ -3,18 +3,18 @@
 
 mod operator;
 
-use interfaces::volumes::Directory;
+use interfaces::volumes::VolumeDirState;
 use types::{Mount, VolumeOptions, VolumePhase};
 
 use super::*;
-use crate::disks::Message;
+use crate::disks::SyncMessage;
 
 const STEP: Millis = Millis(100);
 
 /// The links between primaries and standbys, which fail independently of those to the managers.
 #[derive(Default)]
-pub(super) struct Lines {
-    under_way: Vec<(Millis, Message)>,
+pub(super) struct PeerLinks {
+    under_way: Vec<(Millis, SyncMessage)>,
     cut_until: std::collections::BTreeMap<NodeId, Millis>,
 }
 
@@ -29,17 +29,17 @@ impl World {
             outdated.for_each(|host| self.disks.set_outdated(host.node));
         }
         let (mut lines, end) =
-            (Lines::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
+            (PeerLinks::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
         while self.clock.monotonic() < end {
-            let steps = self.random.below(250);
+            let steps = self.random.random_below(250);
             self.pass(&mut lines, steps).await?;
-            match self.random.below(5) {
+            match self.random.random_below(5) {
                 0 => self.operate()?,
                 1 | 2 if self.has_backups_only() => self.recover(),
-                _ => self.strike(&mut lines),
+                _ => self.inject_volume_fault(&mut lines),
             }
         }
-        let end = Millis(self.clock.monotonic().0 + CALM_MAX.0);
+        let end = Millis(self.clock.monotonic().0 + CONVERGENCE_TIMEOUT.0);
         // Rounds go on in a calm cluster, and must leave nothing in the log.
         while self.clock.monotonic() < end {
             self.scale(1);
@@ -47,8 +47,9 @@ impl World {
             self.pass(&mut lines, 300).await?;
             let view = self.group.committed();
             state::verify(&view)?;
-            let is_safe = view.volumes().all(|one| {
-                one.holder_is_whole == one.policy().is_copied && one.phase == VolumePhase::Open
+            let is_safe = view.volumes().all(|item| {
+                item.standby_is_complete == item.policy().is_replicated
+                    && item.phase == VolumePhase::Open
             });
             let is_quiet = view.index() == before || self.has_backups_only();
             if is_safe && is_quiet && self.seen().0.len() == 1 {
@@ -79,14 +80,14 @@ impl World {
             ..Mount::default()
         };
         let mut spec = users::spec("db".into(), 1, "app:1");
-        spec.task.container.mounts = (0..=self.random.below(2)).map(mount).collect();
-        let (id, spec) = (ServiceId(self.random.mint()), Arc::new(spec));
+        spec.task.container.mounts = (0..=self.random.random_below(2)).map(mount).collect();
+        let (id, spec) = (ServiceId(self.random.generate()), Arc::new(spec));
         while !self.write(Change::CreateService { id, spec: Arc::clone(&spec) }).await
             && self.group.committed().service(id).is_none()
         {}
     }
 
-    pub(super) async fn pass(&mut self, lines: &mut Lines, steps: u64) -> Result<(), String> {
+    pub(super) async fn pass(&mut self, lines: &mut PeerLinks, steps: u64) -> Result<(), String> {
         for _ in 0..steps {
             sleep(STEP.as_duration()).await;
             let now = self.clock.monotonic();
@@ -97,14 +98,15 @@ impl World {
             if faults.flatten().any(|until| until <= now) {
                 self.heal_due(now);
             }
-            let running = self.hosts.iter().map(|one| (one.node, one.host.pause_times()));
+            let running = self.hosts.iter().map(|item| (item.node, item.host.pause_times()));
             let writers: Vec<_> = running.filter(|(_, tasks)| !tasks.is_empty()).collect();
             if writers.len() > 1 && !self.has_backups_only() {
                 return Err(format!("two writers at {now:?}: {writers:?}"));
             }
             for volume in self.group.committed().volumes() {
                 // Without a lease, a task that is cut off writes on to data that is retained later.
-                let counts = |node: NodeId| !self.has_backups_only() || volume.home == Some(node);
+                let counts =
+                    |node: NodeId| !self.has_backups_only() || volume.primary == Some(node);
                 let counted: Vec<_> = writers.iter().filter(|(node, _)| counts(*node)).collect();
                 for (node, tasks) in counted {
                     self.disks.write(*node, volume.id, STEP, tasks[0])?;
@@ -113,20 +115,21 @@ impl World {
             for host in 0..self.plan.hosts {
                 if self.hosts[host].agent.is_some() && self.disks.may_stop(self.hosts[host].node) {
                     self.kill_daemon(host);
-                    self.hosts[host].down_until = Some(Millis(now.0 + self.random.below(40_000)));
+                    self.hosts[host].down_until =
+                        Some(Millis(now.0 + self.random.random_below(40_000)));
                 }
             }
-            self.step_keepers(lines, now)?;
+            self.step_volume_workers(lines, now)?;
         }
         Ok(())
     }
 
-    fn step_keepers(&mut self, lines: &mut Lines, now: Millis) -> Result<(), String> {
+    fn step_volume_workers(&mut self, lines: &mut PeerLinks, now: Millis) -> Result<(), String> {
         let awake: Vec<NodeId> = self
             .hosts
             .iter()
-            .filter(|one| one.agent.is_some() && !one.gate.is_stopped())
-            .map(|one| one.node)
+            .filter(|item| item.agent.is_some() && !item.gate.is_stopped())
+            .map(|item| item.node)
             .collect();
         lines.cut_until.retain(|_, until| *until > now);
         let mut sent = Vec::new();
@@ -142,7 +145,8 @@ impl World {
             sent.extend(self.disks.step(node, now)?);
         }
         for message in sent {
-            let delay = if self.random.below(60) == 0 { self.random.below(6_000) } else { 0 };
+            let delay =
+                if self.random.random_below(60) == 0 { self.random.random_below(6_000) } else { 0 };
             // A stream keeps its order.
             let earlier = lines
                 .under_way
@@ -154,24 +158,28 @@ impl World {
         Ok(())
     }
 
-    fn strike(&mut self, lines: &mut Lines) {
+    fn inject_volume_fault(&mut self, lines: &mut PeerLinks) {
         let Some(volume) = self.group.committed().volumes().next().cloned() else { return };
-        let any = self.random.below(self.plan.hosts as u64) as usize;
+        let any = self.random.random_below(self.plan.hosts as u64) as usize;
         let number =
-            |node: Option<NodeId>| self.hosts.iter().position(|one| Some(one.node) == node);
+            |node: Option<NodeId>| self.hosts.iter().position(|item| Some(item.node) == node);
         let aims = [
-            number(volume.home),
-            number(volume.home),
-            number(volume.home),
-            number(volume.holder),
+            number(volume.primary),
+            number(volume.primary),
+            number(volume.primary),
+            number(volume.standby),
             self.group.leader(),
         ];
-        let host = aims[self.random.below(5) as usize].unwrap_or(any);
-        let until = Millis(self.clock.monotonic().0 + 1_000 + self.random.below(45_000));
+        let host = aims[self.random.random_below(5) as usize].unwrap_or(any);
+        let until = Millis(self.clock.monotonic().0 + 1_000 + self.random.random_below(45_000));
         let (node, is_up) = (self.hosts[host].node, self.hosts[host].down_until.is_none());
         self.faults += 1;
-        let is_cut = aims[0].is_some_and(|home| self.hosts[home].cut_until.is_some());
-        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(17) } {
+        let is_cut = aims[0].is_some_and(|primary| self.hosts[primary].cut_until.is_some());
+        match if is_cut && self.random.random_below(2) == 0 {
+            8
+        } else {
+            self.random.random_below(17)
+        } {
             fault @ 0..=1 if is_up => {
                 self.kill_daemon(host);
                 if fault == 0 {
@@ -190,27 +198,28 @@ impl World {
                 }
             }
             6 => self.stop(host, Some(until)),
-            7 => self.all_killed(),
+            7 => self.restart_all_daemons(),
             8 => self.cut_by_stages(lines, (aims[0], aims[3]), until),
             9 => self.set_clock(host),
             10 if is_up => {
                 self.kill_daemon(host);
                 self.hosts[host].host.reboot();
-                let found = [Directory::Gone, Directory::Unmounted][self.random.below(2) as usize];
+                let found = [VolumeDirState::Gone, VolumeDirState::Unmounted]
+                    [self.random.random_below(2) as usize];
                 self.disks.break_disk(node, found, until);
                 self.start_daemon(host);
             }
-            11 => self.disks.break_disk(node, Directory::Failing, until),
+            11 => self.disks.break_disk(node, VolumeDirState::Failing, until),
             12 if is_up => self.disks.begin_stop(node),
             13..=14 if volume.phase == VolumePhase::Open && volume.target.is_none() => {
-                volume.holder.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
-                if self.random.below(2) == 0 {
-                    self.edit_volume(types::Volume { target: volume.holder, ..(*volume).clone() });
+                volume.standby.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
+                if self.random.random_below(2) == 0 {
+                    self.edit_volume(types::Volume { target: volume.standby, ..(*volume).clone() });
                 }
             }
             _ => {
                 let target = self.hosts[any].node;
-                if self.random.below(4) == 0 {
+                if self.random.random_below(4) == 0 {
                     self.disks.refuse_openings(target, until);
                 }
                 self.edit_volume(types::Volume { target: Some(target), ..(*volume).clone() });
@@ -222,18 +231,18 @@ impl World {
     /// promise, so it is cut off from the standby, which then restarts and forgets that promise.
     fn cut_by_stages(
         &mut self,
-        lines: &mut Lines,
+        lines: &mut PeerLinks,
         hosts: (Option<usize>, Option<usize>),
         until: Millis,
     ) {
-        let (Some(home), Some(holder)) = hosts else { return };
-        if self.hosts[home].cut_until.replace(until).is_some()
-            && self.hosts[holder].down_until.is_none()
+        let (Some(primary), Some(standby)) = hosts else { return };
+        if self.hosts[primary].cut_until.replace(until).is_some()
+            && self.hosts[standby].down_until.is_none()
         {
-            lines.cut_until.insert(self.hosts[home].node, until);
-            self.kill_daemon(holder);
-            self.start_daemon(holder);
+            lines.cut_until.insert(self.hosts[primary].node, until);
+            self.kill_daemon(standby);
+            self.start_daemon(standby);
         }
-        self.cut(home, true);
+        self.cut(primary, true);
     }
 }

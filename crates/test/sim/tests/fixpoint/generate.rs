@@ -5,28 +5,28 @@
 
 use std::fmt::Write as _;
 
-use base::IdSource;
+use base::IdGenerator;
 
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const SERVICES: [&str; 3] = ["web", "db", "log"];
 
-struct Draw(IdSource);
+struct Generator(IdGenerator);
 
-impl Draw {
+impl Generator {
     fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
-        of[self.0.below(of.len() as u64) as usize]
+        of[self.0.random_below(of.len() as u64) as usize]
     }
 
     fn chance(&mut self, percent: u64) -> bool {
-        self.0.below(100) < percent
+        self.0.random_below(100) < percent
     }
 }
 
 pub(crate) fn snapshot(seed: u128) -> String {
-    let mut draw = Draw(IdSource::new(seed));
+    let mut draw = Generator(IdGenerator::new(seed));
     let mut text = String::from("now 12:00:00\n");
     let _ = writeln!(text, "limit {}", draw.one(&["0", "1", "5"]));
-    let nodes = 1 + draw.0.below(NODES.len() as u64) as usize;
+    let nodes = 1 + draw.0.random_below(NODES.len() as u64) as usize;
     for name in &NODES[..nodes] {
         let state = draw.one(&["ready", "ready", "ready", "ready", "down", "unknown"]);
         let availability = draw.one(&["", "", "", "", "drain", "drain=5s", "pause"]);
@@ -38,18 +38,18 @@ pub(crate) fn snapshot(seed: u128) -> String {
             "node {name} {state} {availability} cpu={cpu} mem=2GiB label.zone={zone} since={since}"
         );
     }
-    for name in &SERVICES[..1 + draw.0.below(SERVICES.len() as u64) as usize] {
+    for name in &SERVICES[..1 + draw.0.random_below(SERVICES.len() as u64) as usize] {
         service(&mut draw, &mut text, name);
     }
     text
 }
 
-fn service(draw: &mut Draw, text: &mut String, name: &str) {
+fn service(draw: &mut Generator, text: &mut String, name: &str) {
     let global = draw.chance(25);
     let mode = match global {
         true => "global".to_owned(),
-        false if draw.chance(15) => format!("job={}/2", draw.0.below(5)),
-        false => format!("replicas={}", draw.0.below(7)),
+        false if draw.chance(15) => format!("job={}/2", draw.0.random_below(5)),
+        false => format!("replicas={}", draw.0.random_below(7)),
     };
     let _ = write!(text, "service {name} {mode}");
     for (percent, word) in [
@@ -91,12 +91,13 @@ fn service(draw: &mut Draw, text: &mut String, name: &str) {
             let _ = writeln!(text, "update {name} {state} since=11:58:30");
         }
     }
-    for _ in 0..draw.0.below(10) {
+    for _ in 0..draw.0.random_below(10) {
         task(draw, text, name, global, changed);
     }
     if !global && draw.chance(30) {
         let resume = draw.one(&["11:59:00", "12:00:04"]);
-        let _ = writeln!(text, "tally {name}.1 attempts={} resume={resume}", draw.0.below(6));
+        let _ =
+            writeln!(text, "tally {name}.1 attempts={} resume={resume}", draw.0.random_below(6));
     }
     if mode.starts_with("job") {
         let ended = draw.one(&["", "", "ended=11:59:50"]);
@@ -109,7 +110,7 @@ fn service(draw: &mut Draw, text: &mut String, name: &str) {
     }
 }
 
-fn task(draw: &mut Draw, text: &mut String, name: &str, global: bool, changed: bool) {
+fn task(draw: &mut Generator, text: &mut String, name: &str, global: bool, changed: bool) {
     let node = draw.one(&["a", "b", "c", "lost"]);
     let state = draw.one(&[
         "new",
@@ -130,7 +131,7 @@ fn task(draw: &mut Draw, text: &mut String, name: &str, global: bool, changed: b
     ]);
     let slot = match global {
         true => node.to_owned(),
-        false => (1 + draw.0.below(6)).to_string(),
+        false => (1 + draw.0.random_below(6)).to_string(),
     };
     let placed = !global && !matches!(state, "new" | "pending");
     let place = if placed { format!("@{node}") } else { String::new() };

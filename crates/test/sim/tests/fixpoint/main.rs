@@ -7,8 +7,10 @@ mod generate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{IdSource, Timestamp};
-use state::{Change, ChangeSet, Ctx, Decider, Event, Snapshot, Stamp, verify};
+use base::{IdGenerator, Timestamp};
+use state::{
+    Change, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot, StateEvent, verify,
+};
 use testkit::fixture;
 use types::{ServiceMode, TaskState};
 
@@ -18,11 +20,11 @@ const DECISIONS_MAX: usize = 5_000;
 const MOMENTS_MAX: usize = 12;
 
 #[test]
-fn deciding_ends_and_then_there_is_nothing_to_decide() {
+fn the_deciders_reach_a_fixpoint() {
     let mut moments = 0;
     for seed in 1..=400 {
         let text = generate::snapshot(seed);
-        match play(&text) {
+        match run_seed(&text) {
             Ok(count) => moments += count,
             Err(problem) => panic!("seed {seed}: {problem}\n{text}"),
         }
@@ -31,7 +33,7 @@ fn deciding_ends_and_then_there_is_nothing_to_decide() {
 }
 
 /// Lets time go on to where the plans asked for it; gives how often.
-fn play(text: &str) -> Result<usize, String> {
+fn run_seed(text: &str) -> Result<usize, String> {
     let found = fixture(text);
     let mut board = Board::new(found.view, found.now);
     board.mark_all();
@@ -61,10 +63,11 @@ impl<D: Decider> Queue<D> {
         &mut self,
         view: &Snapshot,
         now: Timestamp,
-        ids: &mut IdSource,
+        ids: &mut IdGenerator,
     ) -> Option<state::Plan> {
         let key = self.dirty.pop_first()?;
-        let plan = D::decide(&mut Ctx { view, now, silent: &Default::default(), ids }, key);
+        let plan =
+            D::decide(&mut DecisionContext { view, now, silent: &Default::default(), ids }, key);
         self.wakes.remove(&key);
         self.wakes.extend(plan.wake_at.map(|at| (key, at)));
         if plan.more {
@@ -78,13 +81,16 @@ impl<D: Decider> Queue<D> {
     }
 
     /// Looks at every key once more; an error names the first that still has something to decide.
-    fn left(&self, view: &Snapshot, now: Timestamp, ids: &mut IdSource) -> Result<(), String> {
+    fn left(&self, view: &Snapshot, now: Timestamp, ids: &mut IdGenerator) -> Result<(), String> {
         let mut keys = BTreeSet::new();
         D::mark_all(view, &mut keys);
         for key in keys {
-            let plan = D::decide(&mut Ctx { view, now, silent: &Default::default(), ids }, key);
-            if !plan.atoms.is_empty() || plan.more {
-                return Err(format!("{} {key:?} still wants {:?}", D::NAME, plan.atoms));
+            let plan = D::decide(
+                &mut DecisionContext { view, now, silent: &Default::default(), ids },
+                key,
+            );
+            if !plan.change_sets.is_empty() || plan.more {
+                return Err(format!("{} {key:?} still wants {:?}", D::NAME, plan.change_sets));
             }
             if plan.wake_at.is_some_and(|at| at <= now) {
                 return Err(format!("{} {key:?} wakes in the past", D::NAME));
@@ -98,8 +104,8 @@ impl<D: Decider> Queue<D> {
 struct Board {
     view: Snapshot,
     now: Timestamp,
-    ids: IdSource,
-    orphans: Queue<dispatch::Orphans>,
+    ids: IdGenerator,
+    orphans: Queue<dispatch::OrphanDecider>,
     orchestrator: Queue<orchestrator::Orchestrator>,
     allocator: Queue<allocator::Allocator>,
     scheduler: Queue<scheduler::Scheduler>,
@@ -110,7 +116,7 @@ impl Board {
         Self {
             view,
             now,
-            ids: IdSource::new(7),
+            ids: IdGenerator::new(7),
             orphans: Queue::new(),
             orchestrator: Queue::new(),
             allocator: Queue::new(),
@@ -119,14 +125,14 @@ impl Board {
     }
 
     fn mark_all(&mut self) {
-        dispatch::Orphans::mark_all(&self.view, &mut self.orphans.dirty);
+        dispatch::OrphanDecider::mark_all(&self.view, &mut self.orphans.dirty);
         orchestrator::Orchestrator::mark_all(&self.view, &mut self.orchestrator.dirty);
         allocator::Allocator::mark_all(&self.view, &mut self.allocator.dirty);
         scheduler::Scheduler::mark_all(&self.view, &mut self.scheduler.dirty);
     }
 
-    fn mark(&mut self, event: &Event) {
-        dispatch::Orphans::mark(&self.view, event, &mut self.orphans.dirty);
+    fn mark(&mut self, event: &StateEvent) {
+        dispatch::OrphanDecider::mark(&self.view, event, &mut self.orphans.dirty);
         orchestrator::Orchestrator::mark(&self.view, event, &mut self.orchestrator.dirty);
         allocator::Allocator::mark(&self.view, event, &mut self.allocator.dirty);
         scheduler::Scheduler::mark(&self.view, event, &mut self.scheduler.dirty);
@@ -142,7 +148,7 @@ impl Board {
                 .or_else(|| self.allocator.decide(&view, now, ids))
                 .or_else(|| self.scheduler.decide(&view, now, ids));
             let Some(plan) = plan else { return Ok(()) };
-            for atom in plan.atoms {
+            for atom in plan.change_sets {
                 self.apply(&atom)?;
             }
         }
@@ -151,10 +157,10 @@ impl Board {
 
     fn apply(&mut self, atom: &ChangeSet) -> Result<(), String> {
         let before = self.view.clone();
-        let stamp = Stamp { index: before.index() + 1, time: self.now };
+        let stamp = EntryStamp { index: before.index() + 1, time: self.now };
         let mut events = Vec::new();
         let applied = self.view.apply(stamp, atom, &mut events);
-        applied.map_err(|refusal| format!("{atom:?} is refused: {refusal}"))?;
+        applied.map_err(|rejection| format!("{atom:?} is refused: {rejection}"))?;
         verify(&self.view)?;
         check_forward(&before, &self.view)?;
         atom.changes.iter().try_for_each(|change| check_placed(&self.view, change))?;
@@ -219,7 +225,7 @@ fn check_placed(view: &Snapshot, change: &Change) -> Result<(), String> {
         {
             return Err(format!("{} was placed on {}, which is full", task.id, node.hostname()));
         }
-        if !node.takes_tasks() || !revision.allows(node) {
+        if !node.is_schedulable() || !revision.allows(node) {
             return Err(format!("{} was placed on {} against rules", task.id, node.hostname()));
         }
         let max = revision.spec.placement.max_replicas;

@@ -2,7 +2,9 @@
 
 use base::Millis;
 use futures::StreamExt;
-use interfaces::runtime::{ContainerConfig, ContainerState, LogOptions, Runtime, RuntimeError};
+use interfaces::runtime::{
+    ContainerBackend, ContainerConfig, ContainerState, LogOptions, RuntimeError,
+};
 
 /// Checks a runtime that has `image` and no containers; it has none afterwards. `shell` makes the
 /// configuration of a container that runs a script with that image: the scripts are `sleep 1000`
@@ -10,25 +12,25 @@ use interfaces::runtime::{ContainerConfig, ContainerState, LogOptions, Runtime, 
 ///
 /// # Panics
 /// Where it is not what the port says.
-pub async fn check<R: Runtime>(
+pub async fn check<R: ContainerBackend>(
     runtime: &R,
     image: &str,
     shell: impl Fn(&str, &str) -> ContainerConfig,
 ) {
     assert_eq!(runtime.observe().await, Ok(Vec::new()), "it begins empty");
-    what_is_not_there_is_named(runtime, image, &shell).await;
-    calls_may_be_repeated(runtime, &shell).await;
-    ends_are_told(runtime, &shell).await;
-    removal_ends_everything(runtime, &shell).await;
+    missing_objects_are_named_in_errors(runtime, image, &shell).await;
+    calls_are_idempotent(runtime, &shell).await;
+    exits_are_reported(runtime, &shell).await;
+    removal_stops_the_container(runtime, &shell).await;
     assert_eq!(runtime.observe().await, Ok(Vec::new()), "nothing is left");
 }
 
-async fn state<R: Runtime>(runtime: &R, id: &str) -> Option<ContainerState> {
+async fn state<R: ContainerBackend>(runtime: &R, id: &str) -> Option<ContainerState> {
     let all = runtime.observe().await.expect("observe");
-    all.into_iter().find(|one| one.id == id).map(|one| one.state)
+    all.into_iter().find(|item| item.id == id).map(|item| item.state)
 }
 
-async fn what_is_not_there_is_named<R: Runtime>(
+async fn missing_objects_are_named_in_errors<R: ContainerBackend>(
     runtime: &R,
     image: &str,
     shell: &impl Fn(&str, &str) -> ContainerConfig,
@@ -52,7 +54,7 @@ async fn what_is_not_there_is_named<R: Runtime>(
     assert_eq!(runtime.remove("none").await, Ok(()), "removing it is not an error");
 }
 
-async fn calls_may_be_repeated<R: Runtime>(
+async fn calls_are_idempotent<R: ContainerBackend>(
     runtime: &R,
     shell: &impl Fn(&str, &str) -> ContainerConfig,
 ) {
@@ -78,7 +80,10 @@ async fn calls_may_be_repeated<R: Runtime>(
     runtime.remove("again").await.expect("remove");
 }
 
-async fn ends_are_told<R: Runtime>(runtime: &R, shell: &impl Fn(&str, &str) -> ContainerConfig) {
+async fn exits_are_reported<R: ContainerBackend>(
+    runtime: &R,
+    shell: &impl Fn(&str, &str) -> ContainerConfig,
+) {
     runtime.create(&shell("ends", "exit 3")).await.expect("create");
     let (started, ended) = futures::join!(runtime.start("ends"), runtime.wait("ends"));
     assert_eq!(started, Ok(()));
@@ -95,7 +100,7 @@ async fn ends_are_told<R: Runtime>(runtime: &R, shell: &impl Fn(&str, &str) -> C
     }
 }
 
-async fn removal_ends_everything<R: Runtime>(
+async fn removal_stops_the_container<R: ContainerBackend>(
     runtime: &R,
     shell: &impl Fn(&str, &str) -> ContainerConfig,
 ) {

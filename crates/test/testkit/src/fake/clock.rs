@@ -1,6 +1,6 @@
 //! A virtual clock for each simulated node, based on tokio's paused clock.
 //!
-//! A node's wall clock can be skewed, and its processes can be suspended with a [`Gate`]. Time
+//! A node's wall clock can be skewed, and its processes can be suspended with a [`SuspendGate`]. Time
 //! advances only when every task is idle.
 
 use std::sync::Arc;
@@ -17,17 +17,17 @@ const START: Timestamp = Timestamp(1_767_225_600_000);
 /// Suspends a node's processes, as SIGSTOP does. Events still happen meanwhile, but the processes
 /// notice them only when they resume.
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct SuspendGate {
     stopped: watch::Sender<bool>,
 }
 
-impl Default for Gate {
+impl Default for SuspendGate {
     fn default() -> Self {
         Self { stopped: watch::Sender::new(false) }
     }
 }
 
-impl Gate {
+impl SuspendGate {
     pub fn set_stopped(&self, stopped: bool) {
         self.stopped.send_replace(stopped);
     }
@@ -37,7 +37,7 @@ impl Gate {
         *self.stopped.borrow()
     }
 
-    pub async fn pass(&self) {
+    pub async fn wait_until_resumed(&self) {
         // The sender lives as long as `self`.
         let _ = self.stopped.subscribe().wait_for(|stopped| !*stopped).await;
     }
@@ -51,20 +51,25 @@ pub struct SimClock {
     skew: Arc<AtomicI64>,
     /// Milliseconds that its monotonic time counts in a true second.
     rate: u64,
-    gate: Gate,
+    gate: SuspendGate,
 }
 
 /// True time.
 impl Default for SimClock {
     fn default() -> Self {
-        Self { begun: Instant::now(), skew: Arc::default(), rate: 1_000, gate: Gate::default() }
+        Self {
+            begun: Instant::now(),
+            skew: Arc::default(),
+            rate: 1_000,
+            gate: SuspendGate::default(),
+        }
     }
 }
 
 impl SimClock {
     /// The clock of a node whose processes `gate` may stop.
     #[must_use]
-    pub fn of_node(&self, gate: &Gate) -> Self {
+    pub fn of_node(&self, gate: &SuspendGate) -> Self {
         Self { begun: self.begun, skew: Arc::default(), rate: self.rate, gate: gate.clone() }
     }
 
@@ -93,7 +98,7 @@ impl Clock for SimClock {
     async fn sleep_until(&self, at: Millis) {
         let wait = at.0.saturating_sub(self.monotonic().0).min(86_400_000);
         tokio::time::sleep(Duration::from_millis((wait * 1_000).div_ceil(self.rate))).await;
-        self.gate.pass().await;
+        self.gate.wait_until_resumed().await;
     }
 }
 
@@ -102,15 +107,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_a_clock() {
+    async fn passes_the_clock_suite() {
         let clock = SimClock::default();
         clock.set_skew(-20_000);
         crate::conformance::clock::check(&clock).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stopped_node_learns_of_its_timers_when_it_goes_on() {
-        let (gate, truth) = (Gate::default(), SimClock::default());
+    async fn a_suspended_node_sees_its_timers_when_it_resumes() {
+        let (gate, truth) = (SuspendGate::default(), SimClock::default());
         let clock = truth.of_node(&gate);
         clock.set_skew(-5_000);
         assert_eq!(clock.now().0 + 5_000, truth.now().0);

@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::{IdSource, Millis, Timestamp};
+use base::{IdGenerator, Millis, Timestamp};
 use bytes::Bytes;
 use futures::stream;
 use interfaces::Clock as _;
-use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{
-    BoxStream, ContainerConfig, ContainerObservation, ContainerState, Exit, HealthCounts,
-    ImageRecord, LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime,
-    RuntimeError,
+    BoxStream, ContainerBackend, ContainerConfig, ContainerExit, ContainerObservation,
+    ContainerState, HealthCounts, ImageRecord, LogLine, LogOptions, MountedSecretOrConfig,
+    PullItem, RegistryAuth, RuntimeError,
 };
 use interfaces::volumes::VolumeLease;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};
 
-use super::{Gate, SimClock};
+use super::{SimClock, SuspendGate};
 
 struct Inner {
     containers: BTreeMap<String, ContainerState>,
@@ -38,35 +38,35 @@ struct Inner {
     networks: BTreeMap<String, ()>,
     /// Networks that each container was connected to.
     connections: BTreeMap<String, Vec<types::NetworkId>>,
-    random: IdSource,
+    random: IdGenerator,
     /// Calls fail now and then.
-    troubled: bool,
+    is_flaky: bool,
     started: u64,
     /// Updates of its networks.
     updated: u64,
 }
 
 #[derive(Clone)]
-pub struct Host {
+pub struct FakeHost {
     inner: Arc<Mutex<Inner>>,
     changed: watch::Sender<u64>,
     /// Begins with the host.
     clock: SimClock,
     /// Of the daemon; containers go on while it stands still.
-    gate: Gate,
+    gate: SuspendGate,
 }
 
-impl Host {
+impl FakeHost {
     /// A host on which calls fail occasionally.
     #[must_use]
-    pub fn troubled(random: IdSource, gate: Gate) -> Self {
+    pub fn flaky(random: IdGenerator, gate: SuspendGate) -> Self {
         Self::new(random, gate, true)
     }
 
     /// A host on which everything works.
     #[must_use]
-    pub fn steady(random: IdSource) -> Self {
-        Self::new(random, Gate::default(), false)
+    pub fn reliable(random: IdGenerator) -> Self {
+        Self::new(random, SuspendGate::default(), false)
     }
 
     /// The same host, whose shims count by a clock of that rate.
@@ -75,7 +75,7 @@ impl Host {
         Self { clock: self.clock.with_rate(rate), ..self }
     }
 
-    fn new(random: IdSource, gate: Gate, troubled: bool) -> Self {
+    fn new(random: IdGenerator, gate: SuspendGate, is_flaky: bool) -> Self {
         let inner = Inner {
             containers: BTreeMap::new(),
             exits: BTreeMap::new(),
@@ -84,7 +84,7 @@ impl Host {
             networks: BTreeMap::new(),
             connections: BTreeMap::new(),
             random,
-            troubled,
+            is_flaky,
             started: 0,
             updated: 0,
         };
@@ -105,9 +105,9 @@ impl Host {
     }
 
     async fn work(&self, most: u64) {
-        let wait = 1 + self.lock().random.below(most);
+        let wait = 1 + self.lock().random.random_below(most);
         sleep(Duration::from_millis(wait)).await;
-        self.gate.pass().await;
+        self.gate.wait_until_resumed().await;
     }
 
     /// The machine went down: whatever ran is lost.
@@ -124,36 +124,37 @@ impl Host {
     }
 
     /// Makes the n-th running container exit.
-    pub fn end_one(&self, nth: u64, code: i32) {
+    pub fn exit_nth(&self, nth: u64, code: i32) {
         let mut inner = self.lock();
         let running: Vec<String> = inner.running();
         if running.is_empty() {
             return;
         }
         let id = running[(nth % running.len() as u64) as usize].clone();
-        let exit = Exit { code, oom: false, at: Timestamp::ZERO };
+        let exit = ContainerExit { code, oom: false, at: Timestamp::ZERO };
         inner.containers.insert(id, ContainerState::Exited(exit));
         drop(inner);
         self.touch();
     }
 
     /// Makes a container exit later, whether or not its daemon is running.
-    async fn end_later(self, id: String, code: i32, after: Millis) {
+    async fn exit_later(self, id: String, code: i32, after: Millis) {
         sleep(after.as_duration()).await;
-        self.end(&id, code);
+        self.exit(&id, code);
     }
 
-    fn end(&self, id: &str, code: i32) {
+    fn exit(&self, id: &str, code: i32) {
         let mut inner = self.lock();
         if let Some(state @ ContainerState::Running { .. }) = inner.containers.get_mut(id) {
-            *state = ContainerState::Exited(Exit { code, oom: false, at: Timestamp::ZERO });
+            *state =
+                ContainerState::Exited(ContainerExit { code, oom: false, at: Timestamp::ZERO });
         }
         drop(inner);
         self.touch();
     }
 
     /// Stops the container unless its lease is renewed, as the shim would.
-    async fn end_with_lease(self, id: String) {
+    async fn stop_when_lease_expires(self, id: String) {
         let grace = loop {
             let lease = self.lock().leases.get(&id).copied();
             let Some((until, grace)) = lease else { return };
@@ -162,9 +163,9 @@ impl Host {
                 left => sleep(Duration::from_millis(left)).await,
             }
         };
-        let needed = self.lock().random.below(grace.0.max(1));
+        let needed = self.lock().random.random_below(grace.0.max(1));
         sleep(Duration::from_millis(needed)).await;
-        self.end(&id, 143);
+        self.exit(&id, 143);
     }
 
     #[must_use]
@@ -187,7 +188,7 @@ impl Host {
 
     /// Everything that exists, networks included.
     #[must_use]
-    pub fn left(&self) -> Vec<String> {
+    pub fn leftovers(&self) -> Vec<String> {
         let inner = self.lock();
         inner.containers.keys().chain(inner.networks.keys()).cloned().collect()
     }
@@ -204,7 +205,7 @@ fn is_missing(image: &str) -> bool {
     image.starts_with("missing")
 }
 
-impl Runtime for Host {
+impl ContainerBackend for FakeHost {
     async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
         self.work(5).await;
         Ok((!is_missing(reference)).then(|| ImageRecord {
@@ -247,7 +248,7 @@ impl Runtime for Host {
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
         self.work(30).await;
         let mut inner = self.lock();
-        if inner.random.below(100) == 0 && inner.troubled {
+        if inner.random.random_below(100) == 0 && inner.is_flaky {
             let problem = "the disk hiccuped".into();
             return Err(RuntimeError::Failed { step: "create", problem });
         }
@@ -270,18 +271,22 @@ impl Runtime for Host {
         Ok(())
     }
 
-    async fn give(&self, id: &str, _: Vec<MountedDataFile>) -> Result<(), RuntimeError> {
+    async fn set_secrets_and_configs(
+        &self,
+        id: &str,
+        _: Vec<MountedSecretOrConfig>,
+    ) -> Result<(), RuntimeError> {
         match self.lock().containers.contains_key(id) {
             true => Ok(()),
             false => Err(RuntimeError::NoContainer { id: id.to_owned() }),
         }
     }
 
-    async fn health_changed(&self, _: &str, _: Option<HealthCounts>) -> HealthCounts {
+    async fn wait_for_health_change(&self, _: &str, _: Option<HealthCounts>) -> HealthCounts {
         std::future::pending().await
     }
 
-    async fn listens(&self, _: &str, _: &[u16]) {
+    async fn wait_until_listening(&self, _: &str, _: &[u16]) {
         self.work(200).await;
     }
 
@@ -295,7 +300,7 @@ impl Runtime for Host {
         let mut ends = lease
             .map(|(until, _)| until)
             .into_iter()
-            .chain(inner.kills.get(id).map(|one| one.kill_at));
+            .chain(inner.kills.get(id).map(|item| item.kill_at));
         if ends.any(|until| until <= self.clock.monotonic()) {
             let problem = "no manager has been heard for too long".into();
             return Err(RuntimeError::Failed { step: "start", problem });
@@ -307,16 +312,16 @@ impl Runtime for Host {
                 ContainerState::Running { pid, started_at: Timestamp::ZERO, health: None };
             *state = match exit {
                 Some((code, Millis::ZERO)) => {
-                    ContainerState::Exited(Exit { code, oom: false, at: Timestamp::ZERO })
+                    ContainerState::Exited(ContainerExit { code, oom: false, at: Timestamp::ZERO })
                 }
                 Some((code, after)) => {
-                    tokio::spawn(self.clone().end_later(id.to_owned(), code, after));
+                    tokio::spawn(self.clone().exit_later(id.to_owned(), code, after));
                     running
                 }
                 None => running,
             };
             if lease.is_some() {
-                tokio::spawn(self.clone().end_with_lease(id.to_owned()));
+                tokio::spawn(self.clone().stop_when_lease_expires(id.to_owned()));
             }
         }
         drop(inner);
@@ -324,8 +329,8 @@ impl Runtime for Host {
         Ok(())
     }
 
-    async fn lease(&self, id: &str, lease: Option<VolumeLease>) {
-        self.gate.pass().await;
+    async fn set_volume_lease(&self, id: &str, lease: Option<VolumeLease>) {
+        self.gate.wait_until_resumed().await;
         self.lock().kills.remove(id);
         let Some(lease) = lease else { return };
         self.lock().kills.insert(id.to_owned(), lease);
@@ -333,13 +338,13 @@ impl Runtime for Host {
         tokio::spawn(async move {
             host.clock.sleep_until(lease.kill_at).await;
             if host.lock().kills.get(&id) == Some(&lease) {
-                host.end(&id, 137);
+                host.exit(&id, 137);
             }
         });
     }
 
-    async fn prolong(&self, id: &str, new: Millis) {
-        self.gate.pass().await;
+    async fn extend_isolation_deadline(&self, id: &str, new: Millis) {
+        self.gate.wait_until_resumed().await;
         let now = self.clock.monotonic();
         if let Some((until, _)) = self.lock().leases.get_mut(id) {
             // One that has been told to stop does stop.
@@ -352,13 +357,13 @@ impl Runtime for Host {
         // Some programs end at once, some wait for the kill.
         self.work(grace.0.clamp(1, 2_000)).await;
         let mut inner = self.lock();
-        if inner.random.below(50) == 0 && inner.troubled {
+        if inner.random.random_below(50) == 0 && inner.is_flaky {
             return Err(RuntimeError::Failed { step: "stop", problem: "no answer".into() });
         }
         let state = inner.containers.get_mut(id);
         let state = state.ok_or_else(|| RuntimeError::NoContainer { id: id.to_owned() })?;
         if matches!(state, ContainerState::Running { .. }) {
-            let exit = Exit { code: 143, oom: false, at: Timestamp::ZERO };
+            let exit = ContainerExit { code: 143, oom: false, at: Timestamp::ZERO };
             *state = ContainerState::Exited(exit);
         }
         drop(inner);
@@ -369,7 +374,7 @@ impl Runtime for Host {
     async fn wait(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         let mut changed = self.changed.subscribe();
         loop {
-            self.gate.pass().await;
+            self.gate.wait_until_resumed().await;
             let state = self.lock().containers.get(id).cloned();
             match state {
                 None => return Err(RuntimeError::NoContainer { id: id.to_owned() }),
@@ -385,11 +390,11 @@ impl Runtime for Host {
     async fn observe(&self) -> Result<Vec<ContainerObservation>, RuntimeError> {
         self.work(3).await;
         let inner = self.lock();
-        let one = |(id, state): (&String, &ContainerState)| ContainerObservation {
+        let item = |(id, state): (&String, &ContainerState)| ContainerObservation {
             id: id.clone(),
             state: state.clone(),
         };
-        Ok(inner.containers.iter().map(one).collect())
+        Ok(inner.containers.iter().map(item).collect())
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
@@ -411,27 +416,27 @@ impl Runtime for Host {
     }
 }
 
-impl Network for Host {
+impl NodeNetworking for FakeHost {
     async fn update(&self, _update: NetworkMapUpdate) -> Result<(), RuntimeError> {
         self.work(1).await;
         self.lock().updated += 1;
         Ok(())
     }
 
-    async fn attach(&self, wanted: &ContainerNetwork) -> Result<ContainerSetup, RuntimeError> {
+    async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         self.work(5).await;
         self.lock().networks.insert(wanted.id.clone(), ());
-        let connected = wanted.connected.iter().map(|one| one.network).collect();
+        let connected = wanted.connected.iter().map(|item| item.network).collect();
         self.lock().connections.insert(wanted.id.clone(), connected);
         let netns = PathBuf::from(format!("/netns/{}", wanted.id));
-        Ok(ContainerSetup {
+        Ok(NetworkSandbox {
             netns,
             host_ports: wanted.host_ports.clone(),
-            ..ContainerSetup::default()
+            ..NetworkSandbox::default()
         })
     }
 
-    async fn drain(&self, _id: &str, limit: Drain) {
+    async fn drain(&self, _id: &str, limit: DrainLimits) {
         self.work(limit.min.0).await;
     }
 
@@ -447,13 +452,13 @@ impl Network for Host {
         self.lock().connections.get(id).cloned().unwrap_or_default()
     }
 
-    async fn examine(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
+    async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
         self.work(1_000).await;
-        let (problems, paths, strangers) = Default::default();
-        Ok(NetworkCheck { network, problems, paths, strangers })
+        let (problems, paths, unknown_senders) = Default::default();
+        Ok(NetworkCheck { network, problems, paths, unknown_senders })
     }
 
-    async fn observe(&self) -> Result<Vec<String>, RuntimeError> {
+    async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {
         Ok(self.lock().networks.keys().cloned().collect())
     }
 }
@@ -464,8 +469,8 @@ mod tests {
     use crate::conformance;
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_a_runtime() {
-        let host = Host::steady(IdSource::new(1));
+    async fn passes_the_runtime_suite() {
+        let host = FakeHost::reliable(IdGenerator::new(1));
         let shell = |id: &str, script: &str| ContainerConfig {
             id: id.to_owned(),
             spec: types::ContainerSpec {
@@ -479,7 +484,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_a_network() {
-        conformance::network::check(&Host::steady(IdSource::new(1))).await;
+    async fn passes_the_network_suite() {
+        conformance::network::check(&FakeHost::reliable(IdGenerator::new(1))).await;
     }
 }

@@ -7,5 +7,5 @@
 mod clock;
 mod host;
 
-pub use clock::{Gate, SimClock};
-pub use host::Host;
+pub use clock::{SimClock, SuspendGate};
+pub use host::FakeHost;

@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use docker_api::object::ClusterBackupStatus;
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use http_body_util::{BodyExt, Limited};
-use manager::Turn;
+use manager::ClusterRequest;
 use membership::JoinOptions;
 use node::Node;
 use serde_json::{Value, json};
 use types::volume_policy::KEEP_DEFAULT;
 use types::{Availability, ClusterBackup, Fault, TaskSpec};
 
-use crate::routes::finish;
 use crate::routes::node::membership::check_addresses;
+use crate::routes::run_to_completion;
 
 /// Several times the state of the largest cluster.
 const FILE_BYTES_MAX: usize = 2 << 30;
@@ -27,7 +27,7 @@ fn key(request: &ApiRequest) -> String {
     header.and_then(|key| key.to_str().ok()).unwrap_or_default().to_owned()
 }
 
-pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn backup(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let key = key(&request);
     let file = membership::export_cluster(&turn.api, &key).await?;
     Ok(docker_api::stream(
@@ -36,7 +36,7 @@ pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
     ))
 }
 
-pub(crate) async fn schedule(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn schedule(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let option = |name: &str| request.query.get(name).to_owned();
     let backup = ClusterBackup {
         target: option("target"),
@@ -44,21 +44,22 @@ pub(crate) async fn schedule(turn: Turn, request: ApiRequest) -> Answer {
         schedule: option("schedule"),
         time_zone: option("timezone"),
         keep: Some(option("keep")).filter(|keep| !keep.is_empty()).unwrap_or(KEEP_DEFAULT.into()),
-        key: types::Secret(key(&request)),
+        key: types::RedactedString(key(&request)),
         ..ClusterBackup::default()
     };
-    let file = finish(async move { membership::schedule_cluster_backup(&turn, backup).await });
+    let file =
+        run_to_completion(async move { membership::schedule_cluster_backup(&turn, backup).await });
     Ok(docker_api::json(&json!({ "File": file.await? })))
 }
 
-pub(crate) async fn unschedule(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn unschedule(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     turn.set_cluster_backup(None).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn schedule_status(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn schedule_status(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     let now = turn.api.now();
-    let backup = manager::api::settings_of(&turn.view)?.backup.clone();
+    let backup = manager::api::cluster_record(&turn.view)?.backup.clone();
     Ok(docker_api::json(&backup.map(|backup| ClusterBackupStatus {
         age_ms: backup.done.map(|done| now.since(done).0),
         next_ms: backup.next(now).map(|next| next.0),
@@ -72,7 +73,7 @@ pub(crate) async fn schedule_status(turn: Turn, _: ApiRequest) -> Answer {
 }
 
 /// The body is the file. With `from`, a directory or a bucket, it is the S3 credentials instead.
-pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let query = &request.query;
     let availability = Availability::from_name(query.get("availability"))
         .ok_or_else(|| Fault::invalid("availability", "write active, pause or drain"))?;
@@ -95,41 +96,43 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
             membership::fetch_cluster_backup(from, credentials, &options.token).await?
         }
     };
-    let is_known = finish(async move { node.membership.restore(options, file).await }).await?;
+    let is_known =
+        run_to_completion(async move { node.membership.restore(options, file).await }).await?;
     Ok(docker_api::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
 }
 
-pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let address = request.query.get("address").to_owned();
-    finish(async move { node.membership.rejoin(&address).await }).await?;
+    run_to_completion(async move { node.membership.rejoin(&address).await }).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn unknown(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn unknown(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &turn.view;
-    let shown = |(one, why): (dispatch::Survivor, String)| {
+    let shown = |(item, reason): (dispatch::UnknownTask, String)| {
         let (node, state) =
-            (one.task.node.map(|node| view.node_name(node)), one.task.status.state.name());
-        json!({ "Service": one.service_name, "Node": node, "State": state, "Reason": why })
+            (item.task.node.map(|node| view.node_name(node)), item.task.status.state.name());
+        json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
     };
     let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();
-    let awaited: Vec<String> = view.awaited().iter().map(|node| view.node_name(*node)).collect();
+    let awaited: Vec<String> =
+        view.awaited_workers().iter().map(|node| view.node_name(*node)).collect();
     Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
 }
 
 /// The templates that `adopt` would take from nodes, beside the one that the service has now.
-pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
-    let tasks = turn.unknown_of(&request.parameter)?;
+pub(crate) async fn templates(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let tasks = turn.unknown_tasks_of(&request.parameter)?;
     let service = turn.view.service(tasks[0].task.service);
     let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
     // Nodes do not store logins, and an adoption keeps the service's.
-    current.container.registry_auth = types::Secret::default();
+    current.container.registry_auth = types::RedactedString::default();
     let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
-    for one in &tasks {
-        let node = one.task.node.map(|node| turn.view.node_name(node));
-        match reported.iter_mut().find(|(spec, _)| **spec == one.spec) {
+    for item in &tasks {
+        let node = item.task.node.map(|node| turn.view.node_name(node));
+        match reported.iter_mut().find(|(spec, _)| **spec == item.spec) {
             Some((_, nodes)) => nodes.extend(node),
-            None => reported.push((&one.spec, node.into_iter().collect())),
+            None => reported.push((&item.spec, node.into_iter().collect())),
         }
     }
     let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
@@ -140,13 +143,13 @@ pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
     })))
 }
 
-pub(crate) async fn adopt(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn adopt(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
     let id = turn.adopt_service(&request.parameter, reviewed).await?;
     Ok(docker_api::json(&json!({ "ID": id.to_string() })))
 }
 
-pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     turn.remove_unknown(&request.parameter).await?;
     Ok(docker_api::empty())
 }

@@ -3,24 +3,25 @@
 //! The node is always given the full container ID, so it never has to guess.
 
 use docker_api::object::add_settings;
-use docker_api::{Answer, ApiRequest, Line};
+use docker_api::{ApiRequest, ApiResult, HttpConnection};
 use http::Uri;
-use manager::Turn;
-use manager::api::containers::{by_any_name, by_exec, inspected, no_container};
+use manager::ClusterRequest;
+use manager::api::containers::{by_any_name, by_exec, for_inspect, no_container};
 use types::{ErrorCode, Fault, Task, TaskId, container_id};
 
-use crate::routes::survey::ANSWER_BYTES_MAX;
+use crate::routes::node_queries::ANSWER_BYTES_MAX;
 
-pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
-    let task = inspected(&turn.view, &request.parameter);
+pub(crate) async fn inspect(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let task = for_inspect(&turn.view, &request.parameter);
     let task = task.ok_or_else(|| no_container(&request.parameter))?.clone();
     let revision = turn.view.revision(task.service, task.revision).cloned();
-    let answer = ask_node(&turn, request, &task).await?;
-    let Some(revision) = revision.filter(|_| answer.status().is_success()) else {
-        return Ok(answer);
+    let response = ask_node(&turn, request, &task).await?;
+    let Some(revision) = revision.filter(|_| response.status().is_success()) else {
+        return Ok(response);
     };
-    let bytes = docker_api::whole_up_to(answer.into_body(), ANSWER_BYTES_MAX).await?;
-    let invalid = |why: String| Fault::new(ErrorCode::Internal, format!("no container: {why}"));
+    let bytes = docker_api::read_body_limited(response.into_body(), ANSWER_BYTES_MAX).await?;
+    let invalid =
+        |reason: String| Fault::new(ErrorCode::Internal, format!("no container: {reason}"));
     let mut shown: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
     if !shown["Config"].is_object() || !shown["HostConfig"].is_object() {
@@ -31,7 +32,7 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 /// Also accepts the names of tasks and services.
-pub(crate) async fn forward(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn forward(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let task = match request.path().contains("/exec/") {
         true => by_exec(&turn.view, &request.parameter)?,
         false => by_any_name(&turn.view, &request.parameter)?,
@@ -40,16 +41,16 @@ pub(crate) async fn forward(turn: Turn, request: ApiRequest) -> Answer {
     ask_node(&turn, request, &task).await
 }
 
-async fn ask_node(turn: &Turn, request: ApiRequest, task: &Task) -> Answer {
+async fn ask_node(turn: &ClusterRequest, request: ApiRequest, task: &Task) -> ApiResult {
     let connection = turn.api.connect_node(&turn.view, task).await?;
     let broken = |error: &dyn std::error::Error| {
         let node = turn.view.node_of(task);
         let name = node.map_or_else(String::new, |node| node.hostname().to_owned());
         Fault::new(ErrorCode::Unavailable, format!("node {name}: {error}"))
     };
-    let mut line = Line::open(connection).await.map_err(|error| broken(&error))?;
+    let mut line = HttpConnection::open(connection).await.map_err(|error| broken(&error))?;
     let mut request = request.into_request();
-    if let Some(uri) = with_whole_id(request.uri(), task.id) {
+    if let Some(uri) = with_full_id(request.uri(), task.id) {
         *request.uri_mut() = uri;
     }
     line.send(request).await.map_err(|unsent| broken(&unsent.error))
@@ -57,7 +58,7 @@ async fn ask_node(turn: &Turn, request: ApiRequest, task: &Task) -> Answer {
 
 /// Replaces the name in a path such as `/containers/web.1/top` with the container ID. `/exec` paths
 /// already contain it.
-fn with_whole_id(uri: &Uri, task: TaskId) -> Option<Uri> {
+fn with_full_id(uri: &Uri, task: TaskId) -> Option<Uri> {
     let (head, _) = uri.path().split_once("/containers/")?;
     let (_, call) = uri.path().rsplit_once('/')?;
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -71,9 +72,9 @@ mod tests {
     #[test]
     fn paths_keep_their_version_and_query() {
         let uri: Uri = "/v1.43/containers/a%2Fb/resize?h=1&w=2".parse().unwrap();
-        let whole = with_whole_id(&uri, TaskId::MAX).unwrap().to_string();
+        let whole = with_full_id(&uri, TaskId::MAX).unwrap().to_string();
         let id = container_id(TaskId::MAX);
         assert_eq!(whole, format!("/v1.43/containers/{id}/resize?h=1&w=2"));
-        assert!(with_whole_id(&"/exec/1/start".parse().unwrap(), TaskId::MAX).is_none());
+        assert!(with_full_id(&"/exec/1/start".parse().unwrap(), TaskId::MAX).is_none());
     }
 }

@@ -6,42 +6,42 @@ use std::future::ready;
 
 use bytes::Bytes;
 use docker_api::object::{log_attributes, log_details};
-use docker_api::{Answer, ApiRequest, Stream, frame};
+use docker_api::{ApiRequest, ApiResult, StdStream, frame};
 use futures::StreamExt;
-use manager::Turn;
+use manager::ClusterRequest;
 use manager::api::{LogItem, LogRequest, TaskLine, find};
 use state::Snapshot;
 use types::{ErrorCode, Fault, TaskId};
 
-pub(crate) async fn of_service(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn service_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&turn.view, &request.parameter)?;
-    let form = Form { tty: service.spec.task.container.tty, ..Form::read(&request)? };
+    let form = LogFormat { tty: service.spec.task.container.tty, ..LogFormat::parse(&request)? };
     let id = service.id.to_string();
     logs(turn, request, vec![id], form).await
 }
 
-pub(crate) async fn of_task(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn task_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let task = find::task(&turn.view, &request.parameter)?;
     let revision = turn.view.revision(task.service, task.revision);
     let tty = revision.is_some_and(|revision| revision.spec.container.tty);
-    let (form, id) = (Form { tty, ..Form::read(&request)? }, task.id.to_string());
+    let (form, id) = (LogFormat { tty, ..LogFormat::parse(&request)? }, task.id.to_string());
     logs(turn, request, vec![id], form).await
 }
 
 /// The logs of several services and tasks, with names on each line. Warnings about missing lines go
 /// to the system stream.
-pub(crate) async fn of_several(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn combined_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let targets: Vec<String> = request.query.all("target").map(str::to_owned).collect();
     if targets.is_empty() {
         return Err(Fault::new(ErrorCode::Invalid, "name a service or task with target"));
     }
-    let form = Form { names: true, ..Form::read(&request)? };
+    let form = LogFormat { names: true, ..LogFormat::parse(&request)? };
     logs(turn, request, targets, form).await
 }
 
 /// Format of the log lines that a client asks for: streams, timestamps and details.
 #[derive(Clone, Copy, Default)]
-struct Form {
+struct LogFormat {
     stdout: bool,
     stderr: bool,
     timestamps: bool,
@@ -52,8 +52,8 @@ struct Form {
     tty: bool,
 }
 
-impl Form {
-    fn read(request: &ApiRequest) -> Result<Self, Fault> {
+impl LogFormat {
+    fn parse(request: &ApiRequest) -> Result<Self, Fault> {
         let flag = |name| request.query.flag(name);
         let (stdout, stderr) = (flag("stdout"), flag("stderr"));
         if !stdout && !stderr {
@@ -65,7 +65,12 @@ impl Form {
     }
 }
 
-async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form) -> Answer {
+async fn logs(
+    turn: ClusterRequest,
+    request: ApiRequest,
+    targets: Vec<String>,
+    form: LogFormat,
+) -> ApiResult {
     let query = &request.query;
     let tail = match query.get("tail") {
         "" | "all" => None,
@@ -75,8 +80,8 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
         targets,
         follow: query.flag("follow"),
         tail,
-        since: docker_api::moment(query, "since", turn.api.now())?,
-        until: docker_api::moment(query, "until", turn.api.now())?,
+        since: docker_api::time_param(query, "since", turn.api.now())?,
+        until: docker_api::time_param(query, "until", turn.api.now())?,
     };
     let items = turn.logs(wanted).await?;
     let (cluster, mut attributes) = (turn.api, Attributes::new());
@@ -87,10 +92,10 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
                     true => attributes_of(&mut attributes, || cluster.snapshot(), &line),
                     false => &[],
                 };
-                written(form, &line, own).map(Ok)
+                encode_line(form, &line, own).map(Ok)
             }
             Ok(LogItem::Warning(text)) if form.names => {
-                Some(Ok(frame(Stream::System, &[text.as_bytes()])))
+                Some(Ok(frame(StdStream::System, &[text.as_bytes()])))
             }
             // Docker's clients stop at such a frame. Their users see the gap in `service ps`.
             Ok(LogItem::Warning(text)) => {
@@ -100,7 +105,7 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
             Err(fault) => Some(Err(fault)),
         })
     });
-    Ok(docker_api::stream(docker_api::output_kind(form.tty), frames))
+    Ok(docker_api::stream(docker_api::output_content_type(form.tty), frames))
 }
 
 /// Pairs that a task's log options add to the details of its lines.
@@ -119,17 +124,17 @@ fn attributes_of<'a>(
     })
 }
 
-fn written(form: Form, line: &TaskLine, attributes: &[(String, String)]) -> Option<Bytes> {
+fn encode_line(form: LogFormat, line: &TaskLine, attributes: &[(String, String)]) -> Option<Bytes> {
     let (stream, wanted) = match line.stderr {
-        true => (Stream::Stderr, form.stderr),
-        false => (Stream::Stdout, form.stdout),
+        true => (StdStream::Stderr, form.stderr),
+        false => (StdStream::Stdout, form.stdout),
     };
     if !wanted {
         return None;
     }
     let mut head = String::new();
     if form.timestamps {
-        head = base::time::rfc3339_ns(line.at_ns) + " ";
+        head = base::time::format_rfc3339_ns(line.at_ns) + " ";
     }
     if form.details {
         let (node, service) = (line.node.to_string(), line.service.to_string());
@@ -171,8 +176,9 @@ mod tests {
             at_ns: 1_000_000_001,
             data: "hello\n".into(),
         };
-        let form = Form { stdout: true, timestamps: true, details: true, ..Form::default() };
-        let frame = written(form, &line, &[]).unwrap();
+        let form =
+            LogFormat { stdout: true, timestamps: true, details: true, ..LogFormat::default() };
+        let frame = encode_line(form, &line, &[]).unwrap();
         let text = std::str::from_utf8(&frame[8..]).unwrap();
         assert_eq!(
             text,
@@ -182,9 +188,9 @@ mod tests {
              com.docker.swarm.task.id=0000000000000000000000001 hello\n"
         );
         let attributes = [("a".to_owned(), "b c".to_owned())];
-        let plain = Form { timestamps: false, tty: true, ..form };
-        let text = written(plain, &line, &attributes).unwrap();
+        let plain = LogFormat { timestamps: false, tty: true, ..form };
+        let text = encode_line(plain, &line, &attributes).unwrap();
         assert!(text.starts_with(b"a=b%20c,com.docker.swarm.node.id="), "no frame, and sorted");
-        assert_eq!(written(form, &TaskLine { stderr: true, ..line }, &[]), None);
+        assert_eq!(encode_line(form, &TaskLine { stderr: true, ..line }, &[]), None);
     }
 }

@@ -3,26 +3,26 @@
 //! A network's paths are sent once all its nodes have responded or timed out.
 
 use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
-use manager::Turn;
+use manager::ClusterRequest;
 use manager::api::{self, CheckItem};
 
 /// `network` may be given several times. Without it, all networks are checked.
-pub(crate) async fn paths(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn paths(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let names = request.query.all("network").map(str::to_owned).collect();
     let only_bad = request.query.strict_flag("onlyBad")?;
     let items = turn.check_networks(names, only_bad).await?;
-    Ok(docker_api::lines(items.map(|item| match item {
-        CheckItem::Progress { asked, answered } => {
-            let progress = Some(CheckProgress { asked, answered });
+    Ok(docker_api::json_lines(items.map(|item| match item {
+        CheckItem::Progress { asked: requested, answered: responded } => {
+            let progress = Some(CheckProgress { asked: requested, answered: responded });
             CheckLine { progress, ..CheckLine::default() }
         }
-        CheckItem::Path(path) => CheckLine { path: Some(shown(*path)), ..CheckLine::default() },
+        CheckItem::Path(path) => CheckLine { path: Some(to_api(*path)), ..CheckLine::default() },
     })))
 }
 
-fn shown(path: api::CheckedPath) -> CheckedPath {
+fn to_api(path: api::CheckedPath) -> CheckedPath {
     CheckedPath {
         network: path.network,
         node: path.node,

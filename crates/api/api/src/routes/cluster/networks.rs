@@ -7,27 +7,27 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::{self, NetworkPeer, NetworkRequest, NetworkService, NetworkTask};
-use docker_api::{Answer, ApiRequest, Filters, Query};
-use manager::Turn;
+use docker_api::{ApiRequest, ApiResult, Filters, Query};
+use manager::ClusterRequest;
 use manager::api::{self, data_path_address, find, with_prefix};
 use serde_json::json;
 use state::Snapshot;
 use types::{Attachment, ErrorCode, Fault, Network, PortSpec, PruneFilter};
 
-use super::show;
-use crate::server::about;
+use super::objects;
+use crate::server::set_object_name;
 
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 const PRUNE_FILTERS: &[&str] = &["label", "label!", "until"];
 
-pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
     let listed = |network: &&Arc<Network>| {
         is_listed(&filters, network)
             && dangling.is_none_or(|wanted| wanted != turn.view.is_network_used(network.id))
     };
-    let shown = |network: &Arc<Network>| show::network(network);
+    let shown = |network: &Arc<Network>| objects::network(network);
     let networks: Vec<_> = turn.view.networks().filter(listed).map(shown).collect();
     Ok(docker_api::list(networks.into_iter()))
 }
@@ -42,9 +42,9 @@ fn is_listed(filters: &Filters, network: &Network) -> bool {
         && filters.labels("label", &network.spec.labels)
 }
 
-pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let network = find::network(&turn.view, &request.parameter)?;
-    let mut shown = show::network(network);
+    let mut shown = objects::network(network);
     shown.peers = turn.api.peers(&turn.view, network).into_iter().map(peer).collect();
     if request.query.strict_flag("verbose")? {
         shown.services = services(&turn.view, network);
@@ -65,7 +65,7 @@ fn peer(peer: api::NetworkPeer) -> NetworkPeer {
 }
 
 /// Docker's clients expect a plain address here.
-fn bare(address: &str) -> String {
+fn without_prefix_length(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
 }
 
@@ -75,24 +75,24 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
         |held: Option<&Attachment>| held.map(|held| with_prefix(network, held)).unwrap_or_default();
     let mut services: BTreeMap<String, NetworkService> = BTreeMap::new();
     for service in view.services_on_network(network.id) {
-        let vips = addresses(service.held().find(|vip| vip.network == network.id));
+        let vips = addresses(service.virtual_addresses().find(|vip| vip.network == network.id));
         let port =
             |port: &PortSpec| format!("Target: {}, Publish: {}", port.target, port.published);
         let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports).map(port);
-        let vip = vips.first().map(|vip| bare(vip)).unwrap_or_default();
+        let vip = vips.first().map(|vip| without_prefix_length(vip)).unwrap_or_default();
         let shown = NetworkService { vip, vips, ports: ports.collect(), ..Default::default() };
         services.insert(service.spec.name.clone(), shown);
     }
     for task in view.tasks_on_network(network.id) {
         let Some(service) = view.service(task.service) else { continue };
-        let own = addresses(task.held().find(|one| one.network == network.id));
+        let own = addresses(task.held_network().find(|item| item.network == network.id));
         let node = view.node_of(task);
         let address = node.map_or_else(String::new, |node| data_path_address(node));
         let host = node.map_or_else(String::new, |node| node.hostname().to_owned());
         let shown = NetworkTask {
             name: find::task_name(view, task),
             endpoint_id: task.id.to_string(),
-            endpoint_ip: own.first().map(|at| bare(at)).unwrap_or_default(),
+            endpoint_ip: own.first().map(|at| without_prefix_length(at)).unwrap_or_default(),
             info: BTreeMap::from([("Host IP".to_owned(), address), ("Node".to_owned(), host)]),
         };
         services.entry(service.spec.name.clone()).or_default().tasks.push(shown);
@@ -100,14 +100,14 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
     services
 }
 
-pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec = request.json::<NetworkRequest>().await?.spec()?;
-    about(&request, &spec.name);
+    set_object_name(&request, &spec.name);
     let id = turn.create_network(spec).await?.to_string();
     Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
 
-pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let id = find::network(&turn.view, &request.parameter)?.id;
     turn.remove_network(id).await.map_err(|fault| match fault.code {
         // Docker's status for a network that is in use.
@@ -121,13 +121,13 @@ pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
 pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter, Fault> {
     let filters = query.filters(PRUNE_FILTERS)?;
     Ok(PruneFilter {
-        until: docker_api::until(&filters, now)?.unwrap_or_default(),
+        until: docker_api::until_filter(&filters, now)?.unwrap_or_default(),
         labels: filters.pairs("label"),
         not_labels: filters.pairs("label!"),
     })
 }
 
-pub(crate) async fn prune(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filter = prune_filter(&request.query, turn.api.now())?;
     let names = turn.prune_networks(&filter).await?;
     Ok(docker_api::json(&json!({ "NetworksDeleted": names })))

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use docker_api::{Answer, ApiRequest};
-use manager::Turn;
-use manager::api::{find, settings_of};
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use manager::api::{cluster_record, find};
 use serde::Deserialize;
 use types::{Availability, ErrorCode, Fault, Labels, Node, NodeRole, NodeSpec};
 
-use super::show;
+use super::objects;
 
 const FILTERS: &[&str] = &["id", "label", "membership", "name", "node.label", "role"];
 
-pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let listed = |node: &&Arc<Node>| {
         filters.prefix("id", &node.id.to_string())
@@ -23,16 +23,17 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
             && filters.labels("label", &node.description.engine_labels)
             && filters.labels("node.label", &node.spec.labels)
     };
-    let root = show::root(settings_of(&turn.view)?);
-    let shown = |node: &Arc<Node>| show::node(node, turn.api.facts_of(&turn.view, node), &root);
+    let root = objects::root(cluster_record(&turn.view)?);
+    let shown =
+        |node: &Arc<Node>| objects::node(node, turn.api.node_facts(&turn.view, node), &root);
     let nodes: Vec<_> = turn.view.nodes().filter(listed).map(shown).collect();
     Ok(docker_api::list(nodes.into_iter()))
 }
 
-pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = find::node(&turn.view, &request.parameter)?;
-    let root = show::root(settings_of(&turn.view)?);
-    Ok(docker_api::json(&show::node(node, turn.api.facts_of(&turn.view, node), &root)))
+    let root = objects::root(cluster_record(&turn.view)?);
+    Ok(docker_api::json(&objects::node(node, turn.api.node_facts(&turn.view, node), &root)))
 }
 
 /// A spec whose parts may be missing.
@@ -45,7 +46,7 @@ struct NodeUpdate {
     availability: Option<Availability>,
 }
 
-pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
+pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec_version = request.query.version("node")?;
     let wanted: NodeUpdate = request.json().await?;
     let node = find::node(&turn.view, &request.parameter)?;
@@ -60,7 +61,7 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let force = request.query.flag("force");
     turn.remove_node(find::node(&turn.view, &request.parameter)?, force).await?;
     Ok(docker_api::empty())

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use docker_api::object::{
-    self, AttachedNetwork, Attachment, CertificateInfo, ContainerStatus, Endpoint, Index,
-    JobStatus, NodeManager, NodeResources, PortStatus, Reason, UpdateStatus, VirtualIp,
+    self, AttachedNetwork, Attachment, CertificateInfo, ContainerStatus, Endpoint, JobStatus,
+    NodeManager, NodeResources, ObjectVersion, PortStatus, Reason, UpdateStatus, VirtualIp,
     container_id,
 };
 use state::Snapshot;
@@ -13,16 +13,16 @@ use types::{
     Task, TaskState, UpdateState,
 };
 
-use manager::api::tasks::waits_for;
+use manager::api::tasks::pending_reason;
 use manager::api::{NodeFacts, with_prefix};
 
 /// Includes the deciders' reasons, and those derived from node reports.
 pub(super) fn service(
     view: &Snapshot,
     service: &Service,
-    more: Vec<types::Reason>,
+    more: Vec<types::ServiceReason>,
 ) -> object::Service {
-    let reason = |reason: &types::Reason| Reason {
+    let reason = |reason: &types::ServiceReason| Reason {
         decider: reason.decider.clone(),
         code: reason.code.clone(),
         message: reason.message.clone(),
@@ -31,7 +31,7 @@ pub(super) fn service(
     };
     object::Service {
         id: service.id.to_string(),
-        version: Index { index: service.meta.spec_version },
+        version: ObjectVersion { index: service.meta.spec_version },
         created_at: service.meta.created,
         updated_at: service.meta.updated,
         spec: Arc::clone(&service.spec),
@@ -50,7 +50,7 @@ fn job_status(service: &Service) -> Option<JobStatus> {
     let is_job = service.spec.mode.is_job();
     let run = service.run.clone().unwrap_or_default();
     is_job.then_some(JobStatus {
-        job_iteration: Index { index: run.revision },
+        job_iteration: ObjectVersion { index: run.revision },
         last_execution: run.started,
         completed_at: run.ended,
     })
@@ -86,12 +86,12 @@ fn update_status(status: &types::UpdateStatus) -> UpdateStatus {
 pub(super) fn task(view: &Snapshot, task: &Task) -> object::Task {
     let spec = view.revision(task.service, task.revision).map(|found| Arc::clone(&found.spec));
     let is_of_job = view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
-    let none = types::Claims::new();
+    let none = types::ResourceClaims::new();
     let reserved = spec.as_ref().map(|spec| spec.resources.reservations.generic.clone());
     let claims = task.claims.as_deref().unwrap_or(&none);
     object::Task {
         id: task.id.to_string(),
-        version: Index { index: task.meta.version },
+        version: ObjectVersion { index: task.meta.version },
         created_at: task.meta.created,
         updated_at: task.meta.updated,
         labels: types::Labels::new(),
@@ -101,7 +101,7 @@ pub(super) fn task(view: &Snapshot, task: &Task) -> object::Task {
         node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
         status: task_status(view, task),
         desired_state: desired_of(task, is_of_job).name().to_owned(),
-        job_iteration: is_of_job.then_some(Index { index: task.revision }),
+        job_iteration: is_of_job.then_some(ObjectVersion { index: task.revision }),
         generic_resources: match task.node {
             Some(_) => object::generic(&reserved.unwrap_or_default(), claims),
             None => Vec::new(),
@@ -148,12 +148,12 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     };
     let ports = status.ports.iter().flat_map(|ports| ports.iter()).map(port);
     let waits = status.state < TaskState::Accepted;
-    let why = || if waits { waits_for(view, task) } else { String::new() };
+    let reason = || if waits { pending_reason(view, task) } else { String::new() };
     object::TaskStatus {
         timestamp: status.at,
         state: status.state.name().to_owned(),
         message: status.message.as_deref().unwrap_or_default().to_owned(),
-        err: status.error.as_deref().map_or_else(why, str::to_owned),
+        err: status.error.as_deref().map_or_else(reason, str::to_owned),
         container_status: container,
         port_status: PortStatus { ports: ports.collect() },
     }
@@ -161,7 +161,7 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
 
 /// The task's network attachments, with the ingress network last.
 fn attachments(view: &Snapshot, task: &Task) -> Vec<Attachment> {
-    let one = |held: &types::Attachment| {
+    let item = |held: &types::Attachment| {
         let known = view.network(held.network);
         let bare =
             || AttachedNetwork { id: held.network.to_string(), ..AttachedNetwork::default() };
@@ -173,7 +173,7 @@ fn attachments(view: &Snapshot, task: &Task) -> Vec<Attachment> {
             },
         }
     };
-    task.network.iter().flat_map(|network| network.all()).map(one).collect()
+    task.network.iter().flat_map(|network| network.all()).map(item).collect()
 }
 
 pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> object::Node {
@@ -199,14 +199,14 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
     let networks = NetworkDriver::ALL.map(|driver| ("Network", driver.name()));
     object::Node {
         id: node.id.to_string(),
-        version: Index { index: node.meta.spec_version },
+        version: ObjectVersion { index: node.meta.spec_version },
         created_at: node.meta.created,
         updated_at: node.meta.updated,
         spec: node.spec.clone(),
         description: object::NodeDescription {
             hostname: node.hostname().to_owned(),
             platform: described.platform.clone(),
-            resources: NodeResources::of(&described.resources, &described.named),
+            resources: NodeResources::new(&described.resources, &described.named),
             devices: described.devices.clone(),
             engine: object::Engine {
                 engine_version: described.engine_version.clone(),
@@ -233,7 +233,7 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
 pub(super) fn root(cluster: &Cluster) -> CertificateInfo {
     use base64::Engine as _;
     let encoded = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
-    let next = cluster.succession.as_ref().map(|next| &next.certificate);
+    let next = cluster.ca_rotation.as_ref().map(|next| &next.certificate);
     let issuer = pki::issuer_of(next.unwrap_or(&cluster.ca_certificate));
     CertificateInfo {
         trust_root: cluster.ca_certificate.clone(),
@@ -253,7 +253,7 @@ pub(super) fn network(network: &Network) -> object::Network {
         scope: "swarm".into(),
         // A node that is not on the network has no tunnels for it.
         tunnels: spec.is_encrypted().then(Vec::new),
-        ..object::Network::of(spec, &network.subnets)
+        ..object::Network::from_spec(spec, &network.subnets)
     };
     if network.vni != 0 {
         shown.options.insert(NetworkSpec::VNI.to_owned(), network.vni.to_string());

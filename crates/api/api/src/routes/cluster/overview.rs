@@ -6,30 +6,31 @@
 use std::sync::Arc;
 
 use base::Millis;
-use docker_api::{Answer, ApiRequest};
-use manager::Turn;
-use manager::api::{completed, counts, find};
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use manager::api::{completed, find, task_counts};
 use serde_json::{Value as Json, json};
 use state::Snapshot;
 use types::{
-    DataFile, Fault, MountKind, Network, Node, Reason, Service, ServiceMode, Task, TaskState,
+    Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason, Task,
+    TaskState,
 };
 
-pub(crate) async fn cluster(turn: Turn, _: ApiRequest) -> Answer {
-    let (view, hindrances) = (&turn.view, turn.hindrances());
-    let services = view.services().map(|one| service(&turn, one, &hindrances.reasons(one)));
+pub(crate) async fn cluster(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let (view, hindrances) = (&turn.view, turn.reachability_problems());
+    let services = view.services().map(|item| service(&turn, item, &hindrances.reasons(item)));
     let parts: [(&str, Json); 5] = [
         ("Now", turn.api.now().0.into()),
         ("Services", services.collect()),
-        ("Nodes", view.nodes().map(|one| node(&turn, one)).collect()),
-        ("Networks", view.networks().map(|one| network(view, one)).collect()),
-        ("Files", view.data_files().map(|one| data_file(one)).collect()),
+        ("Nodes", view.nodes().map(|item| node(&turn, item)).collect()),
+        ("Networks", view.networks().map(|item| network(view, item)).collect()),
+        ("Files", view.secrets_and_configs().map(|item| secret_or_config(item)).collect()),
     ];
     Ok(docker_api::json(&Json::from_iter(parts)))
 }
 
 /// The tasks of a service or of a node, each with its explanation.
-pub(crate) async fn tasks(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn tasks(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let view = &turn.view;
     let tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node")) {
         ("", "") => return Err(Fault::invalid("service", "name a service or a node")),
@@ -37,15 +38,14 @@ pub(crate) async fn tasks(turn: Turn, request: ApiRequest) -> Answer {
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
         _ => return Err(Fault::invalid("node", "name a service or a node, not both")),
     };
-    Ok(docker_api::list(tasks.into_iter().map(move |one| task(&turn, &one))))
+    Ok(docker_api::list(tasks.into_iter().map(move |item| task(&turn, &item))))
 }
 
-fn service(turn: &Turn, service: &Service, more: &[Reason]) -> Json {
+fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
     let view = &turn.view;
     let (spec, container) = (&service.spec, &service.spec.task.container);
-    let (running, desired) = counts(view, service);
-    let reason =
-        |one: &Reason| json!({ "Code": one.code, "Message": one.message, "Count": one.count });
+    let (running, desired) = task_counts(view, service);
+    let reason = |item: &ServiceReason| json!({ "Code": item.code, "Message": item.message, "Count": item.count });
     let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
     if reasons.is_empty() && running < desired {
         reasons.extend(slow_start(turn, service));
@@ -79,19 +79,19 @@ fn service(turn: &Turn, service: &Service, more: &[Reason]) -> Json {
 }
 
 /// Flags a hanging pull or a task that never becomes healthy, which no decider reports.
-fn slow_start(turn: &Turn, service: &Service) -> Option<Json> {
+fn slow_start(turn: &ClusterRequest, service: &Service) -> Option<Json> {
     let task = turn.view.tasks_of_service(service.id).find(|task| {
         let is_starting = task.desired == TaskState::Running && task.status.state < task.desired;
-        is_starting && turn.api.now().since(task.status.at) > START_PATIENCE
+        is_starting && turn.api.now().since(task.status.at) > SLOW_START_THRESHOLD
     })?;
     Some(json!({ "Code": "slow-start", "Message": turn.explain_task(task).first(), "Count": 1 }))
 }
 
-fn node(turn: &Turn, node: &Node) -> Json {
-    let (facts, described) = (turn.api.facts_of(&turn.view, node), &node.description);
+fn node(turn: &ClusterRequest, node: &Node) -> Json {
+    let (facts, described) = (turn.api.node_facts(&turn.view, node), &node.description);
     let conditions = facts.conditions.iter();
     let conditions =
-        conditions.map(|one| json!({ "Code": one.code as i32, "Message": one.message }));
+        conditions.map(|item| json!({ "Code": item.code as i32, "Message": item.message }));
     json!({
         "ID": node.id.to_string(),
         "Name": node.hostname(),
@@ -125,17 +125,17 @@ fn network(view: &Snapshot, network: &Network) -> Json {
     })
 }
 
-fn data_file(file: &DataFile) -> Json {
+fn secret_or_config(file: &SecretOrConfig) -> Json {
     let (id, kind) = (file.id.to_string(), file.kind.name());
     json!({ "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0 })
 }
 
-fn task(turn: &Turn, task: &Task) -> Json {
-    let status = super::show::task(&turn.view, task).status;
+fn task(turn: &ClusterRequest, task: &Task) -> Json {
+    let status = super::objects::task(&turn.view, task).status;
     // A message of one word repeats the state, as does the explanation's first line.
     let message = Some(status.message).filter(|text| text.contains(' '));
     let cause = Some(status.err).filter(|text| !text.is_empty()).or(message);
-    let why = cause.into_iter().chain(turn.explain_task(task).into_iter().skip(1));
+    let reason = cause.into_iter().chain(turn.explain_task(task).into_iter().skip(1));
     json!({
         "ID": task.id.to_string(),
         "Name": find::task_name(&turn.view, task),
@@ -143,8 +143,8 @@ fn task(turn: &Turn, task: &Task) -> Json {
         "State": task.status.state.name(),
         "Active": task.is_active(),
         "Since": task.status.at.0,
-        "Why": why.collect::<Vec<_>>().join("; "),
+        "Why": reason.collect::<Vec<_>>().join("; "),
     })
 }
 
-const START_PATIENCE: Millis = Millis::from_secs(300);
+const SLOW_START_THRESHOLD: Millis = Millis::from_secs(300);

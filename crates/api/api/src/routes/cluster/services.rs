@@ -4,26 +4,27 @@
 use std::sync::Arc;
 
 use docker_api::object::{Created, ServiceStatus, with_defaults};
-use docker_api::{Answer, ApiRequest, of_value};
+use docker_api::{ApiRequest, ApiResult, decode_value};
 use http::HeaderMap;
-use manager::Turn;
-use manager::api::{completed, counts, find};
+use manager::ClusterRequest;
+use manager::api::{completed, find, task_counts};
 use serde_json::{Value, json};
 use types::{
-    ErrorCode, Fault, ImageName, NodeRole, Secret, Service, ServiceSpec, SharedImage, random_name,
+    ErrorCode, Fault, ImageName, NodeRole, RedactedString, Service, ServiceSpec, SharedImage,
+    random_name,
 };
 
-use super::{absent, show};
-use crate::server::about;
+use super::{objects, unsupported};
+use crate::server::set_object_name;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 /// What clients without a login send: an empty object, or nothing.
 const NO_AUTH: [&str; 2] = ["", "e30="];
 
-pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let with_status = request.query.strict_flag("status")?;
-    let hindrances = turn.hindrances();
+    let hindrances = turn.reachability_problems();
     let listed = |service: &&Arc<Service>| {
         filters.prefix("id", &service.id.to_string())
             && filters.prefix("name", &service.spec.name)
@@ -32,7 +33,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
             && filters.labels("label", &service.spec.labels)
     };
     let shown = |service: &Arc<Service>| {
-        let mut shown = show::service(&turn.view, service, hindrances.reasons(service));
+        let mut shown = objects::service(&turn.view, service, hindrances.reasons(service));
         shown.service_status = with_status.then(|| status(&turn.view, service));
         shown
     };
@@ -41,14 +42,14 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
-    let (running_tasks, desired_tasks) = counts(view, service);
+    let (running_tasks, desired_tasks) = task_counts(view, service);
     ServiceStatus { running_tasks, desired_tasks, completed_tasks: completed(view, service) }
 }
 
-pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&turn.view, &request.parameter)?;
-    let hindrances = turn.hindrances();
-    let mut shown = show::service(&turn.view, service, hindrances.reasons(service));
+    let hindrances = turn.reachability_problems();
+    let mut shown = objects::service(&turn.view, service, hindrances.reasons(service));
     if request.query.strict_flag("insertDefaults")? {
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }
@@ -58,26 +59,26 @@ pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
     Ok(docker_api::json(&shown))
 }
 
-pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
-    let mut spec = read(&mut request).await?;
+pub(crate) async fn create(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let mut spec = read_spec(&mut request).await?;
     if spec.name.is_empty() {
-        spec.name = random_name(turn.api.mint().as_u128() as u64);
+        spec.name = random_name(turn.api.new_id().as_u128() as u64);
     }
-    about(&request, &spec.name);
-    let kept = keep_login(&turn, &mut spec, request.headers());
+    set_object_name(&request, &spec.name);
+    let kept = store_credentials(&turn, &mut spec, request.headers());
     let source = worker_image_warning(&turn.view, &spec.task.container.image);
     let warnings = warnings(&spec, kept, source);
     let id = turn.create_service(spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings }))
 }
 
-pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
+pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let service = Arc::clone(find::service(&turn.view, &request.parameter)?);
     // Docker's command names a service by its ID.
-    about(&request, &service.spec.name);
+    set_object_name(&request, &service.spec.name);
     let spec_version = request.query.version("service")?;
     let mut spec = match wants_previous(request.query.get("rollback"))? {
-        false => read(&mut request).await?,
+        false => read_spec(&mut request).await?,
         true => {
             let previous = service.previous.as_deref().cloned().ok_or_else(|| {
                 let name = &service.spec.name;
@@ -91,7 +92,7 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
             previous
         }
     };
-    let kept = keep_login(&turn, &mut spec, request.headers());
+    let kept = store_credentials(&turn, &mut spec, request.headers());
     let login = &mut spec.task.container.registry_auth;
     match request.query.get("registryAuthFrom") {
         "" | "spec" => {}
@@ -126,22 +127,22 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
 }
 
 /// Moves tasks from crowded nodes to others.
-pub(crate) async fn rebalance(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn rebalance(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&turn.view, &request.parameter)?;
     let moves = turn.rebalance_service(service).await?;
     Ok(docker_api::json(&json!({ "Moves": moves })))
 }
 
-pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     turn.remove_service(find::service(&turn.view, &request.parameter)?.id).await?;
     Ok(docker_api::empty())
 }
 
-async fn read(request: &mut ApiRequest) -> Result<ServiceSpec, Fault> {
+async fn read_spec(request: &mut ApiRequest) -> Result<ServiceSpec, Fault> {
     let mut document = request.document().await?;
-    absent::refuse(&document)?;
+    unsupported::reject_unsupported(&document)?;
     move_networks(&mut document);
-    Ok(of_value(document)?)
+    Ok(decode_value(document)?)
 }
 
 /// Older clients put the networks next to the task template. Those inside the template win.
@@ -160,12 +161,12 @@ fn move_networks(spec: &mut Value) {
 
 /// Puts the caller's registry credentials into the spec. Returns `false` if some manager is too old
 /// for that.
-fn keep_login(turn: &Turn, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool {
+fn store_credentials(turn: &ClusterRequest, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool {
     let login = headers.get("x-registry-auth").and_then(|value| value.to_str().ok());
     let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) else { return true };
     let can_be_kept = turn.view.format_level() >= 2;
     if can_be_kept {
-        spec.task.container.registry_auth = Secret(login.to_owned());
+        spec.task.container.registry_auth = RedactedString(login.to_owned());
     }
     can_be_kept
 }
@@ -173,14 +174,15 @@ fn keep_login(turn: &Turn, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool 
 /// Names the worker that the service's image comes from, if one does.
 fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
     let name = ImageName::parse(image).ok()?;
-    let is_from_worker = |record: &&Arc<SharedImage>| view.namer_of(record) == NodeRole::Worker;
-    let records: Vec<_> = view.images().filter(|record| record.is_meant_by(&name)).collect();
+    let is_from_worker =
+        |record: &&Arc<SharedImage>| view.image_named_by(record) == NodeRole::Worker;
+    let records: Vec<_> = view.images().filter(|record| record.matches_reference(&name)).collect();
     let record = records.first().filter(|_| records.iter().all(is_from_worker))?;
     let worker = view.node_name(record.node);
-    let shown = docker_api::object::familiar(&record.name);
+    let shown = docker_api::object::familiar_name(&record.name);
     match name.digest {
         Some(_) => Some(format!("image {shown} comes from worker {worker}")),
-        None if ImageName::is_written_with_registry(image) => None,
+        None if ImageName::has_explicit_registry(image) => None,
         None => Some(format!("image {shown} comes from worker {worker}, unless a registry has it")),
     }
 }
@@ -217,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_without_a_rollback_is_said_in_two_ways() {
+    fn no_rollback_has_two_spellings() {
         for (text, expected) in [("", Some(false)), ("none", Some(false)), ("previous", Some(true))]
         {
             assert_eq!(wants_previous(text).ok(), expected, "{text}");

@@ -1,35 +1,37 @@
 //! The managers' part of `/swarm`: cluster settings, join tokens and keys. The CA key is never
 //! returned.
 
-use docker_api::object::{Index, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
-use docker_api::{Answer, ApiRequest};
-use manager::Turn;
-use manager::api::settings_of;
+use docker_api::object::{
+    JoinTokens, KeyLag, KeyRotationStatus, ObjectVersion, Swarm, SwarmSpec, UnlockKey,
+};
+use docker_api::{ApiRequest, ApiResult};
+use manager::ClusterRequest;
+use manager::api::cluster_record;
 use state::Snapshot;
 use types::{ErrorCode, Fault, NodeRole};
 
-use super::show;
+use super::objects;
 
-pub(crate) async fn get(turn: Turn, _: ApiRequest) -> Answer {
-    let cluster = settings_of(&turn.view)?;
+pub(crate) async fn get(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let cluster = cluster_record(&turn.view)?;
     let tokens = turn.api.join_tokens(&turn.view)?;
     Ok(docker_api::json(&Swarm {
         join_tokens: Some(JoinTokens { worker: tokens.worker, manager: tokens.manager }),
         join_address: tokens.address,
-        ..shown(cluster)
+        ..to_api(cluster)
     }))
 }
 
 /// Leaves out the join tokens.
-pub(crate) fn shown(cluster: &types::Cluster) -> Swarm {
+pub(crate) fn to_api(cluster: &types::Cluster) -> Swarm {
     Swarm {
         id: cluster.id.to_string(),
-        version: Index { index: cluster.meta.spec_version },
+        version: ObjectVersion { index: cluster.meta.spec_version },
         created_at: cluster.meta.created,
         updated_at: cluster.meta.updated,
         spec: (&cluster.spec).into(),
-        tls_info: show::root(cluster),
-        root_rotation_in_progress: cluster.succession.is_some(),
+        tls_info: objects::root(cluster),
+        root_rotation_in_progress: cluster.ca_rotation.is_some(),
         default_addr_pool: cluster.address_pools.clone(),
         subnet_size: cluster.address_pool_mask,
         data_path_port: cluster.data_path_port,
@@ -40,7 +42,7 @@ pub(crate) fn shown(cluster: &types::Cluster) -> Swarm {
     }
 }
 
-pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
+pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec_version = request.query.version("swarm")?;
     let rotate_worker = request.query.strict_flag("rotateWorkerToken")?;
     let rotate_manager = request.query.strict_flag("rotateManagerToken")?;
@@ -52,9 +54,9 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
             "invalid Name \"".to_owned() + &spec.name + "\": swarm spec must be named \"default\"";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
-    let known = settings_of(&turn.view)?;
-    spec.refuse_absent()?;
-    turn.update_cluster(spec_version, spec.over(&known.spec), add_address_pools).await?;
+    let known = cluster_record(&turn.view)?;
+    spec.reject_unsupported()?;
+    turn.update_cluster(spec_version, spec.to_spec(&known.spec), add_address_pools).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {
         if wanted {
             turn.rotate_join_token(role).await?;
@@ -67,31 +69,31 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
 }
 
 /// Empty when managers are not locked.
-pub(crate) async fn unlock_key(turn: Turn, _: ApiRequest) -> Answer {
-    let unlock_key = settings_of(&turn.view)?.unlock_key.clone();
+pub(crate) async fn unlock_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let unlock_key = cluster_record(&turn.view)?.unlock_key.clone();
     Ok(docker_api::json(&UnlockKey { unlock_key }))
 }
 
-fn progress(view: &Snapshot) -> Answer {
-    let progress = dispatch::key_progress(view);
+fn progress(view: &Snapshot) -> ApiResult {
+    let progress = dispatch::key_rotation_progress(view);
     let lag = |lag: &dispatch::KeyLag| KeyLag {
         node_id: lag.node.to_string(),
         name: view.node_name(lag.node),
         waits_for: lag.waits_for.to_owned(),
     };
-    Ok(docker_api::json(&NetworkKeys {
+    Ok(docker_api::json(&KeyRotationStatus {
         generation: progress.generation,
         live: progress.live as u32,
-        away: progress.away as u32,
+        away: progress.down as u32,
         lags: progress.lags.iter().map(lag).collect(),
     }))
 }
 
-pub(crate) async fn network_key(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn network_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     progress(&turn.view)
 }
 
-pub(crate) async fn rotate_network_key(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn rotate_network_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     turn.rotate_network_key().await?;
     progress(&turn.api.snapshot())
 }

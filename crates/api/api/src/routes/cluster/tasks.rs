@@ -4,27 +4,27 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use docker_api::{Answer, ApiRequest, Filters};
-use manager::Turn;
+use docker_api::{ApiRequest, ApiResult, Filters};
+use manager::ClusterRequest;
 use manager::api::find;
 use manager::api::tasks::is_up_to_date;
 use state::Snapshot;
 use types::{ErrorCode, Fault, NodeId, ServiceId, Task, TaskState};
 
-use super::show;
+use super::objects;
 
 const FILTERS: &[&str] =
     &["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
-pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let task = find::task(&turn.view, &request.parameter)?;
-    Ok(docker_api::json(&show::task(&turn.view, task)))
+    Ok(docker_api::json(&objects::task(&turn.view, task)))
 }
 
-pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let view = turn.view;
-    let wanted = TaskFilters::read(&view, request.query.filters(FILTERS)?)?;
-    let listed = |task: &&Arc<Task>| wanted.has(&view, task);
+    let wanted = TaskFilters::resolve(&view, request.query.filters(FILTERS)?)?;
+    let listed = |task: &&Arc<Task>| wanted.matches(&view, task);
     let tasks: Vec<Arc<Task>> = match (wanted.services.is_empty(), wanted.nodes.is_empty()) {
         (false, _) => {
             let of_services = wanted.services.iter().flat_map(|id| view.tasks_of_service(*id));
@@ -36,7 +36,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
         }
         (true, true) => view.tasks().filter(listed).cloned().collect(),
     };
-    Ok(docker_api::list(tasks.into_iter().map(move |task| show::task(&view, &task))))
+    Ok(docker_api::list(tasks.into_iter().map(move |task| objects::task(&view, &task))))
 }
 
 /// The filters of a task list, with their references resolved.
@@ -51,7 +51,7 @@ struct TaskFilters {
 impl TaskFilters {
     /// # Errors
     /// A service, node or state that is named does not exist.
-    fn read(view: &Snapshot, filters: Filters) -> Result<Self, Fault> {
+    fn resolve(view: &Snapshot, filters: Filters) -> Result<Self, Fault> {
         let service = |text: &String| find::service(view, text).map(|service| service.id);
         let node = |text: &String| find::node(view, text).map(|node| node.id);
         let state = |text: &String| {
@@ -68,11 +68,11 @@ impl TaskFilters {
         })
     }
 
-    fn has(&self, view: &Snapshot, task: &Task) -> bool {
+    fn matches(&self, view: &Snapshot, task: &Task) -> bool {
         let is_of_job =
             view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
         // Docker lists tasks that are to be removed as shut down.
-        let desired = match show::desired_of(task, is_of_job) {
+        let desired = match objects::desired_of(task, is_of_job) {
             TaskState::Remove => TaskState::Shutdown,
             desired => desired,
         };

@@ -6,7 +6,7 @@ use serde_json::Value;
 use types::{ErrorCode, Fault};
 
 /// Each field's path in the spec, the flag that sets it, and a description.
-const ABSENT: &[(&str, &str, &str)] = &[
+const UNSUPPORTED: &[(&str, &str, &str)] = &[
     ("TaskTemplate.PluginSpec", "PluginSpec", "plugins"),
     (
         "TaskTemplate.NetworkAttachmentSpec",
@@ -16,7 +16,7 @@ const ABSENT: &[(&str, &str, &str)] = &[
 ];
 
 /// Fails if the spec sets an unsupported field.
-pub(super) fn refuse(spec: &Value) -> Result<(), Fault> {
+pub(super) fn reject_unsupported(spec: &Value) -> Result<(), Fault> {
     let wanted = |path: &str| {
         let found = path.split('.').try_fold(spec, |value, key| {
             let fields = value.as_object()?;
@@ -24,7 +24,7 @@ pub(super) fn refuse(spec: &Value) -> Result<(), Fault> {
         });
         found.is_some_and(|value| !is_empty(value))
     };
-    match ABSENT.iter().find(|(path, ..)| wanted(path)) {
+    match UNSUPPORTED.iter().find(|(path, ..)| wanted(path)) {
         Some((_, field, what)) => Err(Fault {
             code: ErrorCode::Unimplemented,
             ..Fault::invalid(*field, format!("{what} are not supported by this version"))
@@ -51,9 +51,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_wanted_is_refused() {
+    fn only_non_empty_fields_are_rejected() {
         let field = |template: Value| {
-            refuse(&json!({ "taskTemplate": template })).map_err(|fault| (fault.field, fault.code))
+            reject_unsupported(&json!({ "taskTemplate": template }))
+                .map_err(|fault| (fault.field, fault.code))
         };
         for empty in
             [json!({}), json!({ "PluginSpec": null }), json!({ "PluginSpec": { "Name": "" } })]

@@ -3,76 +3,76 @@
 
 use std::sync::Arc;
 
-use backup::Snapshots;
+use backup::BackupList;
 use docker_api::object::UNREADABLE_HEADER;
-use docker_api::{Answer, ApiRequest, Line, escaped};
-use manager::Turn;
-use manager::api::{JobRequest, find, settings_of};
+use docker_api::{ApiRequest, ApiResult, HttpConnection, percent_encode};
+use manager::ClusterRequest;
+use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, NodeId, VolumeAction};
 
-fn said(message: Result<String, Fault>) -> Answer {
+fn message_response(message: Result<String, Fault>) -> ApiResult {
     Ok(docker_api::json(&json!({ "Message": message? })))
 }
 
-pub(crate) async fn list(turn: Turn, _: ApiRequest) -> Answer {
+pub(crate) async fn list(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     Ok(docker_api::list(turn.api.volumes().into_iter().map(|(volume, _)| volume)))
 }
 
-pub(crate) async fn relocate(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn relocate(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = match request.query.get("node") {
         "" => return Err(Fault::invalid("node", "name the node that the volume moves to")),
         name => find::node(&turn.view, name)?,
     };
-    said(turn.move_volume(&request.parameter, node).await)
+    message_response(turn.move_volume(&request.parameter, node).await)
 }
 
-pub(crate) async fn start(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn start(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let accepts_loss = request.query.strict_flag("accept-loss")?;
-    said(turn.start_volume(&request.parameter, accepts_loss).await)
+    message_response(turn.start_volume(&request.parameter, accepts_loss).await)
 }
 
-pub(crate) async fn use_kept(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn use_retained(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let is_alone = request.query.strict_flag("only")?;
-    said(turn.use_volume(&request.parameter, is_alone).await)
+    message_response(turn.use_volume(&request.parameter, is_alone).await)
 }
 
-pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn backup(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     run_job(&turn, request, VolumeAction::Backup).await
 }
 
-pub(crate) async fn cancel(turn: Turn, request: ApiRequest) -> Answer {
-    said(turn.cancel_volume_job(&request.parameter).await)
+pub(crate) async fn cancel(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+    message_response(turn.cancel_volume_job(&request.parameter).await)
 }
 
-pub(crate) async fn verify(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn verify(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     run_job(&turn, request, VolumeAction::Verify).await
 }
 
-async fn run_job(turn: &Turn, request: ApiRequest, action: VolumeAction) -> Answer {
+async fn run_job(turn: &ClusterRequest, request: ApiRequest, action: VolumeAction) -> ApiResult {
     let job = JobRequest {
         is_alone: request.query.strict_flag("only")?,
         accepts_repository: request.query.strict_flag("new-repository")?,
         ..JobRequest::new(action)
     };
-    said(turn.run_volume_job(&request.parameter, &job).await)
+    message_response(turn.run_volume_job(&request.parameter, &job).await)
 }
 
-pub(crate) async fn restore(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn restore(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let [at, name] = ["at", "as"]
         .map(|key| Some(request.query.get(key).to_owned()).filter(|text| !text.is_empty()));
     let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
     let at = at.map_err(|_| Fault::invalid("at", "write milliseconds since 1970"))?;
-    name.iter().try_for_each(|name| types::check_volume_name("--as", name))?;
+    name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
     if let Some(name) = name.as_ref().filter(|name| turn.view.volume(name).is_some()) {
         return Err(Fault::invalid("--as", format!("volume {name} exists: write a new name")));
     }
     run_job(&turn, request, VolumeAction::Restore { at, name }).await
 }
 
-pub(crate) async fn key(turn: Turn, _: ApiRequest) -> Answer {
-    match settings_of(&turn.view)?.backup_key.0.as_str() {
+pub(crate) async fn key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
+    match cluster_record(&turn.view)?.backup_key.0.as_str() {
         "" => Err(Fault::new(
             ErrorCode::FailedPrecondition,
             "there is none until all managers are upgraded",
@@ -83,16 +83,16 @@ pub(crate) async fn key(turn: Turn, _: ApiRequest) -> Answer {
 
 /// Asks the primary, because a directory of backups may be mounted there alone. While the primary
 /// is unreachable, the leader reads the repository itself.
-pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn backups(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let volume = turn.volume(&request.parameter)?;
-    let away = |why: &dyn std::fmt::Display| {
+    let away = |reason: &dyn std::fmt::Display| {
         Fault::new(
             ErrorCode::Unavailable,
-            format!("the node of {} cannot be asked: {why}", volume.name),
+            format!("the node of {} cannot be asked: {reason}", volume.name),
         )
     };
     let is_up = |node: &NodeId| turn.view.node(*node).is_some_and(|node| !node.is_lost());
-    let connection = match volume.home.filter(is_up) {
+    let connection = match volume.primary.filter(is_up) {
         Some(home) => turn.api.call_node(home).await.ok(),
         None => None,
     };
@@ -101,19 +101,19 @@ pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
         let hint = "the volume's node is unreachable, so the leader tried to read the backups";
         return listed(&read.map_err(|fault| fault.hint(hint))?);
     };
-    let mut line = Line::open(connection).await.map_err(|error| away(&error))?;
+    let mut line = HttpConnection::open(connection).await.map_err(|error| away(&error))?;
     let mut request = request.into_request();
-    *request.uri_mut() = format!("/shoal/node/backups/{}", escaped(&volume.name))
+    *request.uri_mut() = format!("/shoal/node/backups/{}", percent_encode(&volume.name))
         .parse()
         .map_err(|error| away(&error))?;
     line.send(request).await.map_err(|unsent| away(&unsent.error))
 }
 
-pub(crate) async fn backups_here(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn local_backups(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     listed(&node.volumes.volume_backups(&request.parameter).await?)
 }
 
-fn listed(snapshots: &Snapshots) -> Answer {
+fn listed(snapshots: &BackupList) -> ApiResult {
     let mut response = docker_api::json(&snapshots.all);
     if let Some(names) = snapshots.name_unreadable().and_then(|names| names.parse().ok()) {
         response.headers_mut().insert(UNREADABLE_HEADER, names);

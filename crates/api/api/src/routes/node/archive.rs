@@ -5,13 +5,13 @@ use std::sync::Arc;
 use base::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use futures::TryStreamExt;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use interfaces::runtime::RuntimeError;
 use node::Node;
-use runtime::PathFacts;
+use runtime::PathStat;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
@@ -19,11 +19,11 @@ use super::containers::find;
 use super::{bare_fault, fault};
 
 /// Returns a path as a tar archive. `HEAD` only returns the header that describes it.
-pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let found =
-        node.runtime.path_facts(&facts.id, &path).await.map_err(of_path(&facts.name, &path))?;
+        node.runtime.stat_path(&facts.id, &path).await.map_err(path_error(&facts.name, &path))?;
     let mut response = match *request.method() == Method::HEAD {
         true => docker_api::empty(),
         false => {
@@ -32,15 +32,15 @@ pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
             docker_api::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
         }
     };
-    let said = STANDARD.encode(path_stat(&found).to_string());
-    let said =
-        HeaderValue::try_from(said).map_err(|error| Fault::invalid("path", error.to_string()))?;
-    response.headers_mut().insert("x-docker-container-path-stat", said);
+    let output = STANDARD.encode(path_stat(&found).to_string());
+    let output =
+        HeaderValue::try_from(output).map_err(|error| Fault::invalid("path", error.to_string()))?;
+    response.headers_mut().insert("x-docker-container-path-stat", output);
     Ok(response)
 }
 
 /// Uses Docker's message, which clients match on.
-fn of_path(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
+fn path_error(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
     move |error| match error {
         RuntimeError::NoContainer { .. } => {
             let message = format!("Could not find the file {path} in container {name}");
@@ -50,7 +50,7 @@ fn of_path(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
     }
 }
 
-fn path_stat(found: &PathFacts) -> serde_json::Value {
+fn path_stat(found: &PathStat) -> serde_json::Value {
     let (seconds, nanos) = found.modified;
     let at = u64::try_from(seconds).unwrap_or_default() * 1_000 + u64::from(nanos) / 1_000_000;
     json!({
@@ -75,14 +75,14 @@ fn go_mode(mode: u32) -> u32 {
     special.fold(kind | mode & 0o777, |all, (_, bit)| all | 1 << bit)
 }
 
-pub(crate) async fn copy_in(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn copy_in(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let own = request.query.flag("copyUIDGID");
     let body = request.into_body().into_data_stream();
     let archive = body.map_err(std::io::Error::other);
     let copied = node.runtime.copy_in(&facts.id, &path, own, Box::pin(archive)).await;
-    copied.map_err(of_path(&facts.name, &path))?;
+    copied.map_err(path_error(&facts.name, &path))?;
     node.events.container(&facts, "extract-to-dir", &[]);
     Ok(docker_api::empty())
 }

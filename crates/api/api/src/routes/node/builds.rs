@@ -8,11 +8,11 @@ pub(crate) mod placement;
 
 use std::sync::Arc;
 
-use base::time::rfc3339_ns;
+use base::time::format_rfc3339_ns;
 use builder::Builder;
 use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
-use buildkit::{Backend, Failure};
-use docker_api::{Answer, ApiRequest, HijackedStream};
+use buildkit::{BuildBackend, BuildError};
+use docker_api::{ApiRequest, ApiResult, HijackedStream};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, header};
@@ -20,32 +20,32 @@ use serde_json::{Value, json};
 use tracing::Instrument;
 use types::{ErrorCode, Fault};
 
-use crate::server::Server;
+use crate::server::ApiServer;
 
 /// The builder, and the server of its protocol.
 pub(crate) struct Builds {
     builder: Arc<Builder>,
-    protocol: buildkit::Server,
+    protocol: buildkit::BuildkitServer,
 }
 
 impl Builds {
     pub(crate) fn new(builder: Builder) -> Self {
         let builder = Arc::new(builder);
-        Self { protocol: buildkit::Server::new(builder.clone()), builder }
+        Self { protocol: buildkit::BuildkitServer::new(builder.clone()), builder }
     }
 
     pub(crate) async fn usage(&self) -> Result<Vec<UsageRecord>, Fault> {
-        self.builder.usage(PruneRequest::default()).await.map_err(refusal)
+        self.builder.usage(PruneRequest::default()).await.map_err(build_fault)
     }
 }
 
-pub(crate) async fn grpc(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn grpc(server: ApiServer, request: ApiRequest) -> ApiResult {
     let protocol = server.builds().protocol.clone();
     let placement = placement::for_request(server, &request);
     upgrade(request, |stream| protocol.serve(Box::new(stream), Some(placement)).boxed())
 }
 
-pub(crate) async fn session(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn session(server: ApiServer, request: ApiRequest) -> ApiResult {
     let (protocol, headers) = (server.builds().protocol.clone(), request.headers().clone());
     upgrade(request, |stream| protocol.attach(headers, Box::new(stream)).boxed())
 }
@@ -53,11 +53,11 @@ pub(crate) async fn session(server: Server, request: ApiRequest) -> Answer {
 fn upgrade(
     mut request: ApiRequest,
     speak: impl FnOnce(HijackedStream) -> BoxFuture<'static, ()> + Send + 'static,
-) -> Answer {
+) -> ApiResult {
     let hijack = request
         .hijack()
         .ok_or_else(|| Fault::invalid("Upgrade", "the header is missing: write h2c"))?;
-    let (mut response, taken) = hijack.grant("application/grpc");
+    let (mut response, taken) = hijack.accept("application/grpc");
     response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("h2c"));
     let spoken = async {
         if let Some(stream) = taken.await {
@@ -68,7 +68,7 @@ fn upgrade(
     Ok(response)
 }
 
-pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(server: ApiServer, request: ApiRequest) -> ApiResult {
     let (query, now) = (&request.query, server.node().now());
     // `system prune` sends its label filters to every kind of object.
     let filters = query.filters(&[&FIELDS[..], &["until", "label", "label!"]].concat())?;
@@ -77,7 +77,7 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
         filters.values(field).iter().map(move |value| format!("{field}{operator}{value}"))
     };
     let bytes = |name| query.number::<i64>(name).map(Option::unwrap_or_default);
-    let age_ms = docker_api::until(&filters, now)?.map_or(0, |until| now.since(until).0);
+    let age_ms = docker_api::until_filter(&filters, now)?.map_or(0, |until| now.since(until).0);
     let choice = PruneRequest {
         filter: vec![Vec::from_iter(FIELDS.iter().flat_map(terms)).join(",")],
         all: query.flag("all"),
@@ -87,7 +87,7 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
         min_free_space: bytes("min-free-space")?,
     };
     let removed = match filters.values("label") {
-        [] => server.builds().protocol.prune(choice).await.map_err(refusal)?,
+        [] => server.builds().protocol.prune(choice).await.map_err(build_fault)?,
         _ => Vec::new(),
     };
     let ids = Vec::from_iter(removed.iter().map(|record| record.id.clone()));
@@ -99,8 +99,8 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
 }
 
 /// A record of the cache in `/system/df`.
-pub(crate) fn shown(record: &UsageRecord) -> Value {
-    let time = |at: Option<Timestamp>| at.map(|at| rfc3339_ns(at.ns()));
+pub(crate) fn cache_record(record: &UsageRecord) -> Value {
+    let time = |at: Option<Timestamp>| at.map(|at| format_rfc3339_ns(at.ns()));
     json!({
         "ID": record.id, "Type": record.record_type, "Description": record.description,
         "InUse": record.in_use, "Shared": record.shared, "Size": record.size,
@@ -109,7 +109,7 @@ pub(crate) fn shown(record: &UsageRecord) -> Value {
     })
 }
 
-fn refusal(failure: Failure) -> Fault {
+fn build_fault(failure: BuildError) -> Fault {
     Fault::new(ErrorCode::Invalid, failure.message)
 }
 

@@ -4,21 +4,21 @@
 
 use std::sync::Arc;
 
-use docker_api::object::create::Config;
-use docker_api::object::{Progress, familiar};
-use docker_api::{Answer, ApiRequest, Query};
+use docker_api::object::create::ContainerCreateConfig;
+use docker_api::object::{ProgressLine, familiar_name};
+use docker_api::{ApiRequest, ApiResult, Query};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
 use node::Node;
-use runtime::{ContainerFacts, NewImage};
+use runtime::{ContainerInfo, NewImage};
 use serde_json::{Value, json};
 use types::{Fault, ImageOrigin};
 
 use super::bare_fault;
 use super::containers::find;
-use super::{about, fault, finish, images, sharing};
+use super::{fault, image_sharing, images, run_to_completion, set_object_name};
 
-pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let all = node.runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
     let all: Vec<Value> =
@@ -26,34 +26,34 @@ pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::json(&(!all.is_empty()).then_some(all)))
 }
 
-pub(crate) async fn export(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn export(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let archive = node.runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
     node.events.container(&facts, "export", &[]);
     Ok(docker_api::stream("application/x-tar", archive))
 }
 
-pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
-    about(&request, request.query.get("container"));
+pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
+    set_object_name(&request, request.query.get("container"));
     let facts = find(&node, request.query.get("container"))?;
-    let mut config = Config::parse(request.document().await?)?;
+    let mut config = ContainerCreateConfig::parse(request.document().await?)?;
     standalone::request::merge_config(&mut config, config_of(&node, &facts).await?)?;
     let query = &request.query;
     let image = NewImage { config: json!(config), ..new_image(query, "comment")? };
     let pauses = query.get("pause").is_empty() || query.flag("pause");
-    let committed = finish(async move {
+    let committed = run_to_completion(async move {
         let (comment, reference) = (image.comment.clone(), image.reference.clone());
         // A stopped or paused container can't be paused, and doesn't need to be.
         let paused = match node.containers.get(&facts.id).filter(|_| pauses) {
             Some(container) => node.containers.pause(&container).await.ok().map(|()| container),
             None => None,
         };
-        let made = node.runtime.commit(&facts.id, image).await;
-        if let Ok(image) = &made {
+        let created = node.runtime.commit(&facts.id, image).await;
+        if let Ok(image) = &created {
             let id = &image.id;
-            images::emit_of(&node, "create", image, id);
-            reference.iter().for_each(|name| images::emit_of(&node, "tag", image, name));
-            let name = reference.as_deref().map_or("", familiar);
+            images::emit_with_labels(&node, "create", image, id);
+            reference.iter().for_each(|name| images::emit_with_labels(&node, "tag", image, name));
+            let name = reference.as_deref().map_or("", familiar_name);
             let more = [("comment", comment.as_str()), ("imageID", id), ("imageRef", name)];
             node.events.container(&facts, "commit", &more);
         }
@@ -61,24 +61,24 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
             // Somebody may have stopped it meanwhile.
             let _ = node.containers.unpause(&container).await;
         }
-        let image = made.map_err(bare_fault)?;
+        let image = created.map_err(bare_fault)?;
         let warning =
-            sharing::announce(&node, reference.as_slice(), Some(ImageOrigin::Built)).await;
+            image_sharing::announce(&node, reference.as_slice(), Some(ImageOrigin::Built)).await;
         Ok((image.id, warning))
     });
     let (id, warning) = committed.await?;
-    Ok(sharing::with_warning(docker_api::created(&json!({ "Id": id })), warning))
+    Ok(image_sharing::with_warning(docker_api::created(&json!({ "Id": id })), warning))
 }
 
 /// The settings that the new image inherits. For a task, these are its image's.
-async fn config_of(node: &Node, facts: &ContainerFacts) -> Result<Config, Fault> {
+async fn config_of(node: &Node, facts: &ContainerInfo) -> Result<ContainerCreateConfig, Fault> {
     match node.containers.get(&facts.id) {
         Some(container) => Ok(container.settings().config.clone()),
         None => standalone::request::image_config(&images::find(node, &facts.image_id).await?),
     }
 }
 
-pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (runtime, source) = (&node.runtime, request.query.get("fromSrc").to_owned());
     let mut image = new_image(&request.query, "message")?;
     if image.comment.is_empty() {
@@ -89,19 +89,19 @@ pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> Answer {
         url => runtime.images().registry().download(url).await.map_err(|error| fault(&error))?,
     };
     let image = runtime.images().import_image(archive, image).await.map_err(bare_fault)?;
-    image.references.iter().for_each(|name| images::emit_of(&node, "tag", &image, name));
-    images::emit_of(&node, "import", &image, &image.id);
-    let warning = sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
-    let lines = docker_api::lines(futures::stream::iter([Progress::status(image.id)]));
-    Ok(sharing::with_warning(lines, warning))
+    image.references.iter().for_each(|name| images::emit_with_labels(&node, "tag", &image, name));
+    images::emit_with_labels(&node, "import", &image, &image.id);
+    let warning = image_sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
+    let lines = docker_api::json_lines(futures::stream::iter([ProgressLine::status(image.id)]));
+    Ok(image_sharing::with_warning(lines, warning))
 }
 
 /// `comment` is the name of the parameter that holds it.
 fn new_image(query: &Query, comment: &str) -> Result<NewImage, Fault> {
     let reference = match (query.get("repo"), query.get("tag")) {
         ("", _) => None,
-        (name, "") => Some(images::read_name(name)?),
-        (name, tag) => Some(images::read_name(&format!("{name}:{tag}"))?),
+        (name, "") => Some(images::parse_name(name)?),
+        (name, tag) => Some(images::parse_name(&format!("{name}:{tag}"))?),
     };
     Ok(NewImage {
         reference: reference.map(|name| name.to_string()),

@@ -3,18 +3,18 @@
 //! These handlers never remove a task's container, since that is up to the cluster.
 
 pub(crate) mod attach;
-pub(crate) mod commands;
+pub(crate) mod control;
 pub(crate) mod inspect;
 pub(crate) mod list;
 pub(crate) mod logs;
 mod view;
 
-use docker_api::object::container_id_of;
+use docker_api::object::container_id_for_name;
 use node::Node;
-use runtime::ContainerFacts;
+use runtime::ContainerInfo;
 
 /// Finds a container of this node by ID, name or ID prefix.
-pub(crate) fn find(node: &Node, reference: &str) -> Result<runtime::ContainerFacts, types::Fault> {
+pub(crate) fn find(node: &Node, reference: &str) -> Result<runtime::ContainerInfo, types::Fault> {
     standalone::find(&node.runtime, reference)
 }
 
@@ -23,22 +23,22 @@ use types::{ErrorCode, Fault};
 use super::system::is_running;
 
 /// The id that clients see: 64 digits.
-pub(crate) fn long_id(facts: &ContainerFacts) -> String {
-    container_id_of(&facts.id)
+pub(crate) fn long_id(facts: &ContainerInfo) -> String {
+    container_id_for_name(&facts.id)
 }
 
 /// `true` if the text is a container's full name or ID, and not just an ID prefix.
-pub(crate) fn is_named(facts: &ContainerFacts, text: &str) -> bool {
+pub(crate) fn is_named(facts: &ContainerInfo, text: &str) -> bool {
     let name = text.trim_start_matches('/');
     [facts.id.as_str(), &facts.name, &long_id(facts)].contains(&name)
 }
 
-pub(crate) fn find_running(node: &Node, text: &str) -> Result<ContainerFacts, Fault> {
+pub(crate) fn find_running(node: &Node, text: &str) -> Result<ContainerInfo, Fault> {
     let facts = find(node, text)?;
     if is_running(&facts.state) { Ok(facts) } else { Err(standalone::not_running(&facts.id)) }
 }
 
-pub(crate) fn refuse_paused(facts: &ContainerFacts, command: &str) -> Result<(), Fault> {
+pub(crate) fn refuse_paused(facts: &ContainerInfo, command: &str) -> Result<(), Fault> {
     if !facts.paused {
         return Ok(());
     }

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use docker_api::object::ImageSummary;
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use node::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
 
 use super::fault;
 use super::{builds, containers, images, volumes};
-use crate::server::Server;
+use crate::server::ApiServer;
 
 /// The layers of images, each with its bytes.
 pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
@@ -21,7 +21,7 @@ pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
 /// The values of Docker's `type` parameter.
 const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
-pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiResult {
     let node = server.node();
     let wanted: Vec<&str> = request.query.all("type").collect();
     if let Some(kind) = wanted.iter().find(|kind| !KINDS.contains(kind)) {
@@ -32,25 +32,28 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
     // Since API 1.52, a client that specifies the level of detail only gets the new format.
     let is_new = request.version() >= (1, 52);
     let verbose = request.query.strict_flag("verbose")?;
-    let form =
-        Form { old: !is_new || request.query.get("verbose").is_empty(), new: is_new, verbose };
+    let form = ResponseFormat {
+        old: !is_new || request.query.get("verbose").is_empty(),
+        new: is_new,
+        verbose,
+    };
     let mut shown = json!({});
     if wants("image") {
         let (mut images, layers) = (images::summaries(node).await?, images::layers(node).await?);
         add_shared(&mut images, &layers);
         let usage = usage_of_images(&images, &layers);
         if form.old {
-            shown["LayersSize"] = json!(node.runtime.images().images_size());
+            shown["LayersSize"] = json!(node.runtime.images().total_size());
         }
         form.add(&mut shown, "Image", json!(images), usage);
     }
     if wants("container") {
         let all = containers::list::with_sizes(server.node()).await;
-        let mut usage = Usage::default();
-        for (one, is_active) in &all {
-            usage.add(one["SizeRw"].as_u64().unwrap_or(0), *is_active);
+        let mut usage = KindUsage::default();
+        for (item, is_active) in &all {
+            usage.add(item["SizeRw"].as_u64().unwrap_or(0), *is_active);
         }
-        let all: Vec<Value> = all.into_iter().map(|(one, _)| one).collect();
+        let all: Vec<Value> = all.into_iter().map(|(item, _)| item).collect();
         form.add(&mut shown, "Container", json!(all), usage);
     }
     if wants("volume") {
@@ -58,20 +61,21 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
         form.add(&mut shown, "Volume", json!(all), usage);
     }
     if wants("build-cache") {
-        let (all, mut usage) = (server.builds().usage().await?, Usage::default());
-        all.iter()
-            .for_each(|one| usage.add(if one.shared { 0 } else { one.size as u64 }, one.in_use));
-        form.add(&mut shown, "BuildCache", all.iter().map(builds::shown).collect(), usage);
+        let (all, mut usage) = (server.builds().usage().await?, KindUsage::default());
+        all.iter().for_each(|item| {
+            usage.add(if item.shared { 0 } else { item.size as u64 }, item.in_use)
+        });
+        form.add(&mut shown, "BuildCache", all.iter().map(builds::cache_record).collect(), usage);
     }
     Ok(docker_api::json(&shown))
 }
 
-async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {
-    let (mut all, mut usage) = (Vec::new(), Usage::default());
+async fn volumes(node: &Node) -> Result<(Vec<Value>, KindUsage), Fault> {
+    let (mut all, mut usage) = (Vec::new(), KindUsage::default());
     for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
         let is_used = node.runtime.is_volume_used(&volume.name);
         let size = node.runtime.volumes().size(&volume.name).await;
-        let mut shown = volumes::shown(node, &volume);
+        let mut shown = volumes::to_api(node, &volume);
         shown["UsageData"] = json!({ "RefCount": u8::from(is_used), "Size": size });
         all.push(shown);
         usage.add(size, is_used);
@@ -81,41 +85,41 @@ async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {
 
 /// Disk usage of one kind of objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Usage {
+struct KindUsage {
     count: usize,
     active: usize,
     /// The total bytes, and the bytes that nothing uses.
     total: u64,
-    free: u64,
+    reclaimable: u64,
 }
 
-impl Usage {
+impl KindUsage {
     fn add(&mut self, size: u64, is_used: bool) {
         self.count += 1;
         self.active += usize::from(is_used);
         self.total += size;
-        self.free += if is_used { 0 } else { size };
+        self.reclaimable += if is_used { 0 } else { size };
     }
 }
 
 #[derive(Clone, Copy)]
-struct Form {
+struct ResponseFormat {
     old: bool,
     new: bool,
     verbose: bool,
 }
 
-impl Form {
-    fn add(self, shown: &mut Value, kind: &str, all: Value, usage: Usage) {
+impl ResponseFormat {
+    fn add(self, shown: &mut Value, kind: &str, all: Value, usage: KindUsage) {
         if self.new {
-            let mut said = json!({
+            let mut output = json!({
                 "ActiveCount": usage.active, "TotalCount": usage.count,
-                "Reclaimable": usage.free, "TotalSize": usage.total,
+                "Reclaimable": usage.reclaimable, "TotalSize": usage.total,
             });
             if self.verbose {
-                said["Items"] = all.clone();
+                output["Items"] = all.clone();
             }
-            shown[format!("{kind}Usage")] = said;
+            shown[format!("{kind}Usage")] = output;
         }
         if self.old {
             let plural = if kind == "BuildCache" { kind.to_owned() } else { format!("{kind}s") };
@@ -124,7 +128,7 @@ impl Form {
     }
 }
 
-fn usage_of_images(images: &[ImageSummary], layers: &Layers) -> Usage {
+fn usage_of_images(images: &[ImageSummary], layers: &Layers) -> KindUsage {
     let size = |images: &[&ImageSummary]| -> u64 {
         let layers = images.iter().filter_map(|image| layers.get(&image.id)).flatten();
         layers.map(|(id, bytes)| (id, *bytes)).collect::<BTreeMap<_, _>>().values().sum()
@@ -132,8 +136,8 @@ fn usage_of_images(images: &[ImageSummary], layers: &Layers) -> Usage {
     let all: Vec<&ImageSummary> = images.iter().collect();
     let used: Vec<&ImageSummary> = images.iter().filter(|image| image.containers > 0).collect();
     let total = size(&all);
-    let free = total.saturating_sub(size(&used));
-    Usage { count: all.len(), active: used.len(), total, free }
+    let reclaimable = total.saturating_sub(size(&used));
+    KindUsage { count: all.len(), active: used.len(), total, reclaimable }
 }
 
 /// Sets each image's shared size.
@@ -177,21 +181,21 @@ mod tests {
             ..ImageSummary::default()
         };
         let usage = usage_of_images(&[image("a", 1), image("b", 0)], &layers);
-        assert_eq!(usage, Usage { count: 2, active: 1, total: 112, free: 7 });
+        assert_eq!(usage, KindUsage { count: 2, active: 1, total: 112, reclaimable: 7 });
         assert_eq!(shared(&layers), BTreeMap::from([("a".into(), 100), ("b".into(), 100)]));
     }
 
     #[test]
-    fn each_client_gets_its_own_form() {
-        let usage = Usage { count: 1, active: 1, total: 3, free: 0 };
-        let said = |form: Form| {
+    fn each_api_version_gets_its_format() {
+        let usage = KindUsage { count: 1, active: 1, total: 3, reclaimable: 0 };
+        let output = |form: ResponseFormat| {
             let mut shown = json!({});
             form.add(&mut shown, "Image", json!([1]), usage);
             shown
         };
-        let old = said(Form { old: true, new: false, verbose: false });
+        let old = output(ResponseFormat { old: true, new: false, verbose: false });
         assert_eq!(old, json!({ "Images": [1] }));
-        let new = said(Form { old: false, new: true, verbose: true });
+        let new = output(ResponseFormat { old: false, new: true, verbose: true });
         assert_eq!(
             (&new["ImageUsage"]["Items"], &new["ImageUsage"]["TotalSize"]),
             (&json!([1]), &json!(3))

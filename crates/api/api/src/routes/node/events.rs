@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use docker_api::object::{Actor, Event};
-use docker_api::{Answer, ApiRequest, Filters};
+use docker_api::{ApiRequest, ApiResult, Filters};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use manager::api;
@@ -34,11 +34,11 @@ const FILTERS: &[&str] = &[
     "volume",
 ];
 /// Kinds of objects of the cluster.
-const OF_CLUSTER: &[&str] = &["config", "network", "node", "secret", "service", "task"];
+const CLUSTER_KINDS: &[&str] = &["config", "network", "node", "secret", "service", "task"];
 /// Kinds of objects that a node has for itself.
-const OF_NODES: &[&str] = &["container", "daemon", "image", "plugin", "volume"];
+const LOCAL_KINDS: &[&str] = &["container", "daemon", "image", "plugin", "volume"];
 
-fn shown(event: api::Event) -> Event {
+fn to_api(event: api::ClusterEvent) -> Event {
     Event {
         kind: event.kind.to_owned(),
         action: event.action.to_owned(),
@@ -57,7 +57,7 @@ struct EventSelection {
 }
 
 impl EventSelection {
-    fn has(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let name = event.actor.attributes.get("name").map(String::as_str).unwrap_or_default();
         let is_named = |value: &str| event.actor.id.starts_with(value) || value == name;
         let image = event.actor.attributes.get("image").filter(|_| event.kind == "container");
@@ -67,7 +67,7 @@ impl EventSelection {
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
         };
         // A client that names objects wants those only.
-        let mut kinds = OF_CLUSTER.iter().chain(OF_NODES);
+        let mut kinds = CLUSTER_KINDS.iter().chain(LOCAL_KINDS);
         let is_meant = kinds.all(|kind| self.filters.values(kind).is_empty())
             || self.filters.values(&event.kind).iter().any(|value| is_named(value))
             || self.filters.values("image").iter().any(|value| is_image(value));
@@ -84,21 +84,21 @@ impl EventSelection {
     }
 }
 
-pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     // Zero is the beginning of time, and not the absence of one.
     let moment = |name: &str| match request.query.get(name) {
         "" => Ok(None),
-        _ => docker_api::moment(&request.query, name, node.now()).map(|at| Some(Timestamp(at))),
+        _ => docker_api::time_param(&request.query, name, node.now()).map(|at| Some(Timestamp(at))),
     };
     let filters = request.query.filters(FILTERS)?;
     let wanted = EventSelection { filters, since: moment("since")?, until: moment("until")? };
-    let (past, coming): (Vec<api::Event>, BoxStream<'static, api::Event>) =
+    let (past, coming): (Vec<api::ClusterEvent>, BoxStream<'static, api::ClusterEvent>) =
         match cluster_of(&node).await {
-            Ok(cluster) => cluster.events().follow(),
+            Ok(cluster) => cluster.events().subscribe(),
             Err(_) => (Vec::new(), futures::stream::pending().boxed()),
         };
     let (own_past, own_coming) = node.events.follow();
-    let mut past: Vec<Event> = past.into_iter().map(shown).chain(own_past).collect();
+    let mut past: Vec<Event> = past.into_iter().map(to_api).chain(own_past).collect();
     past.sort_by_key(|event| event.time_nano);
     let first_ns = exact_ns(request.query.get("since")).unwrap_or(0);
     past.retain(|event| {
@@ -109,7 +109,7 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
     let with_end =
         |events: BoxStream<'static, Event>| events.map(Some).chain(futures::stream::iter([None]));
     let coming =
-        futures::stream::select(with_end(coming.map(shown).boxed()), with_end(own_coming.boxed()));
+        futures::stream::select(with_end(coming.map(to_api).boxed()), with_end(own_coming.boxed()));
     let coming = tokio_stream::StreamExt::map_while(coming, |event| event);
     let left = wanted.until.map(|until| until.since(node.now()));
     let ended = async move {
@@ -119,10 +119,10 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
     };
     let events = futures::stream::iter(past).chain(coming.take_until(ended));
-    let events = events.filter(move |event| ready(wanted.has(event)));
+    let events = events.filter(move |event| ready(wanted.matches(event)));
     let version = request.version();
     let events = events.map(move |event| in_version(&event, version));
-    Ok(docker_api::lines_as(docker_api::kind_of_lines(request.headers()), events))
+    Ok(docker_api::json_lines_as(docker_api::json_lines_content_type(request.headers()), events))
 }
 
 /// Parses `SECONDS.NANOSECONDS`, which clients use to resume right after the last event they saw.
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn filters_choose_objects_kinds_and_actions() {
-        let event = shown(api::Event {
+        let event = to_api(api::ClusterEvent {
             kind: "service",
             action: "create",
             id: "5".into(),
@@ -170,7 +170,7 @@ mod tests {
             let query = docker_api::Query::parse(&format!("filters={filters}"));
             let filters = query.filters(FILTERS).unwrap();
             let given = EventSelection { filters, since: None, until: None };
-            assert_eq!(given.has(&event), wanted, "{query:?}");
+            assert_eq!(given.matches(&event), wanted, "{query:?}");
         }
     }
 }

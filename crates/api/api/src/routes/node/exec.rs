@@ -3,30 +3,30 @@
 
 use std::sync::Arc;
 
-use docker_api::object::container_id_of;
-use docker_api::{Answer, ApiRequest};
+use docker_api::object::container_id_for_name;
+use docker_api::{ApiRequest, ApiResult};
 use interfaces::runtime::{ContainerState, RuntimeError};
 use node::Node;
-use runtime::{Attach, ExecConfig, Reader, Writer};
+use runtime::{AttachOptions, ExecConfig, InputWriter, OutputReader};
 use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::bare_fault;
 use super::containers::{find, find_running, is_named, refuse_paused};
-use super::{about, fault};
-use crate::attached::{self, Keys, OnDisconnect};
+use super::{fault, set_object_name};
+use crate::attach::{self, DetachKeys, OnDisconnect};
 
 /// `true` if the container or exec that a path names is on this node. A service with that name
 /// takes precedence over an ID prefix.
-pub(crate) fn is_here(
+pub(crate) fn is_local(
     node: &Node,
     path: &str,
     name: &str,
     is_service: impl Fn(&str) -> bool,
 ) -> bool {
     if path.starts_with("/exec/") {
-        return node.runtime.exec(name).is_ok();
+        return node.runtime.inspect_exec(name).is_ok();
     }
     match find(node, name) {
         Ok(found) => is_named(&found, name) || !is_service(name),
@@ -51,14 +51,14 @@ struct ExecRequest {
     detach_keys: String,
 }
 
-pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let wanted: ExecRequest = request.json().await?;
     let facts = find_running(&node, &request.parameter)?;
     refuse_paused(&facts, "exec")?;
     let action = action("exec_create", &wanted.cmd);
-    Keys::parse(&wanted.detach_keys)?;
+    DetachKeys::parse(&wanted.detach_keys)?;
     let program = wanted.cmd.first().map(String::as_str).unwrap_or_default();
-    about(&request, &format!("{}: {program}", facts.name));
+    set_object_name(&request, &format!("{}: {program}", facts.name));
     if !wanted.user.is_empty() {
         node.runtime.check_user(&facts.id, &wanted.user).await.map_err(bare_fault)?;
     }
@@ -94,9 +94,9 @@ struct Start {
     console_size: Option<(u16, u16)>,
 }
 
-pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let start: Start = request.json().await?;
-    let facts = node.runtime.exec(&request.parameter).map_err(|error| fault(&error))?;
+    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|error| fault(&error))?;
     if facts.state != ContainerState::Created {
         let message = format!("exec command {} has already run", facts.id);
         return Err(Fault::new(ErrorCode::Conflict, message));
@@ -105,7 +105,7 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     refuse_paused(&container, "exec")?;
     let action = action("exec_start", &facts.config.args);
     node.events.container(&container, &action, &[("execID", &facts.id)]);
-    let wanted = Attach {
+    let wanted = AttachOptions {
         stdin: facts.config.stdin,
         stdout: !facts.config.without_stdout,
         stderr: !facts.config.without_stderr,
@@ -114,7 +114,7 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     };
     let runtime = node.runtime.clone();
     if let Some((rows, columns)) = start.console_size {
-        runtime.window_of_exec(&facts.id, rows, columns);
+        runtime.set_exec_window(&facts.id, rows, columns);
     }
     if start.detach {
         runtime.start_exec(&facts.id, None).await.map_err(|error| match error {
@@ -126,28 +126,28 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         return Ok(docker_api::empty());
     }
     let tty = facts.config.tty;
-    let keys = if tty { Keys::parse(&facts.config.detach_keys)? } else { Keys::none() };
+    let keys = if tty { DetachKeys::parse(&facts.config.detach_keys)? } else { DetachKeys::none() };
     let id = facts.id.clone();
     // A client that doesn't repeat `Tty` expects frames, even from a terminal.
     let tty = tty && start.tty;
     let started = runtime.start_exec(&id, Some(wanted)).await;
     let abandoned = match container.standalone {
         // As with dockerd: Docker's command keeps the detach keys to itself, and just leaves.
-        true => OnDisconnect::GoesOn,
-        false => OnDisconnect::HangsUp { typed_into: facts.config.stdin },
+        true => OnDisconnect::KeepRunning,
+        false => OnDisconnect::HangUp { typed_into: facts.config.stdin },
     };
-    answer(&mut request, started, tty, (keys, abandoned))
+    respond(&mut request, started, tty, (keys, abandoned))
 }
 
 /// Sends the streams to the client. As in Docker, a command that can't be run reports that in its
 /// output.
-fn answer(
+fn respond(
     request: &mut ApiRequest,
-    started: Result<Option<(Reader, Writer)>, RuntimeError>,
+    started: Result<Option<(OutputReader, InputWriter)>, RuntimeError>,
     tty: bool,
-    (keys, abandoned): (Keys, OnDisconnect),
-) -> Answer {
-    let kind = docker_api::output_kind(tty);
+    (keys, abandoned): (DetachKeys, OnDisconnect),
+) -> ApiResult {
+    let kind = docker_api::output_content_type(tty);
     let streams = match started {
         Ok(Some(streams)) => streams,
         Ok(None) => return Ok(docker_api::empty()),
@@ -155,13 +155,13 @@ fn answer(
             let text = format!("{NOT_STARTED}: {error}\r\n");
             let bytes = match tty {
                 true => bytes::Bytes::from(text),
-                false => docker_api::frame(docker_api::Stream::Stdout, &[text.as_bytes()]),
+                false => docker_api::frame(docker_api::StdStream::Stdout, &[text.as_bytes()]),
             };
             let Some(hijack) = request.hijack() else {
                 let once = futures::stream::iter([Ok::<_, std::convert::Infallible>(bytes)]);
                 return Ok(docker_api::stream(kind, once));
             };
-            let (response, taken) = hijack.grant(kind);
+            let (response, taken) = hijack.accept(kind);
             tokio::spawn(async move {
                 if let Some(mut client) = taken.await {
                     let _ = tokio::io::AsyncWriteExt::write_all(&mut client, &bytes).await;
@@ -173,26 +173,26 @@ fn answer(
         Err(error) => return Err(fault(&error)),
     };
     let Some(hijack) = request.hijack() else {
-        return Ok(docker_api::stream(kind, attached::output(streams, tty)));
+        return Ok(docker_api::stream(kind, attach::output(streams, tty)));
     };
-    let (response, taken) = hijack.grant(kind);
+    let (response, taken) = hijack.accept(kind);
     tokio::spawn(async move {
         if let Some(client) = taken.await {
-            attached::join(client, streams, tty, keys, abandoned).await;
+            attach::attach_client(client, streams, tty, keys, abandoned).await;
         }
     });
     Ok(response)
 }
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let facts = node.runtime.exec(&request.parameter).map_err(|error| fault(&error))?;
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let facts = node.runtime.inspect_exec(&request.parameter).map_err(|error| fault(&error))?;
     let (running, pid, code) = match &facts.state {
         ContainerState::Running { pid, .. } => (true, *pid, None),
         ContainerState::Exited(exit) => (false, 0, Some(exit.code)),
         ContainerState::Created => (false, 0, None),
         ContainerState::Lost => (false, 0, Some(137)),
     };
-    let container = container_id_of(&facts.container);
+    let container = container_id_for_name(&facts.container);
     let config = &facts.config;
     let (entrypoint, arguments) = config.args.split_first().unwrap_or((&facts.id, &[]));
     Ok(docker_api::json(&json!({
@@ -224,14 +224,14 @@ fn window(request: &ApiRequest) -> Result<(u16, u16), Fault> {
     Ok((number("h")?, number("w")?))
 }
 
-pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (rows, columns) = window(&request)?;
     let resized = node.runtime.resize_exec(&request.parameter, rows, columns).await;
     resized.map_err(|error| fault(&error))?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (rows, columns) = window(&request)?;
     let facts = find_running(&node, &request.parameter)?;
     node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use docker_api::object::{Descriptor, Distribution, Progress, familiar};
-use docker_api::{Answer, ApiRequest, Body};
+use docker_api::object::{Descriptor, Distribution, ProgressLine, familiar_name};
+use docker_api::{ApiRequest, ApiResult, Body};
 use http::{HeaderValue, Response};
 use interfaces::runtime::ImageRecord;
 use node::Node;
@@ -17,7 +17,7 @@ pub(super) async fn announce(
     node: &Node,
     names: &[String],
     origin: Option<ImageOrigin>,
-) -> Option<Progress> {
+) -> Option<ProgressLine> {
     let mut warning = None;
     for name in names {
         let announced = match origin {
@@ -26,7 +26,8 @@ pub(super) async fn announce(
         };
         if let Err(fault) = announced {
             tracing::warn!(image = name, %fault, "the name is not announced");
-            warning = Some(Progress::status(format!("WARNING: {}: {fault}", familiar(name))));
+            warning =
+                Some(ProgressLine::status(format!("WARNING: {}: {fault}", familiar_name(name))));
         }
     }
     warning
@@ -35,16 +36,16 @@ pub(super) async fn announce(
 /// Adds the warning as a header, for answers whose body has no place for one.
 pub(super) fn with_warning(
     mut response: Response<Body>,
-    warning: Option<Progress>,
+    warning: Option<ProgressLine>,
 ) -> Response<Body> {
     if let Some(value) = warning.and_then(|warning| HeaderValue::try_from(warning.status).ok()) {
-        response.headers_mut().insert(docker_api::WARNING, value);
+        response.headers_mut().insert(docker_api::WARNING_HEADER, value);
     }
     response
 }
 
 /// Shares the names of a loaded image. Its record also lists those that it had before.
-pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<Progress> {
+pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<ProgressLine> {
     let is_pulled = node.image_sharing.origin_of_image(image).is_none();
     announce(node, &image.references, (!is_pulled).then_some(ImageOrigin::Loaded)).await
 }
@@ -56,15 +57,15 @@ pub(super) fn untagged(lines: &[String]) -> Vec<String> {
 }
 
 /// Removes a name of the cluster that this node does not have: its own node may be gone.
-pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) -> Answer {
+pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) -> ApiResult {
     let record =
         node.image_sharing.shared_image(name).filter(|record| record.is_current).ok_or(missing)?;
     if !node.image_sharing.may_withdraw(&record) {
-        let message = format!("{} belongs to another node", familiar(&record.name));
+        let message = format!("{} belongs to another node", familiar_name(&record.name));
         return Err(Fault::new(ErrorCode::PermissionDenied, message).hint("remove it on a manager"));
     }
     node.image_sharing.withdraw_image(&record.name).await?;
-    Ok(docker_api::json(&json!([{ "Untagged": familiar(&record.name) }])))
+    Ok(docker_api::json(&json!([{ "Untagged": familiar_name(&record.name) }])))
 }
 
 /// Stands in for a registry's response for a built image, so that clients pin it. A loaded image is
@@ -83,11 +84,11 @@ pub(super) fn distribution(record: SharedImage) -> Option<Distribution> {
 }
 
 /// The cluster's record of a name.
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let name = &request.parameter;
     let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
     let record = node.image_sharing.shared_image(name).ok_or_else(missing)?;
-    let keepers: Vec<String> = record.keepers.iter().map(ToString::to_string).collect();
+    let keepers: Vec<String> = record.replicas.iter().map(ToString::to_string).collect();
     Ok(docker_api::json(&json!({
         "Id": record.id, "Origin": record.origin, "Keepers": keepers,
         "Node": record.node.to_string(), "NamedBy": record.named_by.map(NodeRole::name),

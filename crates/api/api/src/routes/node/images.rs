@@ -5,35 +5,35 @@
 use std::sync::Arc;
 
 use docker_api::object::{
-    Descriptor, Distribution, History, Image, ImageSummary, Progress, RootFs, familiar,
+    Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,
 };
-use docker_api::{Answer, ApiRequest, Failure};
+use docker_api::{ApiRequest, ApiResult, BodyError};
 use futures::StreamExt;
 use http_body_util::BodyExt;
-use interfaces::runtime::{ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ImageRecord, PullItem, RegistryAuth, RuntimeError};
 use node::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, ImageName};
 
-use super::space::{self, Layers};
-use super::{fault, sharing};
+use super::disk_usage::{self, Layers};
+use super::{fault, image_sharing};
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
 /// Emits an event for an existing image, with its labels.
-pub(super) fn emit_of(node: &Node, action: &str, image: &ImageRecord, name: &str) {
+pub(super) fn emit_with_labels(node: &Node, action: &str, image: &ImageRecord, name: &str) {
     let labels = summary(image, 0).labels;
     let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let attributes: Vec<_> = labels.chain([("name", familiar(name))]).collect();
+    let attributes: Vec<_> = labels.chain([("name", familiar_name(name))]).collect();
     node.events.emit("image", action, &image.id, &attributes);
 }
 
 pub(super) fn emit(node: &Node, action: &str, id: &str, name: &str) {
-    node.events.emit("image", action, id, &[("name", familiar(name))]);
+    node.events.emit("image", action, id, &[("name", familiar_name(name))]);
 }
 
 fn names(list: &[String]) -> Vec<String> {
-    list.iter().map(|name| familiar(name).to_owned()).collect()
+    list.iter().map(|name| familiar_name(name).to_owned()).collect()
 }
 
 /// The configuration of an image, or a part of it.
@@ -69,7 +69,7 @@ pub(crate) async fn summaries(node: &Node) -> Result<Vec<ImageSummary>, Fault> {
     let records = node.runtime.list_images().await.map_err(|error| fault(&error))?;
     let used = node.runtime.containers();
     let containers = |record: &ImageRecord| {
-        let count = used.iter().filter(|one| one.image_id == record.id).count();
+        let count = used.iter().filter(|item| item.image_id == record.id).count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
     let mut images: Vec<ImageSummary> =
@@ -90,7 +90,7 @@ pub(crate) async fn layers(node: &Node) -> Result<Layers, Fault> {
     Ok(layers)
 }
 
-pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
     let mut newer_than = None;
@@ -102,7 +102,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
         let created = find(&node, name).await?.created;
         older_than = Some(older_than.map_or(created, |other| created.min(other)));
     }
-    let until = docker_api::until(&filters, node.now())?;
+    let until = docker_api::until_filter(&filters, node.now())?;
     let mut images = summaries(&node).await?;
     if newer_than.is_some() || older_than.is_some() {
         // A summary has whole seconds only, and several builds can finish within one.
@@ -114,7 +114,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
         images.retain(|image| records.iter().any(|record| record.id == image.id));
     }
     if request.query.flag("shared-size") {
-        space::add_shared(&mut images, &layers(&node).await?);
+        disk_usage::add_shared(&mut images, &layers(&node).await?);
     }
     if request.version() < (1, 51) {
         images.iter_mut().for_each(|image| image.containers = -1);
@@ -141,17 +141,18 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
 /// anything but a slash.
 fn matches(pattern: &str, name: &str) -> bool {
     let repository = name.rsplit_once(['@', ':']).map_or(name, |(repository, _)| repository);
-    like(pattern.as_bytes(), name.as_bytes()) || like(pattern.as_bytes(), repository.as_bytes())
+    glob_match(pattern.as_bytes(), name.as_bytes())
+        || glob_match(pattern.as_bytes(), repository.as_bytes())
 }
 
-fn like(pattern: &[u8], text: &[u8]) -> bool {
+fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern.split_first(), text.split_first()) {
         (None, None) => true,
         (Some((b'*', rest)), _) => {
             let end = text.iter().position(|byte| *byte == b'/').unwrap_or(text.len());
-            (0..=end).any(|at| like(rest, &text[at..]))
+            (0..=end).any(|at| glob_match(rest, &text[at..]))
         }
-        (Some((a, pattern)), Some((b, text))) if a == b || *a == b'?' => like(pattern, text),
+        (Some((a, pattern)), Some((b, text))) if a == b || *a == b'?' => glob_match(pattern, text),
         _ => false,
     }
 }
@@ -163,7 +164,7 @@ fn bad_name(fault: Fault) -> Fault {
     Fault { message: format!("{BAD_NAME}: {}", fault.message), ..fault }
 }
 
-pub(super) fn read_name(text: &str) -> Result<ImageName, Fault> {
+pub(super) fn parse_name(text: &str) -> Result<ImageName, Fault> {
     ImageName::parse(text).map_err(bad_name)
 }
 
@@ -179,7 +180,7 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> 
     })
 }
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let record = find(&node, &request.parameter).await?;
     let mut config = config(&record);
     let layers = serde_json::from_value(config["rootfs"]["diff_ids"].take());
@@ -207,7 +208,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::json(&shown))
 }
 
-pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let record = find(&node, &request.parameter).await?;
     let steps = config(&record)["history"].take();
     let steps = steps.as_array().cloned().unwrap_or_default();
@@ -218,7 +219,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
         .iter()
         .map(|step| if has_layer(step) { sizes.next().unwrap_or(0) } else { 0 })
         .collect();
-    let one = |(at, (step, size)): (usize, (&Value, u64))| {
+    let item = |(at, (step, size)): (usize, (&Value, u64))| {
         let created = base::time::parse_rfc3339_ns(step["created"].as_str().unwrap_or_default());
         History {
             // Only the last step exists as an image.
@@ -230,13 +231,13 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
             comment: text(&step["comment"]),
         }
     };
-    let history: Vec<History> = steps.iter().zip(sizes).rev().enumerate().map(one).collect();
+    let history: Vec<History> = steps.iter().zip(sizes).rev().enumerate().map(item).collect();
     Ok(docker_api::json(&history))
 }
 
 /// Refuses a platform that is not this node's: images are kept for the node's own only.
 pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fault> {
-    let own = types::Platform::normal_architecture(&node.machine.architecture);
+    let own = types::Platform::normalize_architecture(&node.machine.architecture);
     let names = ["platform", "platforms"];
     let mut wanted = names.into_iter().flat_map(|name| request.query.all(name));
     match wanted.find(|text| !is_platform(text, own)) {
@@ -250,25 +251,25 @@ pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fa
 
 /// Written `linux/amd64`, or as Docker's command writes it in JSON; without a variant any is meant.
 pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
-    let said: Value = serde_json::from_str(text).unwrap_or_default();
-    let (os, wanted) = match (said["os"].as_str(), said["architecture"].as_str()) {
+    let output: Value = serde_json::from_str(text).unwrap_or_default();
+    let (os, wanted) = match (output["os"].as_str(), output["architecture"].as_str()) {
         (Some(os), Some(wanted)) => (os, wanted),
         _ => {
             let mut parts = text.split('/');
             (parts.next().unwrap_or_default(), parts.next().unwrap_or(architecture))
         }
     };
-    matches!(os, "" | "linux") && types::Platform::normal_architecture(wanted) == architecture
+    matches!(os, "" | "linux") && types::Platform::normalize_architecture(wanted) == architecture
 }
 
 /// The credentials that a client sent. As in Docker, unreadable ones count as none.
-pub(super) fn login(request: &ApiRequest) -> Option<RegistryAuth> {
-    RegistryAuth::read(request.headers().get("x-registry-auth")?.as_bytes())
+pub(super) fn registry_credentials(request: &ApiRequest) -> Option<RegistryAuth> {
+    RegistryAuth::from_header(request.headers().get("x-registry-auth")?.as_bytes())
 }
 
-pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     if !request.query.get("fromSrc").is_empty() {
-        return super::layers::import(node, request).await;
+        return super::container_fs::import(node, request).await;
     }
     check_platform(&node, &request)?;
     let (image, tag) = (request.query.get("fromImage"), request.query.get("tag"));
@@ -280,16 +281,16 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
         digest if digest.starts_with("sha256:") => format!("{image}@{digest}"),
         tag => format!("{image}:{tag}"),
     };
-    let name = read_name(&reference)?;
-    let shown = familiar(&name.to_string()).to_owned();
+    let name = parse_name(&reference)?;
+    let shown = familiar_name(&name.to_string()).to_owned();
     let before = node.runtime.find_image(&reference).await.ok().flatten().map(|image| image.id);
-    let mut items = node.runtime.pull_image(&reference, login(&request));
+    let mut items = node.runtime.pull_image(&reference, registry_credentials(&request));
     // Clients learn by the status that the registry has no such image, or refuses it.
-    let found = items.next().await.transpose().map_err(refused_pull)?;
+    let found = items.next().await.transpose().map_err(pull_fault)?;
     let items = futures::stream::iter(found.map(Ok)).chain(items);
-    let first = Progress {
+    let first = ProgressLine {
         id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
-        ..Progress::status(format!("Pulling from {}", name.path))
+        ..ProgressLine::status(format!("Pulling from {}", name.path))
     };
     let sharing_node = Arc::clone(&node);
     let names = [reference];
@@ -298,7 +299,7 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
         let names = names.clone();
         async move {
             if let Ok(PullItem::Done(_)) = item {
-                sharing::announce(&node, &names, None).await;
+                image_sharing::announce(&node, &names, None).await;
             }
             item
         }
@@ -307,19 +308,19 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
         futures::stream::iter(match item {
             Ok(PullItem::Progress(step)) if step.id == "manifest" => Vec::new(),
             Ok(PullItem::Progress(step)) => {
-                vec![Progress::of(step.id, step.status, step.current, step.total)]
+                vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
             }
             Ok(PullItem::Done(record)) => {
                 emit(&node, "pull", &shown, &name.repository());
                 pulled(&record, before.as_ref(), &shown)
             }
-            Err(error) => vec![Progress::failed(fault(&error).to_string())],
+            Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
         })
     });
-    Ok(docker_api::lines(futures::stream::iter([first]).chain(lines)))
+    Ok(docker_api::json_lines(futures::stream::iter([first]).chain(lines)))
 }
 
-fn refused_pull(error: RuntimeError) -> Fault {
+fn pull_fault(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::Failed { .. } => Fault::new(ErrorCode::Internal, error.to_string()),
         error => fault(&error),
@@ -327,19 +328,19 @@ fn refused_pull(error: RuntimeError) -> Fault {
 }
 
 /// Docker's last lines.
-fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<Progress> {
+fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<ProgressLine> {
     let digest = record.digests.iter().find_map(|digest| digest.split_once('@'));
-    let digest = digest.map(|(_, digest)| Progress::status(format!("Digest: {digest}")));
+    let digest = digest.map(|(_, digest)| ProgressLine::status(format!("Digest: {digest}")));
     let is_new = before != Some(&record.id);
     let what = if is_new { "Downloaded newer image for" } else { "Image is up to date for" };
-    digest.into_iter().chain([Progress::status(format!("Status: {what} {name}"))]).collect()
+    digest.into_iter().chain([ProgressLine::status(format!("Status: {what} {name}"))]).collect()
 }
 
-pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     check_platform(&node, &request)?;
     // Progress is only for those who ask for it, as Docker's.
     let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
-    let broken = |error: Failure| std::io::Error::other(error);
+    let broken = |error: BodyError| std::io::Error::other(error);
     let chunks = request.into_body().into_data_stream().map(move |chunk| chunk.map_err(broken));
     // A body may be sent between threads, not shared by them.
     let (tx, rx) = tokio::sync::mpsc::channel(CHUNKS_MAX);
@@ -359,27 +360,27 @@ pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
             futures::stream::iter(match item {
                 Ok(PullItem::Progress(_)) if quiet => Vec::new(),
                 Ok(PullItem::Progress(step)) => {
-                    vec![Progress::of(step.id, step.status, step.current, step.total)]
+                    vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
                 }
                 Ok(PullItem::Done(record)) => {
-                    emit_of(&node, "load", &record, &record.id);
-                    let warning = sharing::loaded(&node, &record).await;
+                    emit_with_labels(&node, "load", &record, &record.id);
+                    let warning = image_sharing::loaded(&node, &record).await;
                     warning.into_iter().chain(loaded(&record)).collect()
                 }
-                Err(error) => vec![Progress::failed(fault(&error).to_string())],
+                Err(error) => vec![ProgressLine::failed(fault(&error).to_string())],
             })
         }
     });
-    Ok(docker_api::lines(lines.flatten()))
+    Ok(docker_api::json_lines(lines.flatten()))
 }
 
 /// One line for each name of an image.
-fn loaded(record: &ImageRecord) -> Vec<Progress> {
-    let line = |text: String| Progress { stream: text, ..Progress::default() };
+fn loaded(record: &ImageRecord) -> Vec<ProgressLine> {
+    let line = |text: String| ProgressLine { stream: text, ..ProgressLine::default() };
     if record.references.is_empty() {
         return vec![line(format!("Loaded image ID: {}\n", record.id))];
     }
-    let name = |name: &String| line(format!("Loaded image: {}\n", familiar(name)));
+    let name = |name: &String| line(format!("Loaded image: {}\n", familiar_name(name)));
     record.references.iter().map(name).collect()
 }
 
@@ -387,7 +388,7 @@ fn loaded(record: &ImageRecord) -> Vec<Progress> {
 const CHUNKS_MAX: usize = 16;
 
 /// One image, or those that the query names.
-pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     check_platform(&node, &request)?;
     let mut names: Vec<String> = request.query.all("names").map(str::to_owned).collect();
     names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
@@ -402,49 +403,52 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
     })?;
     for name in &names {
         if let Ok(image) = find(&node, name).await {
-            emit_of(&node, "save", &image, &image.id);
+            emit_with_labels(&node, "save", &image, &image.id);
         }
     }
     Ok(docker_api::stream("application/x-tar", archive))
 }
 
-pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let image = find(&node, &request.parameter).await?;
     let (repository, tag) = (request.query.get("repo"), request.query.get("tag"));
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
-    let whole_name = read_name(&name)?.to_string();
+    let whole_name = parse_name(&name)?.to_string();
     node.runtime
         .images()
         .tag_image(&request.parameter, &name)
         .await
         .map_err(|error| fault(&error))?;
-    emit_of(&node, "tag", &image, &whole_name);
+    emit_with_labels(&node, "tag", &image, &whole_name);
     let warning =
-        sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image)).await;
+        image_sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image))
+            .await;
     let mut response = docker_api::empty();
     *response.status_mut() = http::StatusCode::CREATED;
-    Ok(sharing::with_warning(response, warning))
+    Ok(image_sharing::with_warning(response, warning))
 }
 
 /// Docker's lines as objects.
 fn removed(lines: &[String]) -> Vec<Value> {
-    let one = |line: &String| {
+    let item = |line: &String| {
         let (what, name) = line.split_once(": ").unwrap_or(("Deleted", line));
         json!({ what: name })
     };
-    lines.iter().map(one).collect()
+    lines.iter().map(item).collect()
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     check_platform(&node, &request)?;
     let image = match find(&node, &request.parameter).await {
         Ok(image) => image,
-        Err(missing) => return sharing::remove_elsewhere(&node, &request.parameter, missing).await,
+        Err(missing) => {
+            return image_sharing::remove_elsewhere(&node, &request.parameter, missing).await;
+        }
     };
     let force = request.query.flag("force");
     // Removing one of several names keeps the image.
     if !force && image.references.len() <= 1 {
-        node.image_sharing.check_spare_removal(&image).await?;
+        node.image_sharing.check_replica_removal(&image).await?;
     }
     let lines = node.runtime.remove_image(&request.parameter, force).await;
     let lines = lines.map_err(|error| match error {
@@ -458,19 +462,19 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
     if lines.iter().any(|line| line.starts_with("Deleted: ")) {
         emit(&node, "delete", &image.id, &image.id);
     }
-    let mut names = sharing::untagged(&lines);
+    let mut names = image_sharing::untagged(&lines);
     // An older image of the name says nothing about the one that the cluster has now.
     names.retain(|name| {
         node.image_sharing.shared_image(name).is_none_or(|record| record.id == image.id)
     });
-    sharing::announce(&node, &names, None).await;
+    image_sharing::announce(&node, &names, None).await;
     Ok(docker_api::json(&removed(&lines)))
 }
 
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(&["dangling", "label", "label!", "until"])?;
     let only_dangling = filters.flag("dangling")?.unwrap_or(true);
-    let until = docker_api::until(&filters, node.now())?;
+    let until = docker_api::until_filter(&filters, node.now())?;
     let mut images = summaries(&node).await?;
     images.retain(|image| {
         filters.labels("label", &image.labels)
@@ -488,25 +492,31 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::pruned(&request, &ids, &report))
 }
 
-pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let name = read_name(&request.parameter)?;
+pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let name = parse_name(&request.parameter)?;
     let reference = &request.parameter;
-    if let Some(built) = node.image_sharing.trusted_image(reference).and_then(sharing::distribution)
+    if let Some(built) =
+        node.image_sharing.trusted_image(reference).and_then(image_sharing::distribution)
     {
         return Ok(docker_api::json(&built));
     }
     let whole_name = name.to_string();
-    let lookup = node.runtime.images().registry().look_up(&whole_name, login(&request));
-    let found =
-        match node.image_sharing.fallback_image(reference).await.and_then(sharing::distribution) {
-            Some(of_worker) => {
-                match tokio::time::timeout(image_sharing::REGISTRY_MAX, lookup).await {
-                    Ok(Ok(found)) => found,
-                    Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
-                }
+    let lookup =
+        node.runtime.images().registry().look_up(&whole_name, registry_credentials(&request));
+    let found = match node
+        .image_sharing
+        .fallback_image(reference)
+        .await
+        .and_then(image_sharing::distribution)
+    {
+        Some(of_worker) => {
+            match tokio::time::timeout(image_sharing::REGISTRY_TIMEOUT, lookup).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
             }
-            None => lookup.await.map_err(|error| fault(&error))?,
-        };
+        }
+        None => lookup.await.map_err(|error| fault(&error))?,
+    };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()
     };
@@ -525,7 +535,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_platform_is_said_in_two_ways() {
+    fn a_platform_has_two_spellings() {
         for (text, expected) in [
             ("linux/amd64", true),
             ("linux/x86_64", true),
@@ -540,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_mean_names_with_and_without_tags() {
+    fn patterns_match_names_with_and_without_tags() {
         for (pattern, name, expected) in [
             ("busybox", "busybox:latest", true),
             ("busybox:latest", "busybox:latest", true),

@@ -5,31 +5,31 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::object::{Init, Join, SwarmSpec, UnlockKey};
-use docker_api::{Answer, ApiRequest};
-use manager::api::settings_of;
+use docker_api::object::{InitRequest, JoinRequest, SwarmSpec, UnlockKey};
+use docker_api::{ApiRequest, ApiResult};
+use manager::api::cluster_record;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
 use membership::{InitOptions, JoinOptions};
 use node::Node;
 
-use super::finish;
+use super::run_to_completion;
 use crate::caller::caller_of;
 use crate::server::cluster_of;
 
-pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> Answer {
-    let init: Init = request.json().await?;
+pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
+    let init: InitRequest = request.json().await?;
     if init.listen_addr.is_empty() {
         let message = "rpc error: code = InvalidArgument desc = invalid ListenAddr \"\": write an \
                        address such as 0.0.0.0:2377";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
-    init.spec.refuse_absent()?;
+    init.spec.reject_unsupported()?;
     check_addresses(&init.advertise_addr, &init.data_path_addr)?;
     let mut wanted = init.spec;
     wanted.encryption_config.auto_lock_managers |= init.auto_lock_managers;
     let anew = init.force_new_cluster;
-    let spec = wanted.clone().over(&ClusterSpec::default());
+    let spec = wanted.clone().to_spec(&ClusterSpec::default());
     let caller = caller_of(request.extensions());
     let options = InitOptions {
         listen_addr: init.listen_addr,
@@ -43,20 +43,20 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         encryption_ports: init.encryption_ports,
         force_new_cluster: anew,
     };
-    let made = finish(async move {
-        let made = node.membership.init(options).await?;
+    let created = run_to_completion(async move {
+        let created = node.membership.init(options).await?;
         if anew {
             change_settings(&node, wanted, &caller).await?;
         }
-        Ok(made)
+        Ok(created)
     });
-    let made = made.await?;
-    Ok(docker_api::json(&made.node.to_string()))
+    let created = created.await?;
+    Ok(docker_api::json(&created.node.to_string()))
 }
 
 /// A cluster that is recreated already has settings, so the request only overrides them.
 async fn change_settings(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), Fault> {
-    let deadline = tokio::time::Instant::now() + LEADER_MAX;
+    let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
     loop {
         let changed = change_once(node, wanted.clone(), by).await;
         match changed {
@@ -71,9 +71,9 @@ async fn change_settings(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<
 
 async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), Fault> {
     let cluster = cluster_of(node).await?;
-    let turn = cluster.turn(cluster.snapshot(), by.clone());
-    let known = settings_of(&turn.view)?;
-    let spec = wanted.over_known(&known.spec);
+    let turn = cluster.request(cluster.snapshot(), by.clone());
+    let known = cluster_record(&turn.view)?;
+    let spec = wanted.merge_into(&known.spec);
     if spec == known.spec {
         return Ok(());
     }
@@ -81,7 +81,7 @@ async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), 
 }
 
 /// How long the node may take to lead its new cluster.
-const LEADER_MAX: Duration = Duration::from_secs(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const LEADER_POLL: Duration = Duration::from_millis(100);
 
 /// Advertised addresses must identify a single host. The messages are Docker's.
@@ -101,8 +101,8 @@ pub(crate) fn check_addresses(advertise: &str, data_path: &str) -> Result<(), Fa
     }
 }
 
-pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> Answer {
-    let join: Join = request.json().await?;
+pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
+    let join: JoinRequest = request.json().await?;
     check_addresses(&join.advertise_addr, &join.data_path_addr)?;
     let options = JoinOptions {
         token: join.join_token,
@@ -112,19 +112,19 @@ pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         data_path_addr: join.data_path_addr,
         availability: join.availability,
     };
-    finish(async move { node.membership.join(options).await }).await?;
+    run_to_completion(async move { node.membership.join(options).await }).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let force = request.query.flag("force");
-    finish(async move { node.membership.leave(force).await }).await?;
+    run_to_completion(async move { node.membership.leave(force).await }).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn unlock(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn unlock(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let UnlockKey { unlock_key } = request.json().await?;
-    finish(async move { node.membership.unlock(&unlock_key).await }).await?;
+    run_to_completion(async move { node.membership.unlock(&unlock_key).await }).await?;
     Ok(docker_api::empty())
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_any_host_is_none_to_tell_others() {
+    fn the_wildcard_address_cannot_be_advertised() {
         assert_eq!(check_addresses("eth0", "10.0.0.1"), Ok(()));
         for (advertise, data_path, field) in [
             ("0.0.0.0:2377", "", "--advertise-addr"),

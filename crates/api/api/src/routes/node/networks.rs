@@ -7,35 +7,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use docker_api::object::create::EndpointSettings;
-use docker_api::object::{Connect, Container, Disconnect, Network, NetworkRequest, TunnelStatus};
-use docker_api::{Answer, ApiRequest, Query, escaped};
+use docker_api::object::{
+    Connect, Disconnect, Network, NetworkContainerInfo, NetworkRequest, TunnelStatus,
+};
+use docker_api::{ApiRequest, ApiResult, Query, percent_encode};
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkId};
 
 use node::Node;
-use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
+use node_network::{
+    ConnectSettings, NetworkContainer, NetworkFilter, NetworkView, TunnelCheckResult,
+};
 
-use super::{about, finish};
+use super::{run_to_completion, set_object_name};
 use crate::routes::cluster::networks::prune_filter;
-use crate::server::Server;
+use crate::server::ApiServer;
 
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 
 /// Forwards a request about networks to the managers and returns their answer with its headers;
 /// `None` when this node is no manager.
-async fn of_cluster<T: DeserializeOwned + Default>(
-    server: &Server,
+async fn ask_cluster<T: DeserializeOwned + Default>(
+    server: &ApiServer,
     question: (Method, &str),
     headers: &HeaderMap,
 ) -> Result<Option<(T, HeaderMap)>, Fault> {
     let Ok(cluster) = server.cluster().await else { return Ok(None) };
-    let (bytes, headers) = server.ask_whole(&cluster, question, headers).await?;
-    Ok(Some((docker_api::read(&bytes)?, headers)))
+    let (bytes, headers) = server.ask_cluster_buffered(&cluster, question, headers).await?;
+    Ok(Some((docker_api::decode_json(&bytes)?, headers)))
 }
 
-fn shown(view: &NetworkView) -> Network {
+fn to_api(view: &NetworkView) -> Network {
     let (network, spec) = (&view.network, &view.network.spec);
     let mut shown = Network {
         id: network.id.to_string(),
@@ -43,7 +47,7 @@ fn shown(view: &NetworkView) -> Network {
         scope: if network.swarm { "swarm" } else { "local" }.into(),
         containers: containers(view),
         tunnels: (network.swarm && spec.is_encrypted()).then(|| tunnels(view)),
-        ..Network::of(spec, &network.subnets)
+        ..Network::from_spec(spec, &network.subnets)
     };
     for (config, subnet) in shown.ipam.config.iter_mut().zip(&network.subnets) {
         let wanted = spec.ipam.iter().find(|pool| pool.subnet == Some(subnet.net));
@@ -53,23 +57,23 @@ fn shown(view: &NetworkView) -> Network {
     shown
 }
 
-fn containers(view: &NetworkView) -> BTreeMap<String, Container> {
-    let one = |container: &NetworkContainer| {
+fn containers(view: &NetworkView) -> BTreeMap<String, NetworkContainerInfo> {
+    let item = |container: &NetworkContainer| {
         let address = |v6: bool| {
             let mut all = container.addresses.iter();
             all.find(|text| text.contains(':') == v6).cloned().unwrap_or_default()
         };
-        let id = docker_api::object::container_id_of(&container.id);
-        let shown = Container {
+        let id = docker_api::object::container_id_for_name(&container.id);
+        let shown = NetworkContainerInfo {
             name: container.name.clone(),
             endpoint_id: types::endpoint_id(&container.id, view.network.id),
-            mac_address: container.hardware.clone(),
+            mac_address: container.mac.clone(),
             ipv4_address: address(false),
             ipv6_address: address(true),
         };
         (id, shown)
     };
-    view.containers.iter().map(one).collect()
+    view.containers.iter().map(item).collect()
 }
 
 /// Counts the addresses in use; as with Docker, a subnet's ends and its gateway are among them.
@@ -79,7 +83,7 @@ fn status(view: &NetworkView) -> Option<serde_json::Value> {
     let held = held.filter_map(|text| text.split('/').next()?.parse().ok());
     let count = |subnet: &types::Subnet| {
         let ends = [subnet.net.network(), subnet.net.broadcast(), subnet.gateway];
-        let ends = ends.into_iter().filter(|address| !subnet.may_hold(*address));
+        let ends = ends.into_iter().filter(|address| !subnet.is_assignable(*address));
         let used = ends.chain(network.reserved()).chain(held.clone());
         let used: BTreeSet<_> = used.filter(|address| subnet.net.contains(address)).collect();
         let in_range = used.iter().filter_map(|address| subnet.offset_of(*address)).count();
@@ -100,7 +104,7 @@ fn forbidden(fault: Fault) -> Fault {
 
 /// From this node to the others, in the order of their names.
 fn tunnels(view: &NetworkView) -> Vec<TunnelStatus> {
-    let tunnel = |to: &TunnelTo| TunnelStatus {
+    let tunnel = |to: &TunnelCheckResult| TunnelStatus {
         node_id: to.node.to_string(),
         name: to.name.clone(),
         ip: to.address.to_string(),
@@ -111,7 +115,7 @@ fn tunnels(view: &NetworkView) -> Vec<TunnelStatus> {
     tunnels
 }
 
-pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn list(server: ApiServer, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let own = NetworkFilter {
         ids: filters.values("id").to_vec(),
@@ -123,10 +127,10 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
         dangling: filters.flag("dangling")?,
     };
     let here = server.node().network.list(&own);
-    let mut networks: Vec<Network> = here.iter().map(shown).collect();
-    let query = escaped(request.query.get("filters"));
+    let mut networks: Vec<Network> = here.iter().map(to_api).collect();
+    let query = percent_encode(request.query.get("filters"));
     let path = format!("/networks?filters={query}");
-    let there = of_cluster::<Vec<Network>>(&server, (Method::GET, &path), request.headers());
+    let there = ask_cluster::<Vec<Network>>(&server, (Method::GET, &path), request.headers());
     let (there, headers) = match there.await? {
         Some((there, headers)) => (Some(there), headers),
         None => (None, HeaderMap::new()),
@@ -145,23 +149,23 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
 
 /// A network that a reference resolved to.
 enum KnownNetwork {
-    Own(Network),
+    Local(Network),
     /// A cluster network, with this node's view of it.
     Cluster(Network),
 }
 
 /// A name that the cluster has is the cluster's; an id is whose it is.
 async fn find(
-    server: &Server,
+    server: &ApiServer,
     (name, query): (&str, &Query),
     headers: &HeaderMap,
 ) -> Result<KnownNetwork, Fault> {
     let (scope, verbose) = (query.get("scope"), query.strict_flag("verbose")?);
     let here = server.node().network.get(name).await;
-    let path = format!("/networks/{}?verbose={verbose}", escaped(name));
-    let there = of_cluster::<Network>(server, (Method::GET, &path), headers).await;
+    let path = format!("/networks/{}?verbose={verbose}", percent_encode(name));
+    let there = ask_cluster::<Network>(server, (Method::GET, &path), headers).await;
     let here = match here {
-        Ok(view) => Some(Network { status: status(&view), ..shown(&view) }),
+        Ok(view) => Some(Network { status: status(&view), ..to_api(&view) }),
         Err(fault) if fault.code == ErrorCode::NotFound => None,
         Err(fault) => return Err(fault),
     };
@@ -175,7 +179,7 @@ async fn find(
         Err(fault) => return Err(fault),
     };
     match (here, there) {
-        (Some(here), None) => Ok(KnownNetwork::Own(here)),
+        (Some(here), None) => Ok(KnownNetwork::Local(here)),
         (here, Some(mut there)) => {
             let is_own = |here: &Network| {
                 here.scope == "local"
@@ -184,13 +188,13 @@ async fn find(
             };
             if let Some(here) = here {
                 let is_named =
-                    |one: &Network| one.id == name || one.name.eq_ignore_ascii_case(name);
+                    |item: &Network| item.id == name || item.name.eq_ignore_ascii_case(name);
                 if here.id != there.id && !is_named(&here) && !is_named(&there) {
                     let message = format!("network {name} is ambiguous (2 matches found)");
                     return Err(Fault::new(ErrorCode::Invalid, message));
                 }
                 if is_own(&here) {
-                    return Ok(KnownNetwork::Own(here));
+                    return Ok(KnownNetwork::Local(here));
                 }
                 if here.id == there.id {
                     (there.containers, there.tunnels) = (here.containers, here.tunnels);
@@ -202,21 +206,21 @@ async fn find(
     }
 }
 
-pub(crate) async fn get(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
     let found = find(&server, (&request.parameter, &request.query), request.headers()).await?;
-    let (KnownNetwork::Own(network) | KnownNetwork::Cluster(network)) = found;
+    let (KnownNetwork::Local(network) | KnownNetwork::Cluster(network)) = found;
     Ok(docker_api::json(&network))
 }
 
-pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiResult {
     let wanted: NetworkRequest = request.json().await?;
-    about(&request, &wanted.name);
+    set_object_name(&request, &wanted.name);
     let node = Arc::clone(server.node());
-    if wanted.is_of_cluster() {
+    if wanted.is_cluster_scoped() {
         let cluster = server.cluster().await?;
         // Docker's message. The node itself rejects the opposite conflict.
         let known = node.network.get(&wanted.name).await.ok();
-        let known = known.map(|view| shown(&view));
+        let known = known.map(|view| to_api(&view));
         let is_same = |own: &Network| own.name.eq_ignore_ascii_case(&wanted.name);
         if known.is_some_and(|own| own.scope == "local" && is_same(&own)) {
             let message = format!("network with name {} already exists", wanted.name);
@@ -224,20 +228,23 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
         }
         let question = (Method::POST, "/networks/create");
         let body = docker_api::json(&wanted).into_body();
-        return server.ask(&cluster, question, body, request.headers()).await;
+        return server.ask_cluster(&cluster, question, body, request.headers()).await;
     }
     let spec = wanted.spec()?;
     let (name, driver) = (spec.name.clone(), spec.driver.name());
-    let id = finish(async move { node.attacher.create_network(spec).await.map_err(forbidden) })
+    let id =
+        run_to_completion(
+            async move { node.attacher.create_network(spec).await.map_err(forbidden) },
+        )
         .await?
         .to_string();
     emit(&server, "create", &id, (&name, driver));
     Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
 
-pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult {
     match find(&server, (&request.parameter, &request.query), request.headers()).await? {
-        KnownNetwork::Own(network) => {
+        KnownNetwork::Local(network) => {
             let message =
                 |name: &str| format!("{name} is a pre-defined network and cannot be removed");
             if NetworkId::from_predefined_name(&network.name).is_some() {
@@ -245,7 +252,8 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
             }
             let node = Arc::clone(server.node());
             let id = network.id.clone();
-            finish(async move { node.network.remove(&id).await.map_err(forbidden) }).await?;
+            run_to_completion(async move { node.network.remove(&id).await.map_err(forbidden) })
+                .await?;
             emit(&server, "destroy", &network.id, (&network.name, &network.driver));
             Ok(docker_api::no_content())
         }
@@ -253,19 +261,19 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
             let path = format!("/networks/{}", network.id);
             let (question, body) = ((Method::DELETE, path.as_str()), docker_api::Body::default());
             let cluster = server.cluster().await?;
-            server.ask(&cluster, question, body, request.headers()).await
+            server.ask_cluster(&cluster, question, body, request.headers()).await
         }
     }
 }
 
 /// If the cluster doesn't know a network but this node has it locally, returns Docker's message for
 /// that.
-pub(crate) fn for_services(node: &Node, fault: Fault) -> Fault {
+pub(crate) fn explain_local_network(node: &Node, fault: Fault) -> Fault {
     let name =
         fault.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
     let own = name.filter(|name| {
         (fault.code, fault.field.as_str()) == (ErrorCode::NotFound, "--network")
-            && matches!(node.network.find(name), Ok(node_network::KnownNetwork::Own(_)))
+            && matches!(node.network.find(name), Ok(node_network::KnownNetwork::Local(_)))
     });
     let Some(name) = own else { return fault };
     let message = format!(
@@ -281,18 +289,18 @@ struct PruneReport {
     networks_deleted: Vec<String>,
 }
 
-pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(server: ApiServer, request: ApiRequest) -> ApiResult {
     let filter = prune_filter(&request.query, server.node().now())?;
     let node = Arc::clone(server.node());
     let before = node.network.list(&NetworkFilter::default());
-    let mut names = finish(async move { node.network.prune(&filter).await }).await?;
-    for gone in before.iter().map(shown).filter(|one| names.contains(&one.name)) {
+    let mut names = run_to_completion(async move { node.network.prune(&filter).await }).await?;
+    for gone in before.iter().map(to_api).filter(|item| names.contains(&item.name)) {
         emit(&server, "destroy", &gone.id, (&gone.name, &gone.driver));
     }
     server.node().events.pruned("network", 0);
-    let path = format!("/networks/prune?filters={}", escaped(request.query.get("filters")));
+    let path = format!("/networks/prune?filters={}", percent_encode(request.query.get("filters")));
     let there =
-        of_cluster::<PruneReport>(&server, (Method::POST, &path), request.headers()).await?;
+        ask_cluster::<PruneReport>(&server, (Method::POST, &path), request.headers()).await?;
     names.extend(there.into_iter().flat_map(|(pruned, _)| pruned.networks_deleted));
     let report = PruneReport { networks_deleted: names };
     Ok(docker_api::pruned(&request, &report.networks_deleted, &report))
@@ -304,7 +312,7 @@ fn container(node: &Node, text: &str) -> String {
 }
 
 /// Emits an event for a local network. The managers emit those of cluster networks.
-fn emit(server: &Server, action: &str, id: &str, (name, driver): (&str, &str)) {
+fn emit(server: &ApiServer, action: &str, id: &str, (name, driver): (&str, &str)) {
     server.node().events.emit("network", action, id, &[("name", name), ("type", driver)]);
 }
 
@@ -315,27 +323,28 @@ struct ConnectStandalone {
     endpoint_config: EndpointSettings,
 }
 
-pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let body = request.document().await?;
-    let Connect { container: name, endpoint_config } = docker_api::of_value(body.clone())?;
+    let Connect { container: name, endpoint_config } = docker_api::decode_value(body.clone())?;
     let (network, id) = (request.parameter, container(&node, &name));
-    let connected = finish(async move {
+    let connected = run_to_completion(async move {
         if let Some(container) = node.containers.get(&id) {
-            let ConnectStandalone { endpoint_config } = docker_api::of_value(body)?;
+            let ConnectStandalone { endpoint_config } = docker_api::decode_value(body)?;
             return node.containers.connect(&container, &network, endpoint_config).await;
         }
-        endpoint_config.refuse_absent()?;
+        endpoint_config.reject_unsupported()?;
         let (addresses, aliases) = (endpoint_config.ipam_config, endpoint_config.aliases);
-        let wishes = Wishes::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
-        node.attacher.connect_network(&node.runtime, &network, &id, wishes).await
+        let options =
+            ConnectSettings::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
+        node.attacher.connect_network(&node.runtime, &network, &id, options).await
     });
     connected.await.map(|()| docker_api::empty())
 }
 
-pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let Disconnect { container: name, force } = request.json().await?;
     let (network, id) = (request.parameter, container(&node, &name));
-    let disconnected = finish(async move {
+    let disconnected = run_to_completion(async move {
         match node.containers.get(&id) {
             Some(container) => node.containers.disconnect(&container, &network).await,
             None => node.attacher.disconnect_network(&network, &id, force).await,

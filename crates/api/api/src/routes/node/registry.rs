@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use docker_api::object::{Progress, familiar};
-use docker_api::{Answer, ApiRequest};
+use docker_api::object::{ProgressLine, familiar_name};
+use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
 use interfaces::runtime::RuntimeError;
 use node::Node;
@@ -13,17 +13,17 @@ use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::fault;
-use super::images::{check_platform, emit, login, read_name};
+use super::images::{check_platform, emit, parse_name, registry_credentials};
 
 /// Without a tag, pushes all tags of the repository.
-pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     check_platform(&node, &request)?;
     let mut reference = request.parameter.clone();
-    let repository = read_name(&reference)?.repository();
+    let repository = parse_name(&reference)?.repository();
     if !request.query.get("tag").is_empty() {
-        reference = format!("{}:{}", familiar(&repository), request.query.get("tag"));
+        reference = format!("{}:{}", familiar_name(&repository), request.query.get("tag"));
     }
-    let items = node.runtime.images().push_image(&reference, login(&request));
+    let items = node.runtime.images().push_image(&reference, registry_credentials(&request));
     let items = items.map_err(|error| match error {
         RuntimeError::ImageMissing { .. } => {
             let message = format!("An image does not exist locally with the tag: {reference}");
@@ -31,27 +31,28 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
         error => fault(&error),
     })?;
-    let first = json!(Progress::status(format!("The push refers to repository [{repository}]")));
+    let first =
+        json!(ProgressLine::status(format!("The push refers to repository [{repository}]")));
     let lines = items.flat_map(move |item| {
         futures::stream::iter(match item {
             Ok(PushItem::Progress(step)) => {
-                vec![json!(Progress::of(step.id, step.status, step.current, step.total))]
+                vec![json!(ProgressLine::for_layer(step.id, step.status, step.current, step.total))]
             }
             Ok(PushItem::Pushed { tag, digest, size }) => {
-                emit(&node, "push", &format!("{}:{tag}", familiar(&repository)), &repository);
+                emit(&node, "push", &format!("{}:{tag}", familiar_name(&repository)), &repository);
                 let result = json!({ "Tag": tag, "Digest": digest, "Size": size });
                 vec![
-                    json!(Progress::status(format!("{tag}: digest: {digest} size: {size}"))),
+                    json!(ProgressLine::status(format!("{tag}: digest: {digest} size: {size}"))),
                     json!({ "progressDetail": {}, "aux": result }),
                 ]
             }
-            Err(error) => vec![json!(Progress::failed(fault(&error).to_string()))],
+            Err(error) => vec![json!(ProgressLine::failed(fault(&error).to_string()))],
         })
     });
-    Ok(docker_api::lines(futures::stream::iter([first]).chain(lines)))
+    Ok(docker_api::json_lines(futures::stream::iter([first]).chain(lines)))
 }
 
-pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(&["is-automated", "is-official", "stars"])?;
     let (official, automated) = (filters.flag("is-official")?, filters.flag("is-automated")?);
     let mut stars = 0;
@@ -68,19 +69,19 @@ pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
         .runtime
         .images()
         .registry()
-        .search_images(request.query.get("term"), limit, login(&request))
+        .search_images(request.query.get("term"), limit, registry_credentials(&request))
         .await;
     let mut found = found.map_err(|error| fault(&error))?;
     // Docker's API counts no image as automated any more.
-    found.retain(|one| {
-        one.star_count >= stars
-            && official.is_none_or(|wanted| wanted == one.is_official)
+    found.retain(|item| {
+        item.star_count >= stars
+            && official.is_none_or(|wanted| wanted == item.is_official)
             && automated != Some(true)
     });
-    let shown = |one: SearchResult| {
+    let shown = |item: SearchResult| {
         json!({
-            "name": one.name, "description": one.description.unwrap_or_default(),
-            "star_count": one.star_count, "is_official": one.is_official, "is_automated": false,
+            "name": item.name, "description": item.description.unwrap_or_default(),
+            "star_count": item.star_count, "is_official": item.is_official, "is_automated": false,
         })
     };
     Ok(docker_api::json(&found.into_iter().map(shown).collect::<Vec<_>>()))

@@ -7,10 +7,10 @@ use base::Timestamp;
 use docker_api::object::stats::{
     Blkio, BlkioEntry, ContainerStats, Cpu, CpuUsage, Interface, Memory, Pids, Throttling,
 };
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
 use node::Node;
-use runtime::Usage;
+use runtime::ContainerUsage;
 use types::Fault;
 
 use super::containers::{find, long_id};
@@ -18,7 +18,7 @@ use super::fault;
 
 /// Streams one reading per second, or returns a single one. A single reading includes the one from
 /// a second earlier, unless `one-shot` is set.
-pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let follows = request.query.get("stream").is_empty() || request.query.flag("stream");
     let at_once = !follows && request.query.flag("one-shot");
@@ -39,7 +39,7 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
     });
     let readings = Box::pin(readings);
     if follows {
-        return Ok(docker_api::lines(readings.map(move |pair| shown(&pair))));
+        return Ok(docker_api::json_lines(readings.map(move |pair| shown(&pair))));
     }
     let pair = readings.into_future().await.0.unwrap_or_default();
     Ok(docker_api::json(&shown(&pair)))
@@ -49,7 +49,7 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
 #[derive(Clone, Debug, Default)]
 struct Reading {
     at: Option<Timestamp>,
-    usage: Option<Usage>,
+    usage: Option<ContainerUsage>,
 }
 
 async fn read(node: &Node, id: &str) -> Result<Reading, Fault> {
@@ -65,7 +65,7 @@ fn stats_of(now: &Reading, before: &Reading) -> ContainerStats {
     let mut stats = ContainerStats { read: time(now), preread: time(before), ..Default::default() };
     stats.precpu_stats = before.usage.as_ref().map(cpu).unwrap_or_default();
     let Some(usage) = &now.usage else { return stats };
-    let entries = |read: fn(&runtime::DiskUsage) -> (u64, u64)| {
+    let entries = |read: fn(&runtime::BlockIoUsage) -> (u64, u64)| {
         let entries = usage.disks.iter().flat_map(move |disk| {
             let (reads, writes) = read(disk);
             [("read", reads), ("write", writes)].map(|(op, value)| BlkioEntry {
@@ -88,11 +88,11 @@ fn stats_of(now: &Reading, before: &Reading) -> ContainerStats {
         stats: usage.memory.clone(),
         limit: usage.memory_limit,
     };
-    let interface = |one: &runtime::InterfaceUsage| {
+    let interface = |item: &runtime::InterfaceUsage| {
         let (
             [rx_bytes, rx_packets, rx_errors, rx_dropped],
             [tx_bytes, tx_packets, tx_errors, tx_dropped],
-        ) = (one.received, one.sent);
+        ) = (item.received, item.sent);
         Interface {
             rx_bytes,
             rx_packets,
@@ -104,12 +104,12 @@ fn stats_of(now: &Reading, before: &Reading) -> ContainerStats {
             tx_dropped,
         }
     };
-    let networks = usage.interfaces.iter().map(|(name, one)| (name.clone(), interface(one)));
+    let networks = usage.interfaces.iter().map(|(name, item)| (name.clone(), interface(item)));
     stats.networks = networks.collect();
     stats
 }
 
-fn cpu(usage: &Usage) -> Cpu {
+fn cpu(usage: &ContainerUsage) -> Cpu {
     let (periods, throttled_periods, throttled_time) = usage.periods;
     Cpu {
         cpu_usage: CpuUsage {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use docker_api::object::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use http::HeaderValue;
 use interfaces::membership::MembershipInfo;
 use interfaces::membership::MembershipView as _;
 use interfaces::runtime::{ContainerState, RegistryAuth};
-use membership::Standing;
+use membership::MembershipStatus;
 use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkDriver};
@@ -25,14 +25,14 @@ fn state(facts: &MembershipInfo) -> &'static str {
     match () {
         () if facts.locked => "locked",
         () if !facts.error.is_empty() || facts.removed => "error",
-        () if facts.begins => "pending",
+        () if facts.is_starting => "pending",
         () if !facts.member => "inactive",
         () if !facts.connected && !facts.manager => "pending",
         () => "active",
     }
 }
 
-pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let facts = node.status.info_now();
     let swarm = match facts.as_ref().map(|facts| (state(facts), facts.manager)) {
         None => "pending",
@@ -52,14 +52,14 @@ pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> Answer {
 
 /// Docker's names of the architectures, for the kernel's.
 fn architecture(node: &Node) -> String {
-    types::Platform::normal_architecture(&node.machine.architecture).to_owned()
+    types::Platform::normalize_architecture(&node.machine.architecture).to_owned()
 }
 
 fn dotted((major, minor): (u32, u32)) -> String {
     format!("{major}.{minor}")
 }
 
-pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let (api, oldest) = (dotted(docker_api::API_VERSION), dotted(docker_api::API_VERSION_MIN));
     let details = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -74,7 +74,7 @@ pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
         ("MinAPIVersion", &oldest),
         ("Os", "linux"),
     ]);
-    let protocol = wire::PROTOCOL.to_string();
+    let protocol = wire::PROTOCOL_VERSION.to_string();
     let own = details(&[
         ("Architecture", &node.machine.architecture),
         ("GitCommit", commit),
@@ -103,10 +103,10 @@ pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
     }))
 }
 
-pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let containers = node.runtime.containers();
-    let running = containers.iter().filter(|one| is_running(&one.state)).count() as u64;
-    let paused = containers.iter().filter(|one| one.paused).count() as u64;
+    let running = containers.iter().filter(|item| is_running(&item.state)).count() as u64;
+    let paused = containers.iter().filter(|item| item.paused).count() as u64;
     let machine = &node.machine;
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let (swarm, warnings) = swarm(&node).await;
@@ -181,8 +181,8 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     let mut peers: Vec<Peer> =
         facts.managers.into_iter().map(|addr| Peer { node_id: String::new(), addr }).collect();
     let mut warnings = Vec::new();
-    if let Standing::Manager(cluster) = node.status.standing().await
-        && cluster.is_whole()
+    if let MembershipStatus::Manager(cluster) = node.status.get().await
+        && cluster.is_caught_up()
     {
         let view = cluster.snapshot();
         let managers: BTreeMap<&str, types::NodeId> = view
@@ -194,7 +194,7 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
             peer.node_id = id.map(|id| id.to_string()).unwrap_or_default();
         }
         (swarm.nodes, swarm.managers) = (view.node_count() as u64, managers.len() as u64);
-        swarm.cluster = view.cluster().map(|cluster| settings::shown(cluster));
+        swarm.cluster = view.cluster().map(|cluster| settings::to_api(cluster));
         if managers.len() == 2 {
             warnings.push(
                 "WARNING: Running Swarm in a two-manager configuration. This configuration \
@@ -209,13 +209,13 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     (swarm, warnings)
 }
 
-pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let login = request.document().await?;
     let mut fields = login.as_object().into_iter().flatten();
     let server = fields.find(|(name, _)| name.eq_ignore_ascii_case("serveraddress"));
     let server = server.and_then(|(_, server)| server.as_str()).unwrap_or_default().to_owned();
     let missing = || Fault::new(ErrorCode::Unauthenticated, "name a user and a password");
-    let auth = RegistryAuth::of_json(login.to_string().as_bytes()).ok_or_else(missing)?;
+    let auth = RegistryAuth::from_json(login.to_string().as_bytes()).ok_or_else(missing)?;
     node.runtime
         .images()
         .registry()
@@ -225,6 +225,6 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     Ok(docker_api::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))
 }
 
-pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&json!([])))
 }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use node::Node;
 use serde_json::json;
 
 use super::containers::find_running;
 use super::fault;
 
-pub(crate) async fn top(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn top(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find_running(&node, &request.parameter)?;
     let listed = node.runtime.processes(&facts.id, request.query.get("ps_args")).await;
     let listed = listed.map_err(|error| fault(&error))?;

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Timestamp;
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use interfaces::membership::MembershipView as _;
 use node::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use types::last_copy::{self, Deletion, Permit};
+use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
-use super::{about, fault};
+use super::{fault, set_object_name};
 
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
 const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
 
-pub(crate) fn shown(node: &Node, volume: &Volume) -> Value {
+pub(crate) fn to_api(node: &Node, volume: &Volume) -> Value {
     json!({
         "CreatedAt": Timestamp(volume.created_at_ms).to_string(),
         "Driver": "local",
@@ -31,7 +31,7 @@ pub(crate) fn shown(node: &Node, volume: &Volume) -> Value {
     })
 }
 
-pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
     let listed = |volume: &&Volume| {
@@ -41,7 +41,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
             && dangling.is_none_or(|wanted| wanted != node.runtime.is_volume_used(&volume.name))
     };
     let all = node.runtime.volumes().list().map_err(|error| fault(&error))?;
-    let volumes: Vec<Value> = all.iter().filter(listed).map(|one| shown(&node, one)).collect();
+    let volumes: Vec<Value> = all.iter().filter(listed).map(|item| to_api(&node, item)).collect();
     Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": null })))
 }
 
@@ -50,8 +50,8 @@ fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
     node.runtime.volumes().find(name).map_err(|error| fault(&error))?.ok_or_else(missing)
 }
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
-    Ok(docker_api::json(&shown(&node, &find(&node, &request.parameter)?)))
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&to_api(&node, &find(&node, &request.parameter)?)))
 }
 
 #[derive(Default, Deserialize)]
@@ -64,9 +64,9 @@ struct VolumeRequest {
     cluster_volume_spec: Option<Value>,
 }
 
-pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let wanted: VolumeRequest = request.json().await?;
-    about(&request, &wanted.name);
+    set_object_name(&request, &wanted.name);
     let absent = |message: String| Fault::new(ErrorCode::Unimplemented, message);
     if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
         return Err(absent(
@@ -81,10 +81,10 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     check_policy(&node, &wanted)?;
     let mut volume = Volume::default();
     (volume.options, volume.labels) = (wanted.driver_opts, wanted.labels);
-    let made = node.runtime.volumes().create(&wanted.name, volume).await;
-    let made = made.map_err(|error| fault(&error))?;
-    about(&request, &made.name);
-    Ok(docker_api::created(&shown(&node, &made)))
+    let created = node.runtime.volumes().create(&wanted.name, volume).await;
+    let created = created.map_err(|error| fault(&error))?;
+    set_object_name(&request, &created.name);
+    Ok(docker_api::created(&to_api(&node, &created)))
 }
 
 /// Refuses labels that would promise a copy or a backup which is never made.
@@ -106,20 +106,22 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     Err(Fault::invalid(label, problem))
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let name = &request.parameter;
     let force = request.query.flag("force");
     if let Err(missing) = find(&node, name) {
         return if force { Ok(docker_api::no_content()) } else { Err(missing) };
     }
     if let Some(container) = node.runtime.user_of_volume(name) {
-        let message =
-            format!("remove {name}: volume is in use - [{}]", types::container_id_of(&container));
+        let message = format!(
+            "remove {name}: volume is in use - [{}]",
+            types::container_id_for_name(&container)
+        );
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
     node.runtime
         .volumes()
-        .remove(name, Permit::named_by_user())
+        .remove(name, DeletionPermit::named_by_user())
         .await
         .map_err(|error| fault(&error))?;
     Ok(docker_api::no_content())
@@ -127,7 +129,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
 
 /// As in Docker, removes anonymous volumes only, unless `all` is set or the API version is below
 /// 1.42.
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);

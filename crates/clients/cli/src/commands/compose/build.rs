@@ -4,19 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use compose::container::{COMPOSE_VERSION, label};
-use compose::{Node, Project};
+use compose::{Project, YamlNode};
 use futures::{StreamExt, TryStreamExt};
-use types::DataContent;
+use types::SensitiveBytes;
 
 use super::Services;
-use super::context::{Context, Opener, PARALLEL_MAX, each};
-use crate::build::{self, Display, Overrides, Request};
-use crate::commands::build::print_answer;
+use super::context::{ComposeContext, PARALLEL_MAX, ProjectLoader, for_each_concurrent};
+use crate::build::{self, BuildDisplay, Overrides, Request};
+use crate::commands::build::print_call_result;
 use crate::commands::image::registry;
 use crate::commands::{Failures, print_line};
+use crate::compose_files::read_file;
 use crate::error::CliError;
-use crate::output::board::{Board, Progress};
-use crate::project::read_file;
+use crate::output::board::{Progress, ProgressBoard};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Build {
@@ -54,19 +54,19 @@ pub(super) struct Selection {
 type Responses = BTreeMap<String, BTreeMap<String, String>>;
 
 impl Selection {
-    pub(super) fn load<'a>(&self, at: Opener<'a>) -> Result<Context<'a>, CliError> {
+    pub(super) fn load<'a>(&self, at: ProjectLoader<'a>) -> Result<ComposeContext<'a>, CliError> {
         let mut context = at.load(&self.services.names)?;
         if self.include_deps {
             context.add_dependencies()?;
         }
         if self.quiet {
-            context.board = Board::new(Progress::Quiet);
+            context.board = ProgressBoard::new(Progress::Quiet);
         }
         Ok(context)
     }
 }
 
-pub(super) async fn build(at: Opener<'_>, args: &Build) -> Result<(), CliError> {
+pub(super) async fn build(at: ProjectLoader<'_>, args: &Build) -> Result<(), CliError> {
     let context = args.selection.load(at)?;
     let names: Vec<&str> = context.buildable().collect();
     if names.is_empty() {
@@ -76,12 +76,12 @@ pub(super) async fn build(at: Opener<'_>, args: &Build) -> Result<(), CliError> 
         (context.build(names, &args.overrides).await?, Failures::default());
     for (name, response) in responses.iter().filter(|_| args.overrides.check) {
         print_line(format!("{name}:"))?;
-        failures.keep(print_answer(response));
+        failures.collect(print_call_result(response));
     }
     if args.push { context.push().await } else { failures.finish() }
 }
 
-pub(super) async fn push(at: Opener<'_>, args: &Push) -> Result<(), CliError> {
+pub(super) async fn push(at: ProjectLoader<'_>, args: &Push) -> Result<(), CliError> {
     let context = args.selection.load(at)?;
     match context.push().await {
         Err(error) if args.ignore_push_failures => context.board.warn(&error.message),
@@ -90,9 +90,12 @@ pub(super) async fn push(at: Opener<'_>, args: &Push) -> Result<(), CliError> {
     Ok(())
 }
 
-impl Context<'_> {
+impl ComposeContext<'_> {
     pub(super) fn buildable(&self) -> impl Iterator<Item = &str> {
-        self.chosen.iter().map(String::as_str).filter(|name| self.service(name)["build"].is_given())
+        self.selected
+            .iter()
+            .map(String::as_str)
+            .filter(|name| self.service(name)["build"].is_present())
     }
 
     /// Builds these services, concurrently where they don't depend on each other.
@@ -105,19 +108,20 @@ impl Context<'_> {
             return Ok(Responses::new());
         }
         let (mut rounds, mut responses) = (Vec::new(), Responses::new());
-        for round in self.project.build_rounds(names)? {
+        for round in self.project.build_order(names)? {
             let request =
                 |name| request(&self.project, name, overrides).map(|request| (name, request));
             rounds.push(round.into_iter().map(request).collect::<Result<Vec<_>, _>>()?);
         }
-        let display = Display::new(self.board.make_way());
-        let one = async |(name, request): (&str, Request)| {
-            let built =
-                self.ask(async |daemon| build::perform(daemon, &request, (&display, name)).await);
+        let display = BuildDisplay::new(self.board.finish_lines());
+        let item = async |(name, request): (&str, Request)| {
+            let built = self.with_daemon(async |daemon| {
+                build::run_build(daemon, &request, (&display, name)).await
+            });
             built.await.map(|response| (name.to_owned(), response))
         };
         for round in rounds {
-            let builds = futures::stream::iter(round).map(&one).buffer_unordered(PARALLEL_MAX);
+            let builds = futures::stream::iter(round).map(&item).buffer_unordered(PARALLEL_MAX);
             responses.extend(builds.try_collect::<Vec<_>>().await?);
         }
         drop(display);
@@ -131,23 +135,24 @@ impl Context<'_> {
     async fn push(&self) -> Result<(), CliError> {
         let services = self.buildable().map(|name| self.service(name));
         let names =
-            services.flat_map(|one| one["build"]["tags"].texts().chain([one["image"].text()]));
+            services.flat_map(|item| item["build"]["tags"].texts().chain([item["image"].text()]));
         let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
         if names.is_empty() {
             self.board.warn("no service has both `build` and `image`");
         }
         let push = async |name: &str| {
-            let pushed = self.ask(async |daemon| registry::upload(daemon, name, true).await);
+            let pushed =
+                self.with_daemon(async |daemon| registry::upload(daemon, name, true).await);
             self.board.step(&format!("image {name}"), ("Pushing", "Pushed"), pushed).await.map(drop)
         };
-        each(names, push).await
+        for_each_concurrent(names, push).await
     }
 }
 
 fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Request, CliError> {
     let service = project.any_service(name);
     let build = &service["build"];
-    let text = |node: &Node| node.is_set().then(|| node.text().to_owned());
+    let text = |node: &YamlNode| node.is_set().then(|| node.text().to_owned());
     let texts = |key: &str| build[key].texts().map(str::to_owned).collect::<Vec<_>>();
     let pairs = |key: &str| build[key].entries().map(|(key, value)| (key, value.text()));
     let mut overrides = overrides.clone();
@@ -171,7 +176,7 @@ fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Reque
     ];
     let insecure = build["privileged"].is_set().then(|| "security.insecure".to_owned());
     let secrets = project.build_secrets(build, &read_file)?.into_iter();
-    let limits = docker_api::of_value(compose::ulimits(build));
+    let limits = docker_api::decode_value(compose::ulimits(build));
     Ok(Request {
         tag: [vec![project.image(name)], texts("tags")].concat(),
         context: context.to_owned(),
@@ -180,7 +185,7 @@ fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Reque
         target: text(&build["target"]),
         overrides,
         build_context: pairs("additional_contexts").map(source).collect(),
-        secret_contents: secrets.map(|(id, content)| (id, DataContent(content))).collect(),
+        secret_contents: secrets.map(|(id, content)| (id, SensitiveBytes(content))).collect(),
         label: pairs("labels")
             .chain(labels)
             .map(|(key, value)| (key.into(), value.into()))
@@ -188,12 +193,12 @@ fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Reque
         no_cache_filter: texts("no_cache_filter"),
         cache_from: texts("cache_from"),
         cache_to: texts("cache_to"),
-        platform: text(&service["platform"]).map_or_else(|| texts("platforms"), |one| vec![one]),
+        platform: text(&service["platform"]).map_or_else(|| texts("platforms"), |item| vec![item]),
         network: text(&build["network"]),
         add_host: texts("extra_hosts"),
         allow: texts("entitlements").into_iter().chain(insecure).collect(),
         shm_size: build["shm_size"].is_set().then(|| build["shm_size"].int().unsigned_abs()),
-        ulimit: limits.map_err(|why| build["ulimits"].error(why.to_string()))?,
+        ulimit: limits.map_err(|reason| build["ulimits"].error(reason.to_string()))?,
         ..Request::default()
     })
 }

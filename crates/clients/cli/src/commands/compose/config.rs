@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Services;
-use super::context::Opener;
+use super::context::ProjectLoader;
 use crate::commands::print;
 use crate::error::CliError;
 
@@ -40,12 +40,12 @@ pub(super) struct Config {
     only: Services,
 }
 
-pub(super) fn run(at: Opener<'_>, args: &Config) -> Result<(), CliError> {
+pub(super) fn run(at: ProjectLoader<'_>, args: &Config) -> Result<(), CliError> {
     let mut context = at.load(&args.only.names)?;
     context.add_dependencies()?;
     let project = &mut context.project;
     if !args.only.names.is_empty() {
-        project.select(&context.chosen);
+        project.select(&context.selected);
     }
     project.drop_unused();
     let keys = |kind: &str| project.root[kind].keys().map(str::to_owned).collect::<Vec<_>>();
@@ -62,7 +62,8 @@ pub(super) fn run(at: Opener<'_>, args: &Config) -> Result<(), CliError> {
         }
         () if !args.hash.is_empty() => {
             let names = if args.hash == ["*"] { keys("services") } else { args.hash.clone() };
-            let hash = |name: &str| project.service(name).map(|one| compose::hash("services", one));
+            let hash =
+                |name: &str| project.service(name).map(|item| compose::hash("services", item));
             let lines = names.iter().map(|name| hash(name).map(|hash| format!("{name} {hash}")));
             lines.collect::<Result<_, _>>()?
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use compose::container::label;
-use compose::{Node, Options, Project};
+use compose::{LoadOptions, Project, YamlNode};
 use docker_api::object::ContainerSummary;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -18,9 +18,9 @@ use serde_json::Value as Json;
 
 use super::Source;
 use crate::client::{Daemon, Host, ListFilters, connect};
+use crate::compose_files;
 use crate::error::CliError;
-use crate::output::board::{Board, Progress};
-use crate::project;
+use crate::output::board::{Progress, ProgressBoard};
 
 /// How often to poll containers that are waited for.
 pub(super) const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -28,19 +28,19 @@ pub(super) const POLL_PERIOD: Duration = Duration::from_millis(100);
 pub(super) const PARALLEL_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
-pub(super) struct Opener<'a> {
+pub(super) struct ProjectLoader<'a> {
     pub(super) host: &'a Host,
     pub(super) source: &'a Source,
 }
 
-pub(super) struct Context<'a> {
+pub(super) struct ComposeContext<'a> {
     host: &'a Host,
     /// Idle connections: one over ssh takes long to open.
     idle: RefCell<Vec<Daemon>>,
     pub(super) project: Project,
     /// The services that the command applies to.
-    pub(super) chosen: BTreeSet<String>,
-    pub(super) board: Board,
+    pub(super) selected: BTreeSet<String>,
+    pub(super) board: ProgressBoard,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl Container {
     }
 
     /// Its name in the progress display.
-    pub(super) fn line(&self) -> String {
+    pub(super) fn progress_label(&self) -> String {
         format!("container {}", self.name())
     }
 
@@ -90,24 +90,24 @@ impl Container {
     }
 }
 
-impl<'a> Opener<'a> {
-    pub(super) fn options(self, names: &[String]) -> Result<Options, CliError> {
+impl<'a> ProjectLoader<'a> {
+    pub(super) fn options(self, names: &[String]) -> Result<LoadOptions, CliError> {
         let Source { file, project_name, options, .. } = self.source;
-        Ok(Options { services: names.to_vec(), ..options.find(file, project_name.as_deref())? })
+        Ok(LoadOptions { services: names.to_vec(), ..options.find(file, project_name.as_deref())? })
     }
 
     /// For commands that need the files.
-    pub(super) fn load(self, names: &[String]) -> Result<Context<'a>, CliError> {
-        self.context(project::load(&self.options(names)?)?, names)
+    pub(super) fn load(self, names: &[String]) -> Result<ComposeContext<'a>, CliError> {
+        self.context(compose_files::load(&self.options(names)?)?, names)
     }
 
     /// For commands on existing containers. Given a name but no file, it rebuilds the project from
     /// their labels, since a file in this directory may belong to another project.
-    pub(super) async fn open(self, names: &[String]) -> Result<Context<'a>, CliError> {
+    pub(super) async fn open(self, names: &[String]) -> Result<ComposeContext<'a>, CliError> {
         let options = self.options(names)?;
         let is_by_name = self.source.project_name.is_some() && self.source.file.is_empty();
         if !is_by_name && (options.name.is_empty() || !options.files.is_empty()) {
-            return self.context(project::load(&options)?, names);
+            return self.context(compose_files::load(&options)?, names);
         }
         let mut project = Project { name: options.name, ..Project::default() };
         for container in self.context(project.clone(), &[])?.all().await? {
@@ -124,36 +124,36 @@ impl<'a> Opener<'a> {
         self.context(project, names)
     }
 
-    fn context(self, project: Project, names: &[String]) -> Result<Context<'a>, CliError> {
+    fn context(self, project: Project, names: &[String]) -> Result<ComposeContext<'a>, CliError> {
         names.iter().try_for_each(|name| project.service(name).map(drop))?;
         let all = project.services().map(|(name, _)| name.to_owned());
-        let chosen = all.filter(|name| names.is_empty() || names.contains(name)).collect();
-        let board = Board::new(self.source.progress);
-        Ok(Context { host: self.host, idle: RefCell::default(), project, chosen, board })
+        let selected = all.filter(|name| names.is_empty() || names.contains(name)).collect();
+        let board = ProgressBoard::new(self.source.progress);
+        Ok(ComposeContext { host: self.host, idle: RefCell::default(), project, selected, board })
     }
 
     /// A board that does not redraw, for progress between other output.
-    pub(super) fn plain_board(self) -> Board {
+    pub(super) fn plain_board(self) -> ProgressBoard {
         let is_quiet = self.source.progress == Progress::Quiet;
-        Board::new(if is_quiet { Progress::Quiet } else { Progress::Plain })
+        ProgressBoard::new(if is_quiet { Progress::Quiet } else { Progress::Plain })
     }
 }
 
-impl Context<'_> {
-    pub(super) fn service(&self, name: &str) -> &Node {
+impl ComposeContext<'_> {
+    pub(super) fn service(&self, name: &str) -> &YamlNode {
         &self.project.root["services"][name]
     }
 
     pub(super) fn add_dependencies(&mut self) -> Result<(), CliError> {
-        self.chosen = self.project.with_dependencies(&Vec::from_iter(self.chosen.clone()))?;
+        self.selected = self.project.with_dependencies(&Vec::from_iter(self.selected.clone()))?;
         Ok(())
     }
 
     /// The same project for one service alone.
-    pub(super) fn narrowed(&self, service: &str) -> Self {
-        let (project, chosen) = (self.project.clone(), [service.to_owned()].into());
-        let board = Board::new(self.board.make_way());
-        Self { host: self.host, idle: RefCell::default(), project, chosen, board }
+    pub(super) fn for_service(&self, service: &str) -> Self {
+        let (project, selected) = (self.project.clone(), [service.to_owned()].into());
+        let board = ProgressBoard::new(self.board.finish_lines());
+        Self { host: self.host, idle: RefCell::default(), project, selected, board }
     }
 
     /// A connection that nobody else uses.
@@ -163,7 +163,7 @@ impl Context<'_> {
     }
 
     /// Lends a pooled connection for requests that don't stream.
-    pub(super) async fn ask<T>(
+    pub(super) async fn with_daemon<T>(
         &self,
         work: impl AsyncFnOnce(&mut Daemon) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
@@ -177,7 +177,7 @@ impl Context<'_> {
         &self,
         path: &str,
     ) -> Result<T, CliError> {
-        self.ask(async |daemon| daemon.get(path).await).await
+        self.with_daemon(async |daemon| daemon.get(path).await).await
     }
 
     /// `None` if there is no such object.
@@ -189,16 +189,17 @@ impl Context<'_> {
     }
 
     pub(super) async fn post(&self, path: &str, body: &Json) -> Result<Json, CliError> {
-        self.ask(async |daemon| daemon.post(path, body).await).await
+        self.with_daemon(async |daemon| daemon.post(path, body).await).await
     }
 
-    pub(super) async fn act(&self, path: &str) -> Result<(), CliError> {
-        self.ask(async |daemon| daemon.act(Method::POST, path).await).await
+    pub(super) async fn execute(&self, path: &str) -> Result<(), CliError> {
+        self.with_daemon(async |daemon| daemon.execute(Method::POST, path).await).await
     }
 
     /// An object that is gone already is no error.
     pub(super) async fn delete(&self, path: &str) -> Result<(), CliError> {
-        let result = self.ask(async |daemon| daemon.act(Method::DELETE, path).await).await;
+        let result =
+            self.with_daemon(async |daemon| daemon.execute(Method::DELETE, path).await).await;
         result.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     }
 
@@ -209,8 +210,9 @@ impl Context<'_> {
     async fn list(&self, mut filters: ListFilters) -> Result<Vec<Container>, CliError> {
         // An image that Compose built has the project's label, and passes it to any container.
         filters.add("label", label::HASH);
-        let mut all: Vec<Container> = self.get(&filters.of("/containers/json?all=1")).await?;
-        all.sort_by_cached_key(|one| (one.service().to_owned(), one.number()));
+        let mut all: Vec<Container> =
+            self.get(&filters.append_to("/containers/json?all=1")).await?;
+        all.sort_by_cached_key(|item| (item.service().to_owned(), item.number()));
         Ok(all)
     }
 
@@ -230,7 +232,7 @@ impl Context<'_> {
     /// The replicas of the chosen services.
     pub(super) async fn containers(&self) -> Result<Vec<Container>, CliError> {
         let mut all = self.all().await?;
-        all.retain(|one| !one.is_one_off() && self.chosen.contains(one.service()));
+        all.retain(|item| !item.is_one_off() && self.selected.contains(item.service()));
         Ok(all)
     }
 
@@ -241,7 +243,7 @@ impl Context<'_> {
         index: Option<u64>,
     ) -> Result<Container, CliError> {
         let mut all = self.replicas(service).await?.into_iter().filter(Container::is_active);
-        all.find(|one| index.is_none_or(|index| one.number() == index)).ok_or_else(|| {
+        all.find(|item| index.is_none_or(|index| item.number() == index)).ok_or_else(|| {
             let which = index.map(|index| format!(" as container {index}")).unwrap_or_default();
             CliError::failed(format!("service \"{service}\" is not running{which}"))
         })
@@ -254,8 +256,8 @@ impl Context<'_> {
         order: Order,
         work: impl AsyncFn(&str) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let needs = |one: &str, other: &str| self.service(one)["depends_on"][other].is_given();
-        let mut waiting: BTreeSet<&str> = self.chosen.iter().map(String::as_str).collect();
+        let needs = |item: &str, other: &str| self.service(item)["depends_on"][other].is_present();
+        let mut waiting: BTreeSet<&str> = self.selected.iter().map(String::as_str).collect();
         let (mut unfinished, mut running) = (waiting.clone(), FuturesUnordered::new());
         let (work, mut result) = (&work, Ok(()));
         loop {
@@ -280,7 +282,7 @@ impl Context<'_> {
 }
 
 /// Runs `work` on several items at a time, and finishes them all even if one fails.
-pub(super) async fn each<T>(
+pub(super) async fn for_each_concurrent<T>(
     items: impl IntoIterator<Item = T>,
     work: impl AsyncFn(T) -> Result<(), CliError>,
 ) -> Result<(), CliError> {

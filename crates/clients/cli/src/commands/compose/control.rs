@@ -2,14 +2,14 @@
 //!
 //! Volumes are only removed with `--volumes`, and never external ones or another project's.
 
-use compose::Node;
-use docker_api::escaped;
+use compose::YamlNode;
+use docker_api::percent_encode;
 use serde_json::Value as Json;
 use types::ErrorCode;
 
 use super::Services;
-use super::context::{Container, Context, Opener, Order, each};
-use crate::commands::session::ended_with;
+use super::context::{ComposeContext, Container, Order, ProjectLoader, for_each_concurrent};
+use crate::commands::terminal::exit_with;
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -69,7 +69,7 @@ pub(super) struct Rm {
     services: Services,
 }
 
-pub(super) async fn start(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+pub(super) async fn start(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let mut context = at.open(&services.names).await?;
     if context.containers().await?.is_empty() {
         return Err(CliError::failed("no container to start").hint("`shoal compose up` makes them"));
@@ -78,75 +78,80 @@ pub(super) async fn start(at: Opener<'_>, services: &Services) -> Result<(), Cli
     context.start().await
 }
 
-pub(super) async fn restart(at: Opener<'_>, args: &Restart) -> Result<(), CliError> {
+pub(super) async fn restart(at: ProjectLoader<'_>, args: &Restart) -> Result<(), CliError> {
     let mut context = at.open(&args.stop.services.names).await?;
     context.add_dependents(|need| !args.no_deps && need["restart"].is_set());
     let service = async |name: &str| {
         let replicas = context.replicas(name).await?;
-        context.until_dependencies(name, &replicas).await?;
-        each(&replicas, async |one| context.restart_container(one, args.stop.timeout).await).await
+        context.wait_for_dependencies(name, &replicas).await?;
+        for_each_concurrent(&replicas, async |item| {
+            context.restart_container(item, args.stop.timeout).await
+        })
+        .await
     };
     context.in_order(Order::DependenciesFirst, service).await
 }
 
-pub(super) async fn kill(at: Opener<'_>, args: &Kill) -> Result<(), CliError> {
+pub(super) async fn kill(at: ProjectLoader<'_>, args: &Kill) -> Result<(), CliError> {
     at.open(&args.services.names).await?.signal(&args.signal).await
 }
 
-pub(super) async fn pause(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+pub(super) async fn pause(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let context = at.open(&services.names).await?;
-    context.tell(|one| one.0.state == "running", "/pause", ("Pausing", "Paused")).await
+    context.apply_action(|item| item.0.state == "running", "/pause", ("Pausing", "Paused")).await
 }
 
-pub(super) async fn unpause(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+pub(super) async fn unpause(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let context = at.open(&services.names).await?;
-    context.tell(|one| one.0.state == "paused", "/unpause", ("Unpausing", "Unpaused")).await
+    context
+        .apply_action(|item| item.0.state == "paused", "/unpause", ("Unpausing", "Unpaused"))
+        .await
 }
 
-pub(super) async fn wait(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+pub(super) async fn wait(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let context = at.open(&services.names).await?;
     match context.containers().await? {
         all if all.is_empty() => Err(CliError::failed("no container to wait for")),
-        all => ended_with(context.exit_code(&all).await?),
+        all => exit_with(context.exit_code(&all).await?),
     }
 }
 
-pub(super) async fn rm(at: Opener<'_>, args: &Rm) -> Result<(), CliError> {
+pub(super) async fn rm(at: ProjectLoader<'_>, args: &Rm) -> Result<(), CliError> {
     let context = at.open(&args.services.names).await?;
     let mut all = context.containers().await?;
-    all.retain(|one| args.stop || !one.is_active());
+    all.retain(|item| args.stop || !item.is_active());
     let names = all.iter().map(Container::name).collect::<Vec<_>>().join(", ");
     if all.is_empty() {
         return crate::commands::print_line("No stopped containers");
     }
-    if !args.force && !crate::commands::confirmed(&format!("This will remove {names}."))? {
+    if !args.force && !crate::commands::confirm(&format!("This will remove {names}."))? {
         return Ok(());
     }
     context.remove(&all, None, &format!("v={}", args.volumes)).await
 }
 
-pub(super) async fn down(at: Opener<'_>, args: &Down) -> Result<(), CliError> {
+pub(super) async fn down(at: ProjectLoader<'_>, args: &Down) -> Result<(), CliError> {
     let mut context = at.open(&args.stop.services.names).await?;
     let (timeout, query) = (args.stop.timeout, format!("v={}", args.volumes));
-    context.add_dependents(Node::is_given);
+    context.add_dependents(YamlNode::is_present);
     let mut all = context.all().await?;
-    all.retain(|one| !one.is_one_off() || args.remove_orphans);
+    all.retain(|item| !item.is_one_off() || args.remove_orphans);
     context.remove(&all, timeout, &query).await?;
     if args.remove_orphans {
-        let remove = async |one: Container| context.remove_container(&one, timeout, &query).await;
-        each(context.orphans().await?, remove).await?;
+        let remove = async |item: Container| context.remove_container(&item, timeout, &query).await;
+        for_each_concurrent(context.orphans().await?, remove).await?;
     }
     let mut used = context.project.clone();
-    used.select(&context.chosen);
+    used.select(&context.selected);
     used.drop_unused();
     // Without files, only the labels say what belongs to the project.
     let takes_all = used.files.is_empty() && args.stop.services.names.is_empty();
     for kind in ["networks"].into_iter().chain(args.volumes.then_some("volumes")) {
-        let listed: Json = context.get(&context.filters().of(&format!("/{kind}"))).await?;
+        let listed: Json = context.get(&context.filters().append_to(&format!("/{kind}"))).await?;
         let listed = listed.get("Volumes").unwrap_or(&listed).as_array().into_iter().flatten();
-        for name in listed.filter_map(|one| one["Name"].as_str()) {
-            let mut own = used.root[kind].entries().filter(|(_, one)| !one["external"].is_set());
-            if takes_all || own.any(|(_, one)| one["name"].text() == name) {
+        for name in listed.filter_map(|item| item["Name"].as_str()) {
+            let mut own = used.root[kind].entries().filter(|(_, item)| !item["external"].is_set());
+            if takes_all || own.any(|(_, item)| item["name"].text() == name) {
                 context.remove_unused(kind, name).await?;
             }
         }
@@ -159,13 +164,13 @@ pub(super) async fn down(at: Opener<'_>, args: &Down) -> Result<(), CliError> {
     Ok(())
 }
 
-impl Context<'_> {
+impl ComposeContext<'_> {
     /// Also selects the services that depend on selected ones in this way.
-    fn add_dependents(&mut self, counts: impl Fn(&Node) -> bool) {
+    fn add_dependents(&mut self, counts: impl Fn(&YamlNode) -> bool) {
         for name in self.project.start_order().unwrap_or_default() {
             let needs = &self.project.root["services"][name]["depends_on"];
-            if needs.entries().any(|(other, need)| self.chosen.contains(other) && counts(need)) {
-                self.chosen.insert(name.to_owned());
+            if needs.entries().any(|(other, need)| self.selected.contains(other) && counts(need)) {
+                self.selected.insert(name.to_owned());
             }
         }
     }
@@ -178,14 +183,15 @@ impl Context<'_> {
         query: &str,
     ) -> Result<(), CliError> {
         let service = async |name: &str| {
-            let own = all.iter().filter(|one| one.service() == name);
-            each(own, async |one| self.remove_container(one, timeout, query).await).await
+            let own = all.iter().filter(|item| item.service() == name);
+            for_each_concurrent(own, async |item| self.remove_container(item, timeout, query).await)
+                .await
         };
         self.in_order(Order::DependentsFirst, service).await
     }
 
     async fn remove_unused(&self, kind: &str, name: &str) -> Result<(), CliError> {
-        let word = match self.delete(&format!("/{kind}/{}", escaped(name))).await {
+        let word = match self.delete(&format!("/{kind}/{}", percent_encode(name))).await {
             Err(CliError {
                 code: Some(ErrorCode::Conflict | ErrorCode::PermissionDenied), ..
             }) => "Kept: still in use",
@@ -196,27 +202,27 @@ impl Context<'_> {
     }
 
     pub(super) async fn signal(&self, signal: &str) -> Result<(), CliError> {
-        let action = format!("/kill?signal={}", escaped(signal));
-        self.tell(Container::is_active, &action, ("Killing", "Killed")).await
+        let action = format!("/kill?signal={}", percent_encode(signal));
+        self.apply_action(Container::is_active, &action, ("Killing", "Killed")).await
     }
 
-    async fn tell(
+    async fn apply_action(
         &self,
         is_meant: fn(&Container) -> bool,
         action: &str,
         words: (&str, &str),
     ) -> Result<(), CliError> {
-        let tell = async |one: Container| {
-            self.board.step(&one.line(), words, self.act(&one.path(action))).await
+        let tell = async |item: Container| {
+            self.board.step(&item.progress_label(), words, self.execute(&item.path(action))).await
         };
-        each(self.containers().await?.into_iter().filter(is_meant), tell).await
+        for_each_concurrent(self.containers().await?.into_iter().filter(is_meant), tell).await
     }
 
     /// Waits for all of them. Returns the first code that is not 0.
     pub(super) async fn exit_code(&self, containers: &[Container]) -> Result<i32, CliError> {
         let mut first = 0;
-        for one in containers {
-            let code = self.post(&one.path("/wait"), &Json::Null).await?["StatusCode"].as_i64();
+        for item in containers {
+            let code = self.post(&item.path("/wait"), &Json::Null).await?["StatusCode"].as_i64();
             first = if first == 0 { code.unwrap_or(1) as i32 } else { first };
         }
         Ok(first)

@@ -3,15 +3,15 @@
 //! A replacement is created before the old container is removed, and inherits its anonymous
 //! volumes. An interrupted replacement is finished by the next run.
 
-use compose::container::{self, Replica, label};
-use compose::{Node, Target};
-use docker_api::escaped;
+use compose::container::{self, ServiceContainer, label};
+use compose::{DeployTarget, YamlNode};
+use docker_api::percent_encode;
 use serde_json::{Value as Json, json};
 
-use super::context::{Container, Context, Order, each};
+use super::context::{ComposeContext, Container, Order, for_each_concurrent};
 use super::resources::ImagePolicy;
+use crate::compose_files::{read_file, reject_unsupported};
 use crate::error::CliError;
-use crate::project::{read_file, refuse};
 
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct Policy {
@@ -49,34 +49,37 @@ pub(super) fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
 /// A service with the ids of the containers and the image that it refers to.
 pub(super) struct Template<'a> {
     name: &'a str,
-    pub(super) service: Node,
+    pub(super) service: YamlNode,
     image_id: String,
     links: Vec<String>,
 }
 
-impl Context<'_> {
+impl ComposeContext<'_> {
     /// Checks the chosen services, and gets all that their containers need.
     pub(super) async fn prepare(&self, policy: &Policy) -> Result<(), CliError> {
         let mut used = self.project.clone();
-        used.select(&self.chosen);
+        used.select(&self.selected);
         used.drop_unused();
-        let fault = |(name, service): (&str, &Node)| {
-            let replica = Replica { service: name, name, number: None, image_id: "", links: &[] };
-            let request = container::request(&used, service, replica, &read_file);
+        let fault = |(name, service): (&str, &YamlNode)| {
+            let replica =
+                ServiceContainer { service: name, name, number: None, image_id: "", links: &[] };
+            let request = container::create_request(&used, service, replica, &read_file);
             request.and(container::inline_files(&used, service)).and(self.count(name, policy)).err()
         };
         let unknown = policy.scale.iter().filter_map(|(name, _)| used.service(name).err());
-        refuse(
+        reject_unsupported(
             &used,
-            Target::Containers,
+            DeployTarget::Containers,
             used.services().filter_map(fault).chain(unknown).collect(),
         )?;
         self.ensure_images(&policy.images).await?;
         self.ensure_resources(&used).await?;
         let orphans = self.orphans().await?;
         if policy.remove_orphans {
-            each(&orphans, async |one| self.remove_container(one, policy.timeout, "").await)
-                .await?;
+            for_each_concurrent(&orphans, async |item| {
+                self.remove_container(item, policy.timeout, "").await
+            })
+            .await?;
         } else if !orphans.is_empty() {
             let names = orphans.iter().map(Container::name).collect::<Vec<_>>().join(", ");
             self.board.warn(&format!("orphan containers: {names}; --remove-orphans removes them"));
@@ -86,18 +89,21 @@ impl Context<'_> {
 
     /// Containers of services that the files do not have, and those of `run` that have ended.
     pub(super) async fn orphans(&self) -> Result<Vec<Container>, CliError> {
-        let is_known =
-            |name: &str| self.service(name).is_given() || self.project.disabled[name].is_given();
+        let is_known = |name: &str| {
+            self.service(name).is_present() || self.project.disabled[name].is_present()
+        };
         let mut all = self.all().await?;
-        all.retain(|one| !is_known(one.service()) || (one.is_one_off() && one.0.state == "exited"));
+        all.retain(|item| {
+            !is_known(item.service()) || (item.is_one_off() && item.0.state == "exited")
+        });
         Ok(all)
     }
 
-    fn count(&self, name: &str, policy: &Policy) -> Result<u64, compose::Error> {
-        let asked =
+    fn count(&self, name: &str, policy: &Policy) -> Result<u64, compose::ComposeError> {
+        let requested =
             policy.scale.iter().rfind(|(service, _)| service == name).map(|(_, count)| *count);
         let (count, service) =
-            (asked.or(self.project.replicas(name)).unwrap_or(1), self.service(name));
+            (requested.or(self.project.replicas(name)).unwrap_or(1), self.service(name));
         if count > 1 && service["container_name"].is_set() {
             return Err(service["container_name"].error("several replicas cannot share one name"));
         }
@@ -110,43 +116,46 @@ impl Context<'_> {
     /// `named` are the services of the command line: only they are replaced by force.
     pub(super) async fn converge(&self, policy: &Policy, named: &[String]) -> Result<(), CliError> {
         let service = async |name: &str| {
-            let (count, mut old) = (self.count(name, policy)? as usize, self.settled(name).await?);
+            let (count, mut old) =
+                (self.count(name, policy)? as usize, self.finish_replacements(name).await?);
             let surplus = old.split_off(count.min(old.len()));
-            each(&surplus, async |one| self.remove_container(one, policy.timeout, "").await)
-                .await?;
+            for_each_concurrent(&surplus, async |item| {
+                self.remove_container(item, policy.timeout, "").await
+            })
+            .await?;
             if count == 0 {
                 return Ok(());
             }
             let template = self.template(name).await?;
             let next = old.last().map_or(1, |last| last.number() + 1);
             let new = (next..).take(count - old.len());
-            let is_named = named.is_empty() || named.iter().any(|one| one == name);
+            let is_named = named.is_empty() || named.iter().any(|item| item == name);
             let is_forced = is_named && (policy.force_recreate || policy.renew_anon_volumes);
-            old.retain(|one| {
-                !policy.no_recreate && (is_forced || self.has_changed(&template, one))
+            old.retain(|item| {
+                !policy.no_recreate && (is_forced || self.has_changed(&template, item))
             });
             if !old.is_empty() {
                 self.stop_dependents(name, policy.timeout).await?;
             }
             let inherits = !(is_named && policy.renew_anon_volumes);
-            let replace = async |one: &Container| {
+            let replace = async |item: &Container| {
                 let mut body =
-                    self.body(&template, &self.name_of(name, one.number()), Some(one.number()))?;
+                    self.body(&template, &self.name_of(name, item.number()), Some(item.number()))?;
                 if inherits {
-                    inherit_volumes(&mut body, one);
+                    inherit_volumes(&mut body, item);
                 }
-                let replaced = self.replace(one, &body, policy.timeout);
-                self.board.step(&one.line(), ("Recreating", "Recreated"), replaced).await
+                let replaced = self.replace(item, &body, policy.timeout);
+                self.board.step(&item.progress_label(), ("Recreating", "Recreated"), replaced).await
             };
-            each(&old, replace).await?;
+            for_each_concurrent(&old, replace).await?;
             let create = async |number| {
                 let container = self.name_of(name, number);
                 let body = self.body(&template, &container, Some(number))?;
-                let (line, made) =
+                let (line, created) =
                     (format!("container {container}"), self.create(name, &container, &body));
-                self.board.step(&line, ("Creating", "Created"), made).await.map(drop)
+                self.board.step(&line, ("Creating", "Created"), created).await.map(drop)
             };
-            each(new, create).await
+            for_each_concurrent(new, create).await
         };
         self.in_order(Order::DependenciesFirst, service).await
     }
@@ -160,18 +169,21 @@ impl Context<'_> {
 
     /// Returns the replicas, after removing or renaming those that still have a replacement's
     /// temporary name.
-    async fn settled(&self, service: &str) -> Result<Vec<Container>, CliError> {
+    async fn finish_replacements(&self, service: &str) -> Result<Vec<Container>, CliError> {
         let (all, mut is_changed) = (self.replicas(service).await?, false);
-        for one in &all {
-            let name = self.name_of(service, one.number());
+        for item in &all {
+            let name = self.name_of(service, item.number());
             let Some((old, _)) =
-                one.name().split_once('_').filter(|(id, rest)| id.len() == 12 && *rest == name)
+                item.name().split_once('_').filter(|(id, rest)| id.len() == 12 && *rest == name)
             else {
                 continue;
             };
             match all.iter().any(|other| other.0.id.starts_with(old) || other.name() == name) {
-                true => self.remove_container(one, None, "").await?,
-                false => self.act(&one.path(&format!("/rename?name={}", escaped(&name)))).await?,
+                true => self.remove_container(item, None, "").await?,
+                false => {
+                    self.execute(&item.path(&format!("/rename?name={}", percent_encode(&name))))
+                        .await?
+                }
             }
             is_changed = true;
         }
@@ -181,7 +193,7 @@ impl Context<'_> {
     pub(super) async fn template<'a>(&self, name: &'a str) -> Result<Template<'a>, CliError> {
         let (mut service, mut links) = (self.service(name).clone(), Vec::new());
         let first_of = async |other: &str| {
-            let first = self.replicas(other).await?.into_iter().next().map(|one| one.0.id);
+            let first = self.replicas(other).await?.into_iter().next().map(|item| item.0.id);
             first.ok_or_else(|| CliError::failed(format!("{name} needs a container of {other}")))
         };
         for key in ["network_mode", "ipc", "pid"] {
@@ -200,7 +212,7 @@ impl Context<'_> {
         for link in service["links"].texts() {
             let (other, alias) = link.split_once(':').unwrap_or((link, link));
             links.extend(
-                self.replicas(other).await?.iter().map(|one| format!("{}:{alias}", one.name())),
+                self.replicas(other).await?.iter().map(|item| format!("{}:{alias}", item.name())),
             );
         }
         let image_id = self.image_id(&self.project.image(name)).await?.unwrap_or_default();
@@ -214,8 +226,8 @@ impl Context<'_> {
         number: Option<u64>,
     ) -> Result<Json, CliError> {
         let Template { image_id, links, .. } = template;
-        let replica = Replica { service: template.name, name, number, image_id, links };
-        Ok(container::request(&self.project, &template.service, replica, &read_file)?)
+        let replica = ServiceContainer { service: template.name, name, number, image_id, links };
+        Ok(container::create_request(&self.project, &template.service, replica, &read_file)?)
     }
 
     fn has_changed(
@@ -227,20 +239,20 @@ impl Context<'_> {
         let has_network =
             |key| old.0.network_settings["Networks"].get(name("networks", key)).is_some();
         let volumes =
-            service["volumes"].items().iter().filter(|one| one["type"].text() == "volume");
-        let mut volumes = volumes.map(|one| name("volumes", one["source"].text()));
+            service["volumes"].items().iter().filter(|item| item["type"].text() == "volume");
+        let mut volumes = volumes.map(|item| name("volumes", item["source"].text()));
         old.label(label::HASH) != container::config_hash(service)
             || old.0.image_id != *image_id
             || !service["networks"].keys().all(has_network)
             || !volumes
-                .all(|name| name.is_empty() || old.0.mounts.iter().any(|one| one["Name"] == name))
+                .all(|name| name.is_empty() || old.0.mounts.iter().any(|item| item["Name"] == name))
     }
 
     /// Stops the services that say `restart: true` of this one; `up` starts them again.
     async fn stop_dependents(&self, name: &str, timeout: Option<i64>) -> Result<(), CliError> {
         let mut all = self.containers().await?;
-        all.retain(|one| self.service(one.service())["depends_on"][name]["restart"].is_set());
-        each(&all, async |one| self.stop_container(one, timeout).await).await
+        all.retain(|item| self.service(item.service())["depends_on"][name]["restart"].is_set());
+        for_each_concurrent(&all, async |item| self.stop_container(item, timeout).await).await
     }
 
     /// Returns the new container's path in the API.
@@ -250,12 +262,13 @@ impl Context<'_> {
         name: &str,
         body: &Json,
     ) -> Result<String, CliError> {
-        let platform = escaped(self.service(service)["platform"].text());
-        let path = format!("/containers/create?name={}&platform={platform}", escaped(name));
-        let made = self.post(&path, body).await?;
-        let warnings = made["Warnings"].as_array().into_iter().flatten().filter_map(Json::as_str);
+        let platform = percent_encode(self.service(service)["platform"].text());
+        let path = format!("/containers/create?name={}&platform={platform}", percent_encode(name));
+        let created = self.post(&path, body).await?;
+        let warnings =
+            created["Warnings"].as_array().into_iter().flatten().filter_map(Json::as_str);
         warnings.for_each(|text| self.board.warn(&format!("{service}: {text}")));
-        Ok(format!("/containers/{}", made["Id"].as_str().unwrap_or_default()))
+        Ok(format!("/containers/{}", created["Id"].as_str().unwrap_or_default()))
     }
 
     async fn replace(
@@ -268,7 +281,7 @@ impl Context<'_> {
         let new = self.create(old.service(), &format!("{:.12}_{name}", old.0.id), body).await?;
         self.stop_container(old, timeout).await?;
         self.delete(&old.path("?force=1")).await?;
-        self.act(&format!("{new}/rename?name={}", escaped(&name))).await
+        self.execute(&format!("{new}/rename?name={}", percent_encode(&name))).await
     }
 }
 
@@ -276,7 +289,7 @@ impl Context<'_> {
 fn inherit_volumes(body: &mut Json, old: &Container) {
     let host = &mut body["HostConfig"];
     let mut mounts = host["Mounts"].as_array().cloned().unwrap_or_default();
-    for volume in old.0.mounts.iter().filter(|one| one["Type"] == "volume") {
+    for volume in old.0.mounts.iter().filter(|item| item["Type"] == "volume") {
         let [name, target] =
             ["Name", "Destination"].map(|key| volume[key].as_str().unwrap_or_default());
         let is_anonymous = name.len() == 64 && name.bytes().all(|digit| digit.is_ascii_hexdigit());

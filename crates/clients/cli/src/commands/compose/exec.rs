@@ -2,13 +2,13 @@
 
 use std::io::{IsTerminal, stdin, stdout};
 
-use compose::Node;
+use compose::YamlNode;
 use serde_json::{Value as Json, json};
 
-use super::context::{Container, Context, Opener};
+use super::context::{ComposeContext, Container, ProjectLoader};
 use super::converge::Policy;
 use crate::commands::container::attach::Foreground;
-use crate::commands::session::{ALL_SIGNALS, ended_with, window};
+use crate::commands::terminal::{ALL_SIGNALS, exit_with, terminal_size};
 use crate::commands::{copy, exec, print_line};
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
@@ -124,7 +124,7 @@ impl Program {
 }
 
 pub(super) async fn exec(
-    at: Opener<'_>,
+    at: ProjectLoader<'_>,
     Exec { index, privileged, program }: Exec,
 ) -> Result<(), CliError> {
     let (service, command) = program.words.split_at(1);
@@ -148,7 +148,7 @@ pub(super) async fn exec(
     exec::exec(&mut context.daemon().await?, &args).await
 }
 
-pub(super) async fn run(at: Opener<'_>, args: &Run) -> Result<(), CliError> {
+pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliError> {
     let (program, service) = (&args.program, &args.program.words[0]);
     let (mut context, mut policy) = (at.load(&program.words[..1])?, Policy::default());
     policy.images = args.images.clone();
@@ -157,30 +157,30 @@ pub(super) async fn run(at: Opener<'_>, args: &Run) -> Result<(), CliError> {
         context.add_dependencies()?;
     }
     context.prepare(&policy).await?;
-    context.chosen.remove(service);
+    context.selected.remove(service);
     context.converge(&policy, &[]).await?;
     context.start().await?;
-    context.until_dependencies(service, &[]).await?;
+    context.wait_for_dependencies(service, &[]).await?;
     context.board = at.plain_board();
     let seed = u128::from(crate::commands::now().0) << 64 | u128::from(std::process::id());
-    let slug = base::IdSource::new(seed).mint().as_u128();
+    let slug = base::IdGenerator::new(seed).generate().as_u128();
     let slug = (slug ^ slug >> 64) as u64 >> 16;
     let name = format!("{}-{service}-run-{slug:012x}", context.project.name);
     let name = args.name.clone().unwrap_or(name);
     let path = context.create(service, &name, &one_off(&context, args, &name).await?).await?;
     context.copy_inline_files(service, &path).await?;
     if program.detach {
-        context.act(&format!("{path}/start")).await?;
+        context.execute(&format!("{path}/start")).await?;
         return print_line(name);
     }
     let (streams, keys) = (program.streams(), &program.detach_keys);
     let foreground =
         Foreground { path: &path, streams, keys, signals: ALL_SIGNALS, auto_remove: args.rm };
-    ended_with(foreground.start(&mut context.daemon().await?).await?)
+    exit_with(foreground.start(&mut context.daemon().await?).await?)
 }
 
 /// Treats the options as one more file.
-fn override_service(context: &mut Context<'_>, args: &Run) -> Result<(), CliError> {
+fn override_service(context: &mut ComposeContext<'_>, args: &Run) -> Result<(), CliError> {
     let (program, project) = (&args.program, &mut context.project);
     let (service, command) = (&program.words[0], &program.words[1..]);
     let mut fields = json!({
@@ -195,13 +195,13 @@ fn override_service(context: &mut Context<'_>, args: &Run) -> Result<(), CliErro
         fields["command"] = json!(command);
     }
     if !args.service_ports {
-        *project.root.entry("services").entry(service).entry("ports") = Node::default();
+        *project.root.entry("services").entry(service).entry("ports") = YamlNode::default();
     }
     let here = std::env::current_dir()?;
     Ok(project.override_service(service, &fields, &here.to_string_lossy())?)
 }
 
-async fn one_off(context: &Context<'_>, args: &Run, name: &str) -> Result<Json, CliError> {
+async fn one_off(context: &ComposeContext<'_>, args: &Run, name: &str) -> Result<Json, CliError> {
     let (template, streams) =
         (context.template(&args.program.words[0]).await?, args.program.streams());
     let mut body = context.body(&template, name, None)?;
@@ -215,18 +215,18 @@ async fn one_off(context: &Context<'_>, args: &Run, name: &str) -> Result<Json, 
     body["Tty"] = json!(streams.tty);
     let host = &mut body["HostConfig"];
     (host["AutoRemove"], host["RestartPolicy"]) = (json!(args.rm), Json::Null);
-    host["ConsoleSize"] = json!(window());
+    host["ConsoleSize"] = json!(terminal_size());
     Ok(body)
 }
 
-pub(super) async fn copy(at: Opener<'_>, args: &Copy) -> Result<(), CliError> {
+pub(super) async fn copy(at: ProjectLoader<'_>, args: &Copy) -> Result<(), CliError> {
     let [from, to] = [&args.from, &args.to]
         .map(|text| text.split_once(':').filter(|_| !text.starts_with(['/', '.'])));
     let wrong = || CliError::usage("cp", "write SERVICE:PATH for exactly one of the two");
     let (service, path) = from.xor(to).ok_or_else(wrong)?;
     let context = at.open(&[service.to_owned()]).await?;
     let mut all: Vec<Container> = context.replicas(service).await?;
-    all.retain(|one| args.index.is_none_or(|index| one.number() == index));
+    all.retain(|item| args.index.is_none_or(|index| item.number() == index));
     all.truncate(if from.is_some() { 1 } else { usize::MAX });
     if all.is_empty() {
         return Err(CliError::failed(format!("no container found for service \"{service}\"")));
@@ -234,8 +234,8 @@ pub(super) async fn copy(at: Opener<'_>, args: &Copy) -> Result<(), CliError> {
     if args.from == "-" && all.len() > 1 {
         return Err(CliError::usage("--index", "the standard input goes to one replica: name it"));
     }
-    for one in all {
-        let inside = format!("{}:{path}", one.name());
+    for item in all {
+        let inside = format!("{}:{path}", item.name());
         let (from, to) =
             if from.is_some() { (inside, args.to.clone()) } else { (args.from.clone(), inside) };
         let args = copy::Copy { archive: args.archive, follow_link: args.follow_link, from, to };

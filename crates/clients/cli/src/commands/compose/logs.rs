@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use base::time::{parse_rfc3339_ns, rfc3339_ns};
+use base::time::{format_rfc3339_ns, parse_rfc3339_ns};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::Method;
@@ -15,10 +15,10 @@ use serde_json::Value as Json;
 use types::ErrorCode;
 
 use super::Services;
-use super::context::{Container, Context, Opener, POLL_PERIOD};
+use super::context::{ComposeContext, Container, POLL_PERIOD, ProjectLoader};
 use crate::commands::container::logs::Output;
-use crate::commands::logs::{moment, tail};
 use crate::commands::print_line;
+use crate::commands::service_logs::{tail, time_param};
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -61,7 +61,7 @@ pub(super) struct Look {
 }
 
 pub(super) struct Follower<'a> {
-    context: &'a Context<'a>,
+    context: &'a ComposeContext<'a>,
     look: Look,
     /// Services whose lines are printed.
     shown: BTreeSet<String>,
@@ -80,12 +80,12 @@ struct Position {
     end: Json,
 }
 
-pub(super) async fn run(at: Opener<'_>, args: &Logs) -> Result<(), CliError> {
+pub(super) async fn run(at: ProjectLoader<'_>, args: &Logs) -> Result<(), CliError> {
     tail(&args.tail)?;
     let context = at.open(&args.services.names).await?;
     let look = Look { timestamps: args.times || args.look.timestamps, ..args.look };
-    let mut follower = Follower::new(&context, look, context.chosen.clone());
-    let time = |name, text: &Option<String>| moment(name, text.as_deref().unwrap_or_default());
+    let mut follower = Follower::new(&context, look, context.selected.clone());
+    let time = |name, text: &Option<String>| time_param(name, text.as_deref().unwrap_or_default());
     let (since, until) = (time("since", &args.since)?, time("until", &args.until)?);
     (follower.index, follower.first_query) =
         (args.index, format!("tail={}{since}{until}", args.tail));
@@ -99,31 +99,31 @@ pub(super) async fn run(at: Opener<'_>, args: &Logs) -> Result<(), CliError> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(context: &'a Context<'a>, look: Look, shown: BTreeSet<String>) -> Self {
+    fn new(context: &'a ComposeContext<'a>, look: Look, shown: BTreeSet<String>) -> Self {
         let (index, first_query, width, positions) = Default::default();
         Self { context, look, shown, index, first_query, width, positions }
     }
 
     /// Skips past output and exits.
     pub(super) async fn from_now(
-        context: &'a Context<'a>,
+        context: &'a ComposeContext<'a>,
         look: &Look,
         shown: BTreeSet<String>,
     ) -> Result<Self, CliError> {
         let (this, info) = (Self::new(context, *look, shown), context.get::<Json>("/info").await?);
         let line_ns = info["SystemTime"].as_str().and_then(parse_rfc3339_ns);
-        for one in this.containers().await? {
-            let end = context.get::<Json>(&one.path("/json")).await?["State"]["FinishedAt"].take();
-            this.positions.borrow_mut().insert(one.0.id, Position { line_ns, end });
+        for item in this.containers().await? {
+            let end = context.get::<Json>(&item.path("/json")).await?["State"]["FinishedAt"].take();
+            this.positions.borrow_mut().insert(item.0.id, Position { line_ns, end });
         }
         Ok(this)
     }
 
     async fn containers(&self) -> Result<Vec<Container>, CliError> {
         let mut all = self.context.containers().await?;
-        all.retain(|one| self.index.is_none_or(|index| one.number() == index));
+        all.retain(|item| self.index.is_none_or(|index| item.number() == index));
         self.width
-            .set(all.iter().map(|one| self.name(one).len()).fold(self.width.get(), usize::max));
+            .set(all.iter().map(|item| self.name(item).len()).fold(self.width.get(), usize::max));
         Ok(all)
     }
 
@@ -142,19 +142,19 @@ impl<'a> Follower<'a> {
             (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
         loop {
             let (is_last, all) = (may_end.get(), self.containers().await?);
-            for one in all.into_iter().filter(|one| one.0.state != "created") {
-                let id = one.0.id.clone();
+            for item in all.into_iter().filter(|item| item.0.state != "created") {
+                let id = item.0.id.clone();
                 if busy.contains_key(&id) {
                     continue;
                 }
                 // A short run may lie between two looks while services are being started.
-                let is_at_rest = is_last && !one.is_active();
+                let is_at_rest = is_last && !item.is_active();
                 if seen.insert(id.clone(), is_at_rest) != Some(true) || !is_at_rest {
                     busy.insert(
                         id.clone(),
-                        self.shown.is_empty() || self.shown.contains(one.service()),
+                        self.shown.is_empty() || self.shown.contains(item.service()),
                     );
-                    runs.push(async move { self.follow_run(&one, on_exit).await.map(|()| id) });
+                    runs.push(async move { self.follow_run(&item, on_exit).await.map(|()| id) });
                 }
             }
             if is_last && !busy.values().any(|is_shown| *is_shown) {
@@ -173,48 +173,48 @@ impl<'a> Follower<'a> {
 
     async fn follow_run(
         &self,
-        one: &Container,
+        item: &Container,
         on_exit: &dyn Fn(&str, i32),
     ) -> Result<(), CliError> {
-        let is_shown = self.shown.contains(one.service());
+        let is_shown = self.shown.contains(item.service());
         // Inspect first, so that all lines before an exit are printed before it is reported.
-        let Some(shown) = self.context.find(&one.path("/json")).await? else { return Ok(()) };
+        let Some(shown) = self.context.find(&item.path("/json")).await? else { return Ok(()) };
         let state = &shown["State"];
         let has_ended = state["Status"] == "exited" || state["Status"] == "restarting";
         if is_shown {
-            self.print(one, if has_ended { "" } else { "follow=1" }).await?;
+            self.print(item, if has_ended { "" } else { "follow=1" }).await?;
         }
         let mut positions = self.positions.borrow_mut();
-        let told = &mut positions.entry(one.0.id.clone()).or_default().end;
-        if has_ended && *told != state["FinishedAt"] {
-            told.clone_from(&state["FinishedAt"]);
+        let reported = &mut positions.entry(item.0.id.clone()).or_default().end;
+        if has_ended && *reported != state["FinishedAt"] {
+            reported.clone_from(&state["FinishedAt"]);
             if is_shown {
-                print_line(format!("{} exited with code {}", self.name(one), state["ExitCode"]))?;
+                print_line(format!("{} exited with code {}", self.name(item), state["ExitCode"]))?;
             }
-            on_exit(one.service(), state["ExitCode"].as_i64().unwrap_or(1) as i32);
+            on_exit(item.service(), state["ExitCode"].as_i64().unwrap_or(1) as i32);
         }
         Ok(())
     }
 
-    async fn print(&self, one: &Container, more: &str) -> Result<(), CliError> {
-        let after = self.positions.borrow().get(&one.0.id).and_then(|position| position.line_ns);
+    async fn print(&self, item: &Container, more: &str) -> Result<(), CliError> {
+        let after = self.positions.borrow().get(&item.0.id).and_then(|position| position.line_ns);
         let query =
-            after.map_or(self.first_query.clone(), |at| format!("since={}", rfc3339_ns(at)));
-        let path = one.path(&format!("/logs?stdout=1&stderr=1&timestamps=1&{query}&{more}"));
-        let printed = self.context.ask(async |daemon| {
+            after.map_or(self.first_query.clone(), |at| format!("since={}", format_rfc3339_ns(at)));
+        let path = item.path(&format!("/logs?stdout=1&stderr=1&timestamps=1&{query}&{more}"));
+        let printed = self.context.with_daemon(async |daemon| {
             let mut output = Output::open(daemon, Method::GET, &path).await?;
             let mut pending = [Vec::new(), Vec::new()];
             while let Some((stream, bytes)) = output.next().await? {
-                let line = &mut pending[usize::from(stream == docker_api::Stream::Stderr)];
+                let line = &mut pending[usize::from(stream == docker_api::StdStream::Stderr)];
                 for part in bytes.split_inclusive(|byte| *byte == b'\n') {
                     line.extend(part);
                     if line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {
-                        self.print_line(one, &std::mem::take(line), after)?;
+                        self.print_line(item, &std::mem::take(line), after)?;
                     }
                 }
             }
             let mut rest = pending.iter().filter(|line| !line.is_empty());
-            rest.try_for_each(|line| self.print_line(one, line, after))
+            rest.try_for_each(|line| self.print_line(item, line, after))
         });
         match printed.await {
             // The container is gone, or keeps no logs.
@@ -225,21 +225,26 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn print_line(&self, one: &Container, line: &[u8], after: Option<u64>) -> Result<(), CliError> {
+    fn print_line(
+        &self,
+        item: &Container,
+        line: &[u8],
+        after: Option<u64>,
+    ) -> Result<(), CliError> {
         let mut text = line.strip_suffix(b"\n").unwrap_or(line);
         let head = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         if let Some(at) = str::from_utf8(head).ok().and_then(parse_rfc3339_ns) {
             if Some(at) <= after {
                 return Ok(());
             }
-            self.positions.borrow_mut().entry(one.0.id.clone()).or_default().line_ns = Some(at);
+            self.positions.borrow_mut().entry(item.0.id.clone()).or_default().line_ns = Some(at);
             if !self.look.timestamps {
                 text = text.get(head.len() + 1..).unwrap_or_default();
             }
         }
-        let mut prefix = console::style(format!("{:1$}  | ", self.name(one), self.width.get()));
+        let mut prefix = console::style(format!("{:1$}  | ", self.name(item), self.width.get()));
         if !self.look.no_color {
-            let at = self.shown.iter().position(|name| name == one.service()).unwrap_or(0);
+            let at = self.shown.iter().position(|name| name == item.service()).unwrap_or(0);
             prefix = prefix.color256(COLOURS[at % COLOURS.len()]);
         }
         let prefix = if self.look.no_log_prefix { String::new() } else { prefix.to_string() };

@@ -7,11 +7,11 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use compose::container::{self, label};
-use compose::{Node, Project};
-use docker_api::escaped;
+use compose::{Project, YamlNode};
+use docker_api::percent_encode;
 
 use super::build::Selection;
-use super::context::{Context, Opener, each};
+use super::context::{ComposeContext, ProjectLoader, for_each_concurrent};
 use crate::build::Overrides;
 use crate::commands::image;
 use crate::error::CliError;
@@ -44,11 +44,11 @@ pub(super) struct ImagePolicy {
     pub(super) no_build: bool,
 }
 
-pub(super) async fn pull(at: Opener<'_>, args: &Pull) -> Result<(), CliError> {
+pub(super) async fn pull(at: ProjectLoader<'_>, args: &Pull) -> Result<(), CliError> {
     let mut context = args.selection.load(at)?;
-    context.chosen.retain(|name| {
+    context.selected.retain(|name| {
         let service = &context.project.root["services"][name];
-        let is_built = args.ignore_buildable && service["build"].is_given();
+        let is_built = args.ignore_buildable && service["build"].is_present();
         let is_local = matches!(service["pull_policy"].text(), "never" | "build");
         service["image"].is_set() && !is_built && !is_local
     });
@@ -60,9 +60,9 @@ pub(super) async fn pull(at: Opener<'_>, args: &Pull) -> Result<(), CliError> {
     Ok(())
 }
 
-impl Context<'_> {
+impl ComposeContext<'_> {
     pub(super) async fn image_id(&self, image: &str) -> Result<Option<String>, CliError> {
-        let found = self.find(&format!("/images/{}/json", escaped(image))).await?;
+        let found = self.find(&format!("/images/{}/json", percent_encode(image))).await?;
         Ok(found.and_then(|image| image["Id"].as_str().map(str::to_owned)))
     }
 
@@ -75,25 +75,26 @@ impl Context<'_> {
                 || policy.pull.is_none() && self.service(name)["pull_policy"].text() == "build"
         };
         let mut images = BTreeMap::new();
-        for name in &self.chosen {
+        for name in &self.selected {
             let service = self.service(name);
             let policy = policy.pull.as_deref().unwrap_or(service["pull_policy"].text());
             let mounts =
-                service["volumes"].items().iter().filter(|one| one["type"].text() == "image");
+                service["volumes"].items().iter().filter(|item| item["type"].text() == "image");
             let hooks = service["pre_start"].items().iter().map(|hook| &hook["image"]);
             let more =
-                mounts.map(|mount| &mount["source"]).chain(hooks).map(|one| one.text().into());
-            images
-                .extend(more.chain([self.project.image(name)]).map(|one| ((one, policy), service)));
+                mounts.map(|mount| &mount["source"]).chain(hooks).map(|item| item.text().into());
+            images.extend(
+                more.chain([self.project.image(name)]).map(|item| ((item, policy), service)),
+            );
         }
         let wanted = RefCell::new(BTreeSet::new());
-        each(images, async |((image, policy), service)| {
+        for_each_concurrent(images, async |((image, policy), service)| {
             // Another service may be the one that builds this image.
             let Some(maker) = builds.iter().find(|name| self.project.image(name) == image) else {
                 return self.ensure_image(&image, policy, service).await;
             };
             // A wrong policy is an error, and no reason to build.
-            pulls(policy, service, false)?;
+            should_pull(policy, service, false)?;
             let is_built =
                 is_forced(maker) || self.ensure_image(&image, policy, service).await.is_err();
             wanted.borrow_mut().extend(is_built.then_some(*maker));
@@ -104,11 +105,17 @@ impl Context<'_> {
         self.build(builds, &Overrides::default()).await.map(drop)
     }
 
-    async fn ensure_image(&self, name: &str, policy: &str, service: &Node) -> Result<(), CliError> {
+    async fn ensure_image(
+        &self,
+        name: &str,
+        policy: &str,
+        service: &YamlNode,
+    ) -> Result<(), CliError> {
         let is_there = self.image_id(name).await?.is_some();
-        let result = if pulls(policy, service, is_there)? && service["image"].is_set() {
+        let result = if should_pull(policy, service, is_there)? && service["image"].is_set() {
             let platform = service["platform"].is_set().then(|| service["platform"].text());
-            let pulled = self.ask(async |daemon| image::fetch(daemon, name, platform, true).await);
+            let pulled =
+                self.with_daemon(async |daemon| image::fetch(daemon, name, platform, true).await);
             self.board.step(&format!("image {name}"), ("Pulling", "Pulled"), pulled).await.map(drop)
         } else if is_there {
             Ok(())
@@ -116,7 +123,7 @@ impl Context<'_> {
             Err(service.error(format!("this node has no image {name}")).into())
         };
         let hint = "`shoal compose build` makes it";
-        result.map_err(|error| if service["build"].is_given() { error.hint(hint) } else { error })
+        result.map_err(|error| if service["build"].is_present() { error.hint(hint) } else { error })
     }
 
     /// Makes the networks and volumes of `used`, a part of the project.
@@ -131,11 +138,11 @@ impl Context<'_> {
 
     async fn ensure_resource(&self, kind: &str, key: &str) -> Result<(), CliError> {
         let (node, body) =
-            (&self.project.root[kind][key], container::resource(&self.project, kind, key));
+            (&self.project.root[kind][key], container::resource_request(&self.project, kind, key));
         let name = node["name"].text();
         let (line, path) = (
             format!("{} {name}", kind.trim_end_matches('s')),
-            format!("/{kind}/{}", escaped(name)),
+            format!("/{kind}/{}", percent_encode(name)),
         );
         // A network is also found by the beginning of its id.
         let old = self.find(&path).await?.filter(|old| old["Name"] == name || old["Id"] == name);
@@ -164,8 +171,8 @@ impl Context<'_> {
                 return Ok(());
             }
             let mut on_it = self.all().await?;
-            on_it.retain(|one| one.0.network_settings["Networks"].get(name).is_some());
-            each(&on_it, async |one| self.stop_container(one, None).await).await?;
+            on_it.retain(|item| item.0.network_settings["Networks"].get(name).is_some());
+            for_each_concurrent(&on_it, async |item| self.stop_container(item, None).await).await?;
             self.board.step(&line, ("Removing", "Removed"), self.delete(&path)).await?;
         }
         let path = format!("/{kind}/create");
@@ -173,7 +180,7 @@ impl Context<'_> {
     }
 }
 
-fn pulls(policy: &str, service: &Node, is_there: bool) -> Result<bool, CliError> {
+fn should_pull(policy: &str, service: &YamlNode, is_there: bool) -> Result<bool, CliError> {
     Ok(match policy {
         "never" | "build" => false,
         "" | "missing" => !is_there,

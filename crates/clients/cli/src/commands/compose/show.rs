@@ -8,13 +8,13 @@ use http::Method;
 use serde_json::{Value as Json, json};
 
 use super::Services;
-use super::context::{Container, Opener};
+use super::context::{Container, ProjectLoader};
 use crate::args::ListFormat;
-use crate::client::{Host, Lines, ListFilters, connect, request};
+use crate::client::{Host, JsonLines, ListFilters, connect, request};
 use crate::commands::container::list;
-use crate::commands::{inside, now, print_line};
+use crate::commands::{now, print_line, top_and_stats};
 use crate::error::CliError;
-use crate::output::{List, Row, row_of};
+use crate::output::{ListLayout, Row, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Ps {
@@ -78,10 +78,10 @@ pub(super) struct Events {
 const STATES: [&str; 7] =
     ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
 
-const CONTAINERS: List = List {
+const CONTAINERS: ListLayout = ListLayout {
     table: "{{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t\
             {{.Ports}}",
-    heads: &[
+    headers: &[
         ("ID", "CONTAINER ID"),
         ("Name", "NAME"),
         ("Image", "IMAGE"),
@@ -98,14 +98,14 @@ const CONTAINERS: List = List {
     id: "ID",
 };
 
-pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
+pub(super) async fn ps(at: ProjectLoader<'_>, args: &Ps) -> Result<(), CliError> {
     let context = at.open(&args.only.names).await?;
     let mut all = context.all().await?;
-    all.retain(|one| {
-        let by_default = args.all || one.is_active();
-        (args.only.names.is_empty() || context.chosen.contains(one.service()))
-            && (args.all || !one.is_one_off())
-            && if args.status.is_empty() { by_default } else { args.status.contains(&one.0.state) }
+    all.retain(|item| {
+        let by_default = args.all || item.is_active();
+        (args.only.names.is_empty() || context.selected.contains(item.service()))
+            && (args.all || !item.is_one_off())
+            && if args.status.is_empty() { by_default } else { args.status.contains(&item.0.state) }
     });
     if args.services {
         return all
@@ -116,9 +116,10 @@ pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
             .try_for_each(print_line);
     }
     let mut rows: Vec<Row> = Vec::new();
-    for one in &all {
-        let listed = docker_api::of_value(json!(one.0)).map_err(|why| CliError::senseless(&why))?;
-        let state = context.find(&one.path("/json")).await?.unwrap_or_default()["State"].take();
+    for item in &all {
+        let listed = docker_api::decode_value(json!(item.0))
+            .map_err(|reason| CliError::invalid_response(&reason))?;
+        let state = context.find(&item.path("/json")).await?.unwrap_or_default()["State"].take();
         let publisher = |port: &Json| {
             json!({
                 "URL": port["IP"].as_str().unwrap_or_default(), "TargetPort": port["PrivatePort"],
@@ -127,10 +128,10 @@ pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
         };
         let mut row = list::row(&listed, args.no_trunc || args.format.quiet, now());
         row.extend(row_of(json!({
-            "Name": one.name(), "Project": context.project.name, "Service": one.service(),
-            "Health": state["Health"]["Status"].as_str().filter(|_| one.is_active()).unwrap_or(""),
+            "Name": item.name(), "Project": context.project.name, "Service": item.service(),
+            "Health": state["Health"]["Status"].as_str().filter(|_| item.is_active()).unwrap_or(""),
             "ExitCode": state["ExitCode"],
-            "Publishers": one.0.ports.iter().map(publisher).collect::<Json>(),
+            "Publishers": item.0.ports.iter().map(publisher).collect::<Json>(),
         })));
         rows.push(row);
     }
@@ -138,13 +139,14 @@ pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
 }
 
 pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
-    let path = ListFilters::labelled(label::HASH).of(&format!("/containers/json?all={}", args.all));
+    let path =
+        ListFilters::labelled(label::HASH).append_to(&format!("/containers/json?all={}", args.all));
     let all: Vec<Container> = connect(host).await?.get(&path).await?;
     let mut projects = BTreeMap::<&str, (&str, BTreeMap<&str, u64>)>::new();
-    for one in &all {
-        let project = projects.entry(one.label(label::PROJECT));
-        let (_, states) = project.or_insert((one.label(label::FILES), BTreeMap::new()));
-        *states.entry(&one.0.state).or_default() += 1;
+    for item in &all {
+        let project = projects.entry(item.label(label::PROJECT));
+        let (_, states) = project.or_insert((item.label(label::FILES), BTreeMap::new()));
+        *states.entry(&item.0.state).or_default() += 1;
     }
     let rows = projects.iter().map(|(name, (files, states))| {
         let states: Vec<_> =
@@ -156,51 +158,59 @@ pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
         // Compose prints one list here, and one object a line elsewhere.
         return print_line(json!(rows));
     }
-    let heads = &[("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
-    let list = List { table: "{{.Name}}\t{{.Status}}\t{{.ConfigFiles}}", heads, id: "Name" };
+    let headers = &[("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
+    let list =
+        ListLayout { table: "{{.Name}}\t{{.Status}}\t{{.ConfigFiles}}", headers, id: "Name" };
     list.print(&args.format, &rows)
 }
 
-pub(super) async fn top(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+pub(super) async fn top(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
     let context = at.open(&services.names).await?;
-    for one in context.containers().await?.iter().filter(|one| one.0.state == "running") {
-        print_line(one.name())?;
-        let args = inside::Top { container: one.0.id.clone(), options: Vec::new() };
-        context.ask(async |daemon| inside::top(daemon, &args).await).await?;
+    for item in context.containers().await?.iter().filter(|item| item.0.state == "running") {
+        print_line(item.name())?;
+        let args = top_and_stats::Top { container: item.0.id.clone(), options: Vec::new() };
+        context.with_daemon(async |daemon| top_and_stats::top(daemon, &args).await).await?;
     }
     Ok(())
 }
 
-pub(super) async fn port(at: Opener<'_>, args: &Port) -> Result<(), CliError> {
+pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliError> {
     let Port { index, protocol, name, port } = args;
-    let one = at.open(std::slice::from_ref(name)).await?.running(name, *index).await?;
-    let mut ports =
-        one.0.ports.iter().filter(|one| one["PrivatePort"] == *port && one["Type"] == **protocol);
+    let item = at.open(std::slice::from_ref(name)).await?.running(name, *index).await?;
+    let mut ports = item
+        .0
+        .ports
+        .iter()
+        .filter(|item| item["PrivatePort"] == *port && item["Type"] == **protocol);
     let found = ports.find_map(|port| {
         let (address, port) = (port["IP"].as_str()?.parse().ok()?, port["PublicPort"].as_u64()?);
         Some(std::net::SocketAddr::new(address, port as u16))
     });
-    let missing = || CliError::failed(format!("{} does not publish {port}/{protocol}", one.line()));
+    let missing = || {
+        CliError::failed(format!("{} does not publish {port}/{protocol}", item.progress_label()))
+    };
     print_line(found.ok_or_else(missing)?)
 }
 
-pub(super) async fn events(at: Opener<'_>, args: &Events) -> Result<(), CliError> {
+pub(super) async fn events(at: ProjectLoader<'_>, args: &Events) -> Result<(), CliError> {
     let context = at.open(&args.services.names).await?;
     let (mut filters, mut daemon) = (context.filters(), context.daemon().await?);
     filters.add("label", format!("{}=False", label::ONE_OFF));
-    let mut path = filters.of("/events");
+    let mut path = filters.append_to("/events");
     for (name, text) in [("since", &args.since), ("until", &args.until)] {
-        path += &crate::commands::logs::moment(name, text.as_deref().unwrap_or_default())?;
+        path +=
+            &crate::commands::service_logs::time_param(name, text.as_deref().unwrap_or_default())?;
     }
-    let mut lines =
-        Lines::of(daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?);
+    let mut lines = JsonLines::new(
+        daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?,
+    );
     while let Some(Event { action, mut actor, time_nano, .. }) = lines.next().await? {
         let service = actor.attributes.remove(label::SERVICE).unwrap_or_default();
-        if !args.services.names.is_empty() && !context.chosen.contains(&service) {
+        if !args.services.names.is_empty() && !context.selected.contains(&service) {
             continue;
         }
         actor.attributes.retain(|key, _| !key.starts_with("com.docker.compose."));
-        let (time, id) = (base::time::rfc3339_ns(time_nano), actor.id);
+        let (time, id) = (base::time::format_rfc3339_ns(time_nano), actor.id);
         if args.json {
             print_line(json!({
                 "action": action, "attributes": actor.attributes, "id": id, "service": service,

@@ -2,25 +2,25 @@
 //!
 //! A wait fails if its container exits or turns unhealthy.
 
-use compose::Node;
+use compose::YamlNode;
 use compose::container::{InlineFile, inline_files, label};
 use http::Method;
 use serde_json::{Value as Json, json};
 
-use super::context::{Container, Context, Order, POLL_PERIOD, each};
-use crate::client::{read, request};
+use super::context::{ComposeContext, Container, Order, POLL_PERIOD, for_each_concurrent};
+use crate::client::{read_json, request};
 use crate::commands::container::logs::Output;
 use crate::error::CliError;
 
-impl Context<'_> {
+impl ComposeContext<'_> {
     /// Starts the chosen services, each when its dependencies are ready.
     pub(super) async fn start(&self) -> Result<(), CliError> {
         let service = async |name: &str| {
             let (running, stopped): (Vec<_>, Vec<_>) =
                 self.replicas(name).await?.into_iter().partition(Container::is_active);
-            running.iter().for_each(|one| self.board.done(&one.line(), "Running"));
+            running.iter().for_each(|item| self.board.done(&item.progress_label(), "Running"));
             if !stopped.is_empty() {
-                self.until_dependencies(name, &stopped).await?;
+                self.wait_for_dependencies(name, &stopped).await?;
             }
             for hook in self.service(name)["pre_start"].items() {
                 let count = if hook["per_replica"].is_set() {
@@ -28,44 +28,48 @@ impl Context<'_> {
                 } else {
                     running.is_empty().into()
                 };
-                for one in stopped.iter().take(count) {
+                for item in stopped.iter().take(count) {
                     let words = ("Running pre_start", "Prepared");
-                    self.board.step(&one.line(), words, self.run_before(one, hook)).await?;
+                    self.board
+                        .step(&item.progress_label(), words, self.run_before(item, hook))
+                        .await?;
                 }
             }
-            let start = async |one: &Container| {
+            let start = async |item: &Container| {
                 let started = async {
-                    self.copy_inline_files(name, &one.path("")).await?;
-                    self.act(&one.path("/start")).await?;
-                    self.run_hooks(one, "post_start").await
+                    self.copy_inline_files(name, &item.path("")).await?;
+                    self.execute(&item.path("/start")).await?;
+                    self.run_hooks(item, "post_start").await
                 };
-                self.board.step(&one.line(), ("Starting", "Started"), started).await
+                self.board.step(&item.progress_label(), ("Starting", "Started"), started).await
             };
-            each(&stopped, start).await
+            for_each_concurrent(&stopped, start).await
         };
         self.in_order(Order::DependenciesFirst, service).await
     }
 
     /// Waits for the chosen services that `name` depends on, and says so on the lines of `waiting`.
-    pub(super) async fn until_dependencies(
+    pub(super) async fn wait_for_dependencies(
         &self,
         name: &str,
         waiting: &[Container],
     ) -> Result<(), CliError> {
         let needs = self.service(name)["depends_on"].entries();
-        for (other, need) in needs.filter(|(other, _)| self.chosen.contains(*other)) {
+        for (other, need) in needs.filter(|(other, _)| self.selected.contains(*other)) {
             let (goal, words) = match need["condition"].text() {
                 "service_healthy" => (Goal::Healthy, "to be healthy"),
                 "service_completed_successfully" => (Goal::Completed, "to complete"),
                 _ => continue,
             };
             let text = format!("Waiting for {other} {words}");
-            waiting.iter().for_each(|one| self.board.working(&one.line(), &text));
-            match self.until(other, goal).await {
+            waiting.iter().for_each(|item| self.board.working(&item.progress_label(), &text));
+            match self.wait_for_service(other, goal).await {
                 Ok(()) => {}
                 Err(error) if !need["required"].is_set() => self.board.warn(&error.message),
                 Err(error) => {
-                    waiting.iter().for_each(|one| self.board.failed(&one.line(), "Not started"));
+                    waiting
+                        .iter()
+                        .for_each(|item| self.board.failed(&item.progress_label(), "Not started"));
                     return Err(CliError {
                         message: format!("{name} cannot start: {error}"),
                         ..error
@@ -76,22 +80,26 @@ impl Context<'_> {
         Ok(())
     }
 
-    pub(super) async fn until(&self, service: &str, goal: Goal) -> Result<(), CliError> {
-        for one in self.replicas(service).await? {
+    pub(super) async fn wait_for_service(&self, service: &str, goal: Goal) -> Result<(), CliError> {
+        for item in self.replicas(service).await? {
             let result = loop {
-                match goal.judge(&self.get::<Json>(&one.path("/json")).await?["State"]) {
+                match goal.evaluate(&self.get::<Json>(&item.path("/json")).await?["State"]) {
                     Some(result) => break result,
-                    None if goal == Goal::Completed => self.board.working(&one.line(), "Running"),
-                    None => self.board.working(&one.line(), "Waiting for its health check"),
+                    None if goal == Goal::Completed => {
+                        self.board.working(&item.progress_label(), "Running")
+                    }
+                    None => {
+                        self.board.working(&item.progress_label(), "Waiting for its health check")
+                    }
                 }
                 tokio::time::sleep(POLL_PERIOD).await;
             };
-            let word = result.map_err(|why| {
-                self.board.failed(&one.line(), &why);
-                let error = CliError::failed(format!("{} {why}", one.line()));
-                error.hint(format!("see `shoal logs {}`", one.name()))
+            let word = result.map_err(|reason| {
+                self.board.failed(&item.progress_label(), &reason);
+                let error = CliError::failed(format!("{} {reason}", item.progress_label()));
+                error.hint(format!("see `shoal logs {}`", item.name()))
             })?;
-            self.board.done(&one.line(), word);
+            self.board.done(&item.progress_label(), word);
         }
         Ok(())
     }
@@ -121,8 +129,8 @@ impl Context<'_> {
             header.set_mtime(crate::commands::now().0 / 1_000);
             archive.append_data(&mut header, path.trim_start_matches('/'), &content[..])?;
         }
-        let asked = request(Method::PUT, path, docker_api::full(archive.into_inner()?))?;
-        self.ask(async |daemon| read(daemon.send(asked).await?).await).await
+        let requested = request(Method::PUT, path, docker_api::full(archive.into_inner()?))?;
+        self.with_daemon(async |daemon| read_json(daemon.send(requested).await?).await).await
     }
 
     pub(super) async fn run_hooks(
@@ -144,8 +152,8 @@ impl Context<'_> {
         mut body: Json,
     ) -> Result<(), CliError> {
         (body["AttachStdout"], body["AttachStderr"]) = (json!(true), json!(true));
-        let made = self.post(&container.path("/exec"), &body).await?;
-        let path = format!("/exec/{}", made["Id"].as_str().unwrap_or_default());
+        let created = self.post(&container.path("/exec"), &body).await?;
+        let path = format!("/exec/{}", created["Id"].as_str().unwrap_or_default());
         let output = self.last_output(Method::POST, &format!("{path}/start")).await?;
         check_exit(step, &self.get::<Json>(&format!("{path}/json")).await?["ExitCode"], &output)
     }
@@ -161,7 +169,7 @@ impl Context<'_> {
     }
 
     /// A `pre_start` hook: a container of its own, with the networks and volumes of `container`.
-    async fn run_before(&self, container: &Container, hook: &Node) -> Result<(), CliError> {
+    async fn run_before(&self, container: &Container, hook: &YamlNode) -> Result<(), CliError> {
         let (name, service) = (format!("{}-pre-start", container.name()), container.service());
         let like = self.body(&self.template(service).await?, &name, None)?;
         let mut body = process(hook);
@@ -183,7 +191,7 @@ impl Context<'_> {
         });
         let path = self.create(service, "", &body).await?;
         let result = async {
-            self.act(&format!("{path}/start")).await?;
+            self.execute(&format!("{path}/start")).await?;
             let logs = format!("{path}/logs?stdout=1&stderr=1&follow=1");
             let output = self.last_output(Method::GET, &logs).await?;
             let end = self.post(&format!("{path}/wait"), &Json::Null).await?;
@@ -194,62 +202,64 @@ impl Context<'_> {
 
     /// Stops the chosen services, each before those that it depends on.
     pub(super) async fn stop(&self, timeout: Option<i64>) -> Result<(), CliError> {
-        let stop = async |one: Container| self.stop_container(&one, timeout).await;
+        let stop = async |item: Container| self.stop_container(&item, timeout).await;
         self.in_order(Order::DependentsFirst, async |name| {
-            each(self.replicas(name).await?, &stop).await
+            for_each_concurrent(self.replicas(name).await?, &stop).await
         })
         .await
     }
 
     pub(super) async fn stop_container(
         &self,
-        one: &Container,
+        item: &Container,
         timeout: Option<i64>,
     ) -> Result<(), CliError> {
-        if !one.is_active() {
+        if !item.is_active() {
             return Ok(());
         }
-        self.board.step(&one.line(), ("Stopping", "Stopped"), self.end(one, "stop", timeout)).await
+        self.board
+            .step(&item.progress_label(), ("Stopping", "Stopped"), self.end(item, "stop", timeout))
+            .await
     }
 
     pub(super) async fn restart_container(
         &self,
-        one: &Container,
+        item: &Container,
         timeout: Option<i64>,
     ) -> Result<(), CliError> {
         let restarted = async {
-            self.end(one, "restart", timeout).await?;
-            self.run_hooks(one, "post_start").await
+            self.end(item, "restart", timeout).await?;
+            self.run_hooks(item, "post_start").await
         };
-        self.board.step(&one.line(), ("Restarting", "Started"), restarted).await
+        self.board.step(&item.progress_label(), ("Restarting", "Started"), restarted).await
     }
 
     async fn end(
         &self,
-        one: &Container,
+        item: &Container,
         action: &str,
         timeout: Option<i64>,
     ) -> Result<(), CliError> {
         // A hook that fails must not make a container impossible to stop.
-        if one.0.state == "running"
-            && let Err(error) = self.run_hooks(one, "pre_stop").await
+        if item.0.state == "running"
+            && let Err(error) = self.run_hooks(item, "pre_stop").await
         {
-            self.board.warn(&format!("{}: {error}", one.line()));
+            self.board.warn(&format!("{}: {error}", item.progress_label()));
         }
         let timeout = timeout.map(|seconds| seconds.to_string()).unwrap_or_default();
-        self.act(&one.path(&format!("/{action}?t={timeout}"))).await
+        self.execute(&item.path(&format!("/{action}?t={timeout}"))).await
     }
 
     /// `query` is added to the request that removes it.
     pub(super) async fn remove_container(
         &self,
-        one: &Container,
+        item: &Container,
         timeout: Option<i64>,
         query: &str,
     ) -> Result<(), CliError> {
-        self.stop_container(one, timeout).await?;
-        let path = one.path(&format!("?force=1&{query}"));
-        self.board.step(&one.line(), ("Removing", "Removed"), self.delete(&path)).await
+        self.stop_container(item, timeout).await?;
+        let path = item.path(&format!("?force=1&{query}"));
+        self.board.step(&item.progress_label(), ("Removing", "Removed"), self.delete(&path)).await
     }
 }
 
@@ -265,7 +275,7 @@ pub(super) enum Goal {
 impl Goal {
     /// Returns the name of the state once it is reached, or why it never will be. `None` means keep
     /// waiting.
-    fn judge(self, state: &Json) -> Option<Result<&'static str, String>> {
+    fn evaluate(self, state: &Json) -> Option<Result<&'static str, String>> {
         let (code, health) = (&state["ExitCode"], &state["Health"]);
         let ended = Some(Err(format!("exited with code {code}")));
         match (state["Status"].as_str().unwrap_or_default(), health["Status"].as_str()) {
@@ -290,7 +300,7 @@ impl Goal {
 }
 
 /// The fields of a hook that requests for `exec` and for a container share.
-pub(super) fn process(hook: &Node) -> Json {
+pub(super) fn process(hook: &YamlNode) -> Json {
     json!({
         "Cmd": hook["command"].to_json(),
         "User": hook["user"].text(),

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::context::{Context, Opener, each};
+use super::context::{ComposeContext, ProjectLoader, for_each_concurrent};
 use super::converge::{Policy, parse_scale};
 use super::logs::{Follower, Look};
 use super::start::Goal;
 use super::{Services, watch};
-use crate::commands::session::ended_with;
+use crate::commands::terminal::exit_with;
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug, Default)]
@@ -88,9 +88,9 @@ impl Create {
         Self { services: Services { names }, ..Self::default() }
     }
 
-    pub(super) fn load<'a>(&self, at: Opener<'a>) -> Result<Context<'a>, CliError> {
+    pub(super) fn load<'a>(&self, at: ProjectLoader<'a>) -> Result<ComposeContext<'a>, CliError> {
         let mut context = at.load(&self.services.names)?;
-        if context.chosen.is_empty() {
+        if context.selected.is_empty() {
             return Err(CliError::failed("no service selected").hint("name one, or a --profile"));
         }
         if !self.no_deps {
@@ -99,17 +99,17 @@ impl Create {
         Ok(context)
     }
 
-    pub(super) async fn perform(&self, context: &Context<'_>) -> Result<(), CliError> {
+    pub(super) async fn perform(&self, context: &ComposeContext<'_>) -> Result<(), CliError> {
         context.prepare(&self.policy).await?;
         context.converge(&self.policy, &self.services.names).await
     }
 }
 
-pub(super) async fn create(at: Opener<'_>, args: &Create) -> Result<(), CliError> {
+pub(super) async fn create(at: ProjectLoader<'_>, args: &Create) -> Result<(), CliError> {
     args.perform(&args.load(at)?).await
 }
 
-pub(super) async fn scale(at: Opener<'_>, args: Scale) -> Result<(), CliError> {
+pub(super) async fn scale(at: ProjectLoader<'_>, args: Scale) -> Result<(), CliError> {
     let mut create = Create::of(args.counts.iter().map(|(name, _)| name.clone()).collect());
     (create.policy.scale, create.no_deps) = (args.counts, args.no_deps);
     let context = create.load(at)?;
@@ -117,7 +117,7 @@ pub(super) async fn scale(at: Opener<'_>, args: Scale) -> Result<(), CliError> {
     context.start().await
 }
 
-pub(super) async fn up(at: Opener<'_>, args: &Up) -> Result<(), CliError> {
+pub(super) async fn up(at: ProjectLoader<'_>, args: &Up) -> Result<(), CliError> {
     let (mut context, options) = (args.create.load(at)?, &args.foreground);
     for name in options.attach.iter().chain(&options.no_attach).chain(&options.exit_code_from) {
         context.project.service(name)?;
@@ -133,17 +133,17 @@ pub(super) async fn up(at: Opener<'_>, args: &Up) -> Result<(), CliError> {
         return start(&context, args).await;
     }
     context.board = at.plain_board();
-    ended_with(foreground(&context, args).await?)
+    exit_with(foreground(&context, args).await?)
 }
 
-async fn start(context: &Context<'_>, args: &Up) -> Result<(), CliError> {
+async fn start(context: &ComposeContext<'_>, args: &Up) -> Result<(), CliError> {
     let ready = async |name: &String| {
         let goal = if context.project.is_awaited(name) { Goal::Completed } else { Goal::Ready };
-        context.until(name, goal).await
+        context.wait_for_service(name, goal).await
     };
     let started = async {
         context.start().await?;
-        each(context.chosen.iter().filter(|_| args.wait), ready).await
+        for_each_concurrent(context.selected.iter().filter(|_| args.wait), ready).await
     };
     let Some(seconds) = args.wait_timeout.filter(|seconds| *seconds > 0) else {
         return started.await;
@@ -153,17 +153,17 @@ async fn start(context: &Context<'_>, args: &Up) -> Result<(), CliError> {
 }
 
 /// Shows the output until all containers have ended, or are to be stopped. Returns the exit code.
-async fn foreground(context: &Context<'_>, args: &Up) -> Result<i32, CliError> {
+async fn foreground(context: &ComposeContext<'_>, args: &Up) -> Result<i32, CliError> {
     let (options, named) = (&args.foreground, &args.create.services.names);
     let is_shown = |name: &&String| {
         let attach = &context.service(name)["attach"];
         let by_default = (named.is_empty() || options.attach_dependencies || named.contains(name))
-            && (attach.is_set() || !attach.is_given());
+            && (attach.is_set() || !attach.is_present());
         let is_wanted =
             if options.attach.is_empty() { by_default } else { options.attach.contains(name) };
         is_wanted && !options.no_attach.contains(name)
     };
-    let shown = context.chosen.iter().filter(is_shown).cloned().collect();
+    let shown = context.selected.iter().filter(is_shown).cloned().collect();
     let follower = Follower::from_now(context, &args.look, shown).await?;
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -206,7 +206,7 @@ async fn foreground(context: &Context<'_>, args: &Up) -> Result<i32, CliError> {
         Some(service) if code != INTERRUPTED => {
             let replicas = context.replicas(service).await?;
             // A service that never ran has not succeeded.
-            if replicas.iter().all(|one| one.0.state == "created") {
+            if replicas.iter().all(|item| item.0.state == "created") {
                 return Ok(code.max(1));
             }
             context.exit_code(&replicas).await

@@ -8,13 +8,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use compose::Node;
+use compose::YamlNode;
 use compose::container::InlineFile;
-use dockerfile::{Patterns, parse_ignore_file};
+use dockerfile::{IgnorePatterns, parse_ignore_file};
 use serde_json::json;
 
 use super::Services;
-use super::context::{Container, Context, Opener};
+use super::context::{ComposeContext, Container, ProjectLoader};
 use super::converge::Policy;
 use super::start::process;
 use super::up::Create;
@@ -33,7 +33,7 @@ pub(super) struct Watch {
 /// Time of the last change, size and mode of each file.
 type Scan = BTreeMap<PathBuf, ((i64, i64), u64, u32)>;
 
-pub(super) async fn run(at: Opener<'_>, args: &Watch) -> Result<(), CliError> {
+pub(super) async fn run(at: ProjectLoader<'_>, args: &Watch) -> Result<(), CliError> {
     let mut create = Create::of(args.services.names.clone());
     let mut context = create.load(at)?;
     check(&context)?;
@@ -47,15 +47,15 @@ pub(super) async fn run(at: Opener<'_>, args: &Watch) -> Result<(), CliError> {
     watch(&context, &create.policy).await
 }
 
-fn rules<'a>(context: &'a Context<'_>) -> impl Iterator<Item = (&'a String, &'a Node)> {
-    context.chosen.iter().flat_map(|name| {
+fn rules<'a>(context: &'a ComposeContext<'_>) -> impl Iterator<Item = (&'a String, &'a YamlNode)> {
+    context.selected.iter().flat_map(|name| {
         context.service(name)["develop"]["watch"].items().iter().map(move |rule| (name, rule))
     })
 }
 
-pub(super) fn check(context: &Context<'_>) -> Result<(), CliError> {
+pub(super) fn check(context: &ComposeContext<'_>) -> Result<(), CliError> {
     for (name, rule) in rules(context) {
-        if is_rebuild(rule) && !context.service(name)["build"].is_given() {
+        if is_rebuild(rule) && !context.service(name)["build"].is_present() {
             return Err(rule["action"].error("rebuild needs a service with `build`").into());
         }
     }
@@ -66,31 +66,32 @@ pub(super) fn check(context: &Context<'_>) -> Result<(), CliError> {
 }
 
 /// Runs until it is interrupted.
-pub(super) async fn watch(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
+pub(super) async fn watch(context: &ComposeContext<'_>, policy: &Policy) -> Result<(), CliError> {
     let filter = |(name, rule)| Filter::new(&context.service(String::as_str(name))["build"], rule);
     let filters: Vec<Filter<'_>> = rules(context).map(filter).collect::<Result<_, _>>()?;
-    let first =
-        |one: &Filter<'_>| if one.rule["initial_sync"].is_set() { Scan::new() } else { one.scan() };
+    let first = |item: &Filter<'_>| {
+        if item.rule["initial_sync"].is_set() { Scan::new() } else { item.scan() }
+    };
     let mut known: Vec<Scan> = filters.iter().map(first).collect();
     // The next change may fix what this one broke.
     let warn = |error: CliError| context.board.warn(&error.message);
     context.board.done("watch", "Enabled");
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         let scans: Vec<Scan> = filters.iter().map(Filter::scan).collect();
         // A large tree takes at most a tenth of a core.
-        let pause = SCAN_PERIOD.max(begun.elapsed() * 10);
+        let pause = SCAN_PERIOD.max(started.elapsed() * 10);
         let changed =
             rules(context).zip(known.iter().zip(&scans)).filter(|(_, (old, new))| old != new);
         let (mut builds, others): (Vec<_>, Vec<_>) =
             changed.partition(|((_, rule), _)| is_rebuild(rule));
         builds.dedup_by_key(|((service, _), _)| *service);
         for ((service, _), _) in builds {
-            rebuild(&context.narrowed(service), policy).await.unwrap_or_else(warn);
+            rebuild(&context.for_service(service), policy).await.unwrap_or_else(warn);
         }
         for ((service, rule), scans) in others {
-            for one in &context.replicas(service).await? {
-                act(context, one, rule, scans).await.unwrap_or_else(warn);
+            for item in &context.replicas(service).await? {
+                apply_rule(context, item, rule, scans).await.unwrap_or_else(warn);
             }
         }
         known = scans;
@@ -98,12 +99,12 @@ pub(super) async fn watch(context: &Context<'_>, policy: &Policy) -> Result<(), 
     }
 }
 
-fn is_rebuild(rule: &Node) -> bool {
+fn is_rebuild(rule: &YamlNode) -> bool {
     rule["action"].text() == "rebuild"
 }
 
 /// If the build fails, the old containers keep running.
-async fn rebuild(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
+async fn rebuild(context: &ComposeContext<'_>, policy: &Policy) -> Result<(), CliError> {
     let old = context.containers().await?;
     context.build(context.buildable().collect(), &Overrides::default()).await?;
     let mut replacing = Policy::default();
@@ -111,7 +112,7 @@ async fn rebuild(context: &Context<'_>, policy: &Policy) -> Result<(), CliError>
     context.converge(&replacing, &[]).await?;
     context.start().await?;
     // Each saved file would leave an image behind. One that is still in use is refused, and stays.
-    for path in old.iter().map(|one| format!("/images/{}", one.0.image_id)) {
+    for path in old.iter().map(|item| format!("/images/{}", item.0.image_id)) {
         let image = context.find(&format!("{path}/json")).await?;
         if image.is_some_and(|image| image["RepoTags"][0].is_null()) {
             let _ = context.delete(&path).await;
@@ -120,44 +121,44 @@ async fn rebuild(context: &Context<'_>, policy: &Policy) -> Result<(), CliError>
     Ok(())
 }
 
-async fn act(
-    context: &Context<'_>,
-    one: &Container,
-    rule: &Node,
+async fn apply_rule(
+    context: &ComposeContext<'_>,
+    item: &Container,
+    rule: &YamlNode,
     scans: (&Scan, &Scan),
 ) -> Result<(), CliError> {
     for step in rule["action"].text().split('+') {
         match step {
             "sync" => {
-                let synced = sync(context, one, rule, scans);
-                context.board.step(&one.line(), ("Syncing", "Synced"), synced).await?;
+                let synced = sync(context, item, rule, scans);
+                context.board.step(&item.progress_label(), ("Syncing", "Synced"), synced).await?;
             }
-            "exec" => context.exec(one, "exec", process(&rule["exec"])).await?,
-            _ => context.restart_container(one, None).await?,
+            "exec" => context.exec(item, "exec", process(&rule["exec"])).await?,
+            _ => context.restart_container(item, None).await?,
         }
     }
     Ok(())
 }
 
 async fn sync(
-    context: &Context<'_>,
-    one: &Container,
-    rule: &Node,
+    context: &ComposeContext<'_>,
+    item: &Container,
+    rule: &YamlNode,
     (old, new): (&Scan, &Scan),
 ) -> Result<(), CliError> {
     let inside = |file: &PathBuf| compose::path::join(rule["target"].text(), &relative(rule, file));
     let gone: Vec<String> =
         old.keys().filter(|file| !new.contains_key(*file)).map(inside).collect();
-    for files in gone.chunks(REMOVED_AT_A_TIME) {
+    for files in gone.chunks(REMOVE_BATCH_SIZE) {
         let words = ["rm", "-f", "--"].into_iter().chain(files.iter().map(String::as_str));
-        context.exec(one, "rm", json!({ "Cmd": words.collect::<Vec<_>>() })).await?;
+        context.exec(item, "rm", json!({ "Cmd": words.collect::<Vec<_>>() })).await?;
     }
     for (file, (_, size, mode)) in new.iter().filter(|(file, facts)| old.get(*file) != Some(facts))
     {
         match (*size <= FILE_BYTES_MAX).then(|| std::fs::read(file)) {
             Some(Ok(content)) => {
                 let file = InlineFile { path: inside(file), content, owner: (0, 0), mode: *mode };
-                context.put_files(&one.path("/archive?path=/&copyUIDGID=1"), &[file]).await?;
+                context.put_files(&item.path("/archive?path=/&copyUIDGID=1"), &[file]).await?;
             }
             Some(Err(error)) => context.board.warn(&format!("{}: {error}", file.display())),
             None => context.board.warn(&format!("{}: too large; use cp", file.display())),
@@ -166,30 +167,30 @@ async fn sync(
     Ok(())
 }
 
-fn relative(rule: &Node, file: &Path) -> String {
+fn relative(rule: &YamlNode, file: &Path) -> String {
     file.strip_prefix(rule["path"].text()).unwrap_or(file).to_string_lossy().into_owned()
 }
 
 /// The files that a rule is about.
 struct Filter<'a> {
-    rule: &'a Node,
-    ignored: Patterns,
-    included: Patterns,
+    rule: &'a YamlNode,
+    ignored: IgnorePatterns,
+    included: IgnorePatterns,
     /// The build's context, and the patterns of its ignore file.
-    context: (&'a Path, Patterns),
+    context: (&'a Path, IgnorePatterns),
 }
 
 impl<'a> Filter<'a> {
-    fn new(build: &'a Node, rule: &'a Node) -> Result<Self, compose::Error> {
-        let folder = Path::new(build["context"].text());
+    fn new(build: &'a YamlNode, rule: &'a YamlNode) -> Result<Self, compose::ComposeError> {
+        let dir = Path::new(build["context"].text());
         let names = [build["dockerfile"].text(), ""].map(|name| format!("{name}.dockerignore"));
-        let mut files = names.iter().filter(|_| build.is_given()).map(|name| folder.join(name));
+        let mut files = names.iter().filter(|_| build.is_present()).map(|name| dir.join(name));
         let file = files.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
         Ok(Self {
             rule,
-            ignored: patterns(rule["ignore"].texts().chain(NEVER), &rule["ignore"])?,
+            ignored: patterns(rule["ignore"].texts().chain(ALWAYS_IGNORED), &rule["ignore"])?,
             included: patterns(rule["include"].texts(), &rule["include"])?,
-            context: (folder, patterns(file.lines(), build)?),
+            context: (dir, patterns(file.lines(), build)?),
         })
     }
 
@@ -197,7 +198,11 @@ impl<'a> Filter<'a> {
         let (mut all, mut open) = (Scan::new(), vec![PathBuf::from(self.rule["path"].text())]);
         while let Some(path) = open.pop() {
             let (name, Ok(meta)) = (relative(self.rule, &path), path.metadata()) else { continue };
-            let fits = if meta.is_dir() { Patterns::excludes_tree } else { Patterns::excludes };
+            let fits = if meta.is_dir() {
+                IgnorePatterns::excludes_tree
+            } else {
+                IgnorePatterns::excludes
+            };
             let in_context = path.strip_prefix(self.context.0).map(Path::to_string_lossy);
             let is_ignored = fits(&self.ignored, &name)
                 || in_context.is_ok_and(|name| fits(&self.context.1, &name));
@@ -222,16 +227,16 @@ impl<'a> Filter<'a> {
 
 fn patterns<'a>(
     lines: impl Iterator<Item = &'a str>,
-    place: &Node,
-) -> Result<Patterns, compose::Error> {
+    place: &YamlNode,
+) -> Result<IgnorePatterns, compose::ComposeError> {
     let file = lines.collect::<Vec<_>>().join("\n");
-    Patterns::new(&parse_ignore_file(file.as_bytes())).map_err(|why| place.error(why))
+    IgnorePatterns::new(&parse_ignore_file(file.as_bytes())).map_err(|reason| place.error(reason))
 }
 
 /// Version control, and the temporary files of editors.
-const NEVER: [&str; 5] = ["**/.git", "**/.idea", "**/*~", "**/.*.sw?", "**/.#*"];
+const ALWAYS_IGNORED: [&str; 5] = ["**/.git", "**/.idea", "**/*~", "**/.*.sw?", "**/.#*"];
 const SCAN_PERIOD: Duration = Duration::from_millis(300);
-const REMOVED_AT_A_TIME: usize = 100;
+const REMOVE_BATCH_SIZE: usize = 100;
 /// A file is held in memory on its way.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
@@ -240,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_files_and_folders() {
+    fn patterns_match_files_and_directories() {
         for (pattern, yes, no) in [
             ("node_modules/", "node_modules/a/b", "node_modules2"),
             ("*.py", "a.py", "lib/a.py"),
@@ -248,7 +253,7 @@ mod tests {
             ("**/tmp", "a/b/tmp/c", "a/mytmp"),
             ("./a?c/**", "abc/d/e", "a/c/d"),
         ] {
-            let all = patterns(pattern.lines(), &Node::default()).unwrap();
+            let all = patterns(pattern.lines(), &YamlNode::default()).unwrap();
             assert!(all.excludes(yes) && !all.excludes(no), "{pattern}");
         }
     }

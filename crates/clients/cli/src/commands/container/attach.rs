@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use docker_api::{Body, HijackedStream, escaped};
+use docker_api::{Body, HijackedStream, percent_encode};
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
-use super::control::{ExitStatus, in_order};
+use super::control::{ExitStatus, sequentially};
 use super::path_of;
-use crate::client::{Daemon, read, request};
-use crate::commands::session::{
-    ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, ended_with, window,
+use crate::client::{Daemon, read_json, request};
+use crate::commands::terminal::{
+    ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, exit_with, terminal_size,
 };
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
@@ -55,21 +55,21 @@ pub(crate) struct Attach {
 
 pub(super) async fn start(daemon: &mut Daemon, args: &Start) -> Result<(), CliError> {
     if !args.attach && !args.interactive {
-        return in_order(daemon, &args.containers, "start").await;
+        return sequentially(daemon, &args.containers, "start").await;
     }
     let [name] = args.containers.as_slice() else {
         return Err(CliError::failed("--attach: only one container can be attached to"));
     };
-    let details = daemon.show(&format!("{}/json", path_of(name))).await?;
+    let details = daemon.get_raw(&format!("{}/json", path_of(name))).await?;
     let path = path_of(details["Id"].as_str().unwrap_or(name));
     let mut foreground = Foreground::of(&path, &details, &args.detach_keys);
     foreground.streams.stdin &= args.interactive;
-    ended_with(foreground.start(daemon).await?)
+    exit_with(foreground.start(daemon).await?)
 }
 
 pub(super) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), CliError> {
     let path = path_of(&args.container);
-    let details = daemon.show(&format!("{path}/json")).await?;
+    let details = daemon.get_raw(&format!("{path}/json")).await?;
     if details["Config"]["Labels"]["com.docker.swarm.task.id"].is_string() {
         return attach_to_task(daemon, &path, args).await;
     }
@@ -86,26 +86,26 @@ pub(super) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), Cli
     }
     check_terminal(foreground.streams)?;
     let exit = begin_wait(daemon, &path, "not-running").await?;
-    let (_, taken) = join(daemon, &path, foreground.streams, foreground.keys).await?;
-    if let Some((rows, columns)) = window().filter(|_| foreground.streams.tty) {
+    let (_, taken) = attach_streams(daemon, &path, foreground.streams, foreground.keys).await?;
+    if let Some((rows, columns)) = terminal_size().filter(|_| foreground.streams.tty) {
         // The session sets the true size: at that change a shell draws its prompt again.
         let resize = format!("{path}/resize?h={}&w={columns}", rows.saturating_add(1));
-        drop(daemon.act(Method::POST, &resize).await);
+        drop(daemon.execute(Method::POST, &resize).await);
     }
-    ended_with(foreground.session().run(daemon, taken, exit).await?)
+    exit_with(foreground.session().run(daemon, taken, exit).await?)
 }
 
 /// A task may be on another node, and its container stays after its end.
 async fn attach_to_task(daemon: &mut Daemon, path: &str, args: &Attach) -> Result<(), CliError> {
     let mut streams = Streams { stdin: !args.no_stdin, stdout: true, stderr: true, tty: false };
-    let (kind, taken) = join(daemon, path, streams, &args.detach_keys).await?;
+    let (kind, taken) = attach_streams(daemon, path, streams, &args.detach_keys).await?;
     streams.tty = kind.ends_with("raw-stream");
     let signals = if args.sig_proxy && !streams.tty { ENDING_SIGNALS } else { &[] };
     let session = Session::new(path, streams, &args.detach_keys, signals);
     session.run(daemon, taken, async { Ok(0) }).await?;
-    let state = &daemon.show(&format!("{path}/json")).await?["State"];
+    let state = &daemon.get_raw(&format!("{path}/json")).await?["State"];
     let code = state["ExitCode"].as_i64().filter(|_| state["Running"] != true).unwrap_or(0);
-    ended_with(i32::try_from(code).unwrap_or(1))
+    exit_with(i32::try_from(code).unwrap_or(1))
 }
 
 /// A standalone container whose streams and exit code are this command's.
@@ -136,15 +136,15 @@ impl<'a> Foreground<'a> {
 
     /// Starts the container and returns its exit code, or 0 when the user detaches.
     pub(crate) async fn start(&self, daemon: &mut Daemon) -> Result<i32, CliError> {
-        let (_, taken) = join(daemon, self.path, self.streams, self.keys).await?;
+        let (_, taken) = attach_streams(daemon, self.path, self.streams, self.keys).await?;
         let condition = if self.auto_remove { "removed" } else { "next-exit" };
         let exit = begin_wait(daemon, self.path, condition).await?;
         // Signals that arrive during the start are kept for the container.
         let session = self.session();
-        if let Err(error) = daemon.act(Method::POST, &format!("{}/start", self.path)).await {
+        if let Err(error) = daemon.execute(Method::POST, &format!("{}/start", self.path)).await {
             if self.auto_remove {
                 // The next command may want the name.
-                drop(tokio::time::timeout(REMOVAL_MAX, exit).await);
+                drop(tokio::time::timeout(REMOVAL_TIMEOUT, exit).await);
             }
             return Err(error);
         }
@@ -152,15 +152,15 @@ impl<'a> Foreground<'a> {
     }
 }
 
-async fn join(
+async fn attach_streams(
     daemon: &mut Daemon,
     path: &str,
     streams: Streams,
     keys: &DetachKeys,
 ) -> Result<(String, HijackedStream), CliError> {
-    let (Streams { stdin, stdout, stderr, .. }, keys) = (streams, escaped(keys.text()));
+    let (Streams { stdin, stdout, stderr, .. }, keys) = (streams, percent_encode(keys.text()));
     let query = format!("stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&detachKeys={keys}");
-    daemon.take_over(&format!("{path}/attach?{query}"), None).await
+    daemon.hijack(&format!("{path}/attach?{query}"), None).await
 }
 
 /// Returns once the daemon is waiting, which it signals by sending the response headers.
@@ -169,13 +169,14 @@ async fn begin_wait(
     path: &str,
     condition: &str,
 ) -> Result<impl Future<Output = Result<i32, CliError>> + use<>, CliError> {
-    let mut waiter = daemon.another().await?;
+    let mut waiter = daemon.reconnect().await?;
     let path = format!("{path}/wait?condition={condition}");
-    let answer = waiter.send(request(Method::POST, &path, Body::default())?).await?;
+    let response = waiter.send(request(Method::POST, &path, Body::default())?).await?;
     Ok(async move {
-        let status: Option<ExitStatus> = read(answer).await?;
+        let status: Option<ExitStatus> = read_json(response).await?;
         drop(waiter);
-        let status = status.ok_or_else(|| CliError::lost("the daemon gave no exit code"))?;
+        let status =
+            status.ok_or_else(|| CliError::disconnected("the daemon gave no exit code"))?;
         match status.error["Message"].as_str() {
             None | Some("") => Ok(status.status_code),
             Some(message) => Err(CliError::failed(message)),
@@ -184,4 +185,4 @@ async fn begin_wait(
 }
 
 /// Removing a container that never ran takes milliseconds.
-const REMOVAL_MAX: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);

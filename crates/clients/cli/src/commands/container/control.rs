@@ -2,8 +2,8 @@
 //!
 //! Each name is printed once the daemon is done with it, in the order given.
 
-use docker_api::escaped;
 use docker_api::object::Created;
+use docker_api::percent_encode;
 use futures::StreamExt;
 use http::Method;
 use serde::Deserialize;
@@ -13,7 +13,7 @@ use super::path_of;
 use crate::client::{Daemon, query};
 use crate::commands::{Failures, print_line, print_warnings};
 use crate::error::CliError;
-use crate::flags::create::merged;
+use crate::flags::create::merge_objects;
 use crate::flags::create::resources::Resources;
 
 #[derive(clap::Args, Debug)]
@@ -84,37 +84,38 @@ pub(super) struct ExitStatus {
 }
 
 /// One at a time, since a container may need the previous one.
-pub(super) async fn in_order(
+pub(super) async fn sequentially(
     daemon: &mut Daemon,
     names: &[String],
     action: &str,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for name in names {
-        let done = daemon.act(Method::POST, &format!("{}/{action}", path_of(name))).await;
-        failures.keep(done.and_then(|()| print_line(name)));
+        let done = daemon.execute(Method::POST, &format!("{}/{action}", path_of(name))).await;
+        failures.collect(done.and_then(|()| print_line(name)));
     }
     failures.finish()
 }
 
 /// Concurrently, so that grace periods don't add up.
-async fn at_once(
+async fn concurrently(
     daemon: &mut Daemon,
     names: &[String],
     method: Method,
     path: impl Fn(&str) -> String,
 ) -> Failures {
-    let ask =
-        async |name: &String| Some(daemon.beside().await?.act(method.clone(), &path(name)).await);
-    let answers = futures::stream::iter(names).map(&ask).buffered(AT_ONCE_MAX);
+    let ask = async |name: &String| {
+        Some(daemon.parallel().await?.execute(method.clone(), &path(name)).await)
+    };
+    let answers = futures::stream::iter(names).map(&ask).buffered(CONCURRENCY_MAX);
     let answers: Vec<_> = answers.collect().await;
     let mut failures = Failures::default();
-    for (name, answer) in names.iter().zip(answers) {
-        let done = match answer {
+    for (name, response) in names.iter().zip(answers) {
+        let done = match response {
             Some(done) => done,
-            None => daemon.act(method.clone(), &path(name)).await,
+            None => daemon.execute(method.clone(), &path(name)).await,
         };
-        failures.keep(done.and_then(|()| print_line(name)));
+        failures.collect(done.and_then(|()| print_line(name)));
     }
     failures
 }
@@ -124,20 +125,21 @@ pub(super) async fn stop(daemon: &mut Daemon, action: &str, args: &Stop) -> Resu
     let timeout = args.timeout.map(|seconds| seconds.to_string());
     let query = query([("signal", args.signal.as_deref()), ("t", timeout.as_deref())]);
     if action == "restart" {
-        return in_order(daemon, &args.containers, &format!("restart?{query}")).await;
+        return sequentially(daemon, &args.containers, &format!("restart?{query}")).await;
     }
     let path = |name: &str| format!("{}/stop?{query}", path_of(name));
-    at_once(daemon, &args.containers, Method::POST, path).await.finish()
+    concurrently(daemon, &args.containers, Method::POST, path).await.finish()
 }
 
 pub(super) async fn kill(daemon: &mut Daemon, args: &Kill) -> Result<(), CliError> {
-    in_order(daemon, &args.containers, &format!("kill?signal={}", escaped(&args.signal))).await
+    sequentially(daemon, &args.containers, &format!("kill?signal={}", percent_encode(&args.signal)))
+        .await
 }
 
 pub(super) async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
     let Rm { force, link, volumes, containers } = args;
     let path = |name: &str| format!("{}?force={force}&link={link}&v={volumes}", path_of(name));
-    let mut failures = at_once(daemon, containers, Method::DELETE, path).await;
+    let mut failures = concurrently(daemon, containers, Method::DELETE, path).await;
     let missing = failures.0.extract_if(.., |error| *force && error.is_not_found());
     missing.for_each(|error| error.print());
     failures.finish()
@@ -147,7 +149,7 @@ pub(super) async fn wait(daemon: &mut Daemon, args: &Names) -> Result<(), CliErr
     let mut failures = Failures::default();
     for name in &args.containers {
         let ended = daemon.post::<ExitStatus>(&format!("{}/wait", path_of(name)), &()).await;
-        if let Some(ended) = failures.keep(ended) {
+        if let Some(ended) = failures.collect(ended) {
             print_line(ended.status_code)?;
         }
     }
@@ -155,21 +157,21 @@ pub(super) async fn wait(daemon: &mut Daemon, args: &Names) -> Result<(), CliErr
 }
 
 pub(super) async fn rename(daemon: &mut Daemon, args: &Rename) -> Result<(), CliError> {
-    let path = format!("{}/rename?name={}", path_of(&args.container), escaped(&args.name));
-    daemon.act(Method::POST, &path).await
+    let path = format!("{}/rename?name={}", path_of(&args.container), percent_encode(&args.name));
+    daemon.execute(Method::POST, &path).await
 }
 
 pub(super) async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
-    let body = merged([json!(args.resources)]);
+    let body = merge_objects([json!(args.resources)]);
     if body == json!({}) {
         return Err(CliError::failed("nothing to change").hint("see `shoal update --help`"));
     }
     let mut failures = Failures::default();
     for name in &args.containers {
         let updated = daemon.post::<Created>(&format!("{}/update", path_of(name)), &body).await;
-        failures.keep(updated.inspect(print_warnings).and_then(|_| print_line(name)));
+        failures.collect(updated.inspect(print_warnings).and_then(|_| print_line(name)));
     }
     failures.finish()
 }
 
-const AT_ONCE_MAX: usize = 50;
+const CONCURRENCY_MAX: usize = 50;

@@ -9,9 +9,9 @@ use types::Labels;
 use super::port::{self, ListedPort};
 use crate::args::{Filters, ListFormat};
 use crate::client::Daemon;
-use crate::commands::{now, print, wanted};
+use crate::commands::{list_filters, now, print};
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ps {
@@ -36,10 +36,10 @@ pub(crate) struct Ps {
     pub(crate) no_trunc: bool,
 }
 
-const CONTAINERS: List = List {
+const CONTAINERS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t\
             {{.Names}}",
-    heads: &[
+    headers: &[
         ("ID", "CONTAINER ID"),
         ("Image", "IMAGE"),
         ("Command", "COMMAND"),
@@ -95,9 +95,9 @@ pub(super) async fn ps(daemon: &mut Daemon, args: &Ps) -> Result<(), CliError> {
     let size = args.size || format.format.as_ref().is_some_and(|text| text.contains(".Size"));
     let limit = args.last.unwrap_or(args.latest.into());
     let path = format!("/containers/json?all={}&limit={limit}&size={size}", args.all);
-    let containers: Vec<Listed> = daemon.list(&path, &wanted(&args.filters)).await?;
+    let containers: Vec<Listed> = daemon.list(&path, &list_filters(&args.filters)).await?;
     let now = now();
-    let mut rows: Vec<Row> = containers.iter().map(|one| row(one, args.no_trunc, now)).collect();
+    let mut rows: Vec<Row> = containers.iter().map(|item| row(item, args.no_trunc, now)).collect();
     let mut heads = Row::new();
     for (field, key) in format.format.as_mut().map(label_fields).unwrap_or_default() {
         for (row, container) in rows.iter_mut().zip(&containers) {
@@ -125,7 +125,7 @@ fn label_fields(template: &mut String) -> Vec<(String, String)> {
 
 pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
     let fitted =
-        |text: &str, width| if in_full { text.to_owned() } else { human::cut(text, width) };
+        |text: &str, width| if in_full { text.to_owned() } else { human::truncate(text, width) };
     // A name with a slash in it is that of a link.
     let names = container.names.iter().map(|name| name.trim_start_matches('/'));
     let names: Vec<_> = names.filter(|name| in_full || !name.contains('/')).collect();
@@ -146,8 +146,8 @@ pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
     let image_id = container.image.strip_prefix("sha256:").filter(|_| !in_full);
     let created = Timestamp(container.created * 1_000);
     row_of(json!({
-        "ID": if in_full { container.id.clone() } else { human::short(&container.id) },
-        "Image": image_id.map_or_else(|| container.image.clone(), human::short),
+        "ID": if in_full { container.id.clone() } else { human::short_id(&container.id) },
+        "Image": image_id.map_or_else(|| container.image.clone(), human::short_id),
         "Command": Json::from(fitted(&container.command, COMMAND_CHARS_MAX)).to_string(),
         "RunningFor": human::ago(now, created), "CreatedAt": created.to_string(),
         "Status": container.status, "State": container.state,
@@ -182,6 +182,9 @@ mod tests {
         assert_eq!((&shown["ID"], &shown["Names"]), (&json!("0123456789ab"), &json!("web.1.x")));
         assert_eq!(shown["Command"], "\"nginx -g daemon off;\"");
         assert_eq!(shown["RunningFor"], "About a minute ago");
-        assert_eq!(human::cut("nginx -g 'daemon off;'", COMMAND_CHARS_MAX), "nginx -g 'daemon of…");
+        assert_eq!(
+            human::truncate("nginx -g 'daemon off;'", COMMAND_CHARS_MAX),
+            "nginx -g 'daemon of…"
+        );
     }
 }

@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use docker_api::{Frames, Stream, escaped};
+use docker_api::{StdStream, StreamDemuxer, percent_encode};
 use http::{HeaderValue, Method, header};
 
-use crate::client::{Daemon, piece, request};
-use crate::commands::logs::{moment, tail};
+use crate::client::{Daemon, next_chunk, request};
+use crate::commands::service_logs::{tail, time_param};
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -34,8 +34,8 @@ pub(crate) struct Logs {
 }
 
 /// If the name is a service rather than a container, points to the right command.
-async fn with_service(daemon: &mut Daemon, name: &str, error: CliError) -> CliError {
-    match daemon.show(&format!("/services/{}", escaped(name))).await {
+async fn hint_at_service_logs(daemon: &mut Daemon, name: &str, error: CliError) -> CliError {
+    match daemon.get_raw(&format!("/services/{}", percent_encode(name))).await {
         Ok(_) => error.hint(format!("`shoal service logs {name}` shows those of all its tasks")),
         Err(_) => error,
     }
@@ -45,21 +45,21 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
     tail(&args.tail)?;
     let path = format!(
         "/containers/{}/logs?stdout=1&stderr=1&details={}&follow={}&timestamps={}&tail={}{}{}",
-        escaped(&args.container),
+        percent_encode(&args.container),
         args.details,
         args.follow,
         args.timestamps,
         args.tail,
-        moment("since", &args.since)?,
-        moment("until", &args.until)?,
+        time_param("since", &args.since)?,
+        time_param("until", &args.until)?,
     );
     let mut output = match Output::open(daemon, Method::GET, &path).await {
         Ok(output) => output,
-        Err(error) => return Err(with_service(daemon, &args.container, error).await),
+        Err(error) => return Err(hint_at_service_logs(daemon, &args.container, error).await),
     };
     while let Some((stream, bytes)) = output.next().await? {
         let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
-        let to: &mut dyn Write = if stream == Stream::Stdout { &mut out } else { &mut err };
+        let to: &mut dyn Write = if stream == StdStream::Stdout { &mut out } else { &mut err };
         to.write_all(&bytes)?;
         to.flush()?;
     }
@@ -70,7 +70,7 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
 pub(crate) struct Output {
     body: docker_api::Body,
     /// `None`: it is a terminal's, which has no frames.
-    frames: Option<Frames>,
+    frames: Option<StreamDemuxer>,
 }
 
 impl Output {
@@ -79,26 +79,26 @@ impl Output {
         method: Method,
         path: &str,
     ) -> Result<Self, CliError> {
-        let mut asked = request(method, path, docker_api::Body::default())?;
+        let mut requested = request(method, path, docker_api::Body::default())?;
         // Without it the daemon takes this for a client that reads frames only.
-        asked.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
-        let answer = daemon.send(asked).await?;
-        let kind = answer.headers().get(header::CONTENT_TYPE);
+        requested.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+        let response = daemon.send(requested).await?;
+        let kind = response.headers().get(header::CONTENT_TYPE);
         let is_raw = kind.is_some_and(|kind| kind.as_bytes().ends_with(b"raw-stream"));
-        Ok(Self { body: answer.into_body(), frames: (!is_raw).then(Frames::default) })
+        Ok(Self { body: response.into_body(), frames: (!is_raw).then(StreamDemuxer::default) })
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<(Stream, bytes::Bytes)>, CliError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(StdStream, bytes::Bytes)>, CliError> {
         let Some(frames) = &mut self.frames else {
-            return Ok(piece(&mut self.body).await?.map(|bytes| (Stream::Stdout, bytes)));
+            return Ok(next_chunk(&mut self.body).await?.map(|bytes| (StdStream::Stdout, bytes)));
         };
         loop {
-            let broken = |_| CliError::senseless(&"these are no lines of a log");
-            if let Some(frame) = frames.take().map_err(broken)? {
+            let broken = |_| CliError::invalid_response(&"these are no lines of a log");
+            if let Some(frame) = frames.next_frame().map_err(broken)? {
                 return Ok(Some(frame));
             }
-            let Some(bytes) = piece(&mut self.body).await? else { return Ok(None) };
-            frames.add(&bytes);
+            let Some(bytes) = next_chunk(&mut self.body).await? else { return Ok(None) };
+            frames.push(&bytes);
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Port {
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Port) -> Result<(), CliError> {
-    let details = daemon.show(&format!("{}/json", path_of(&args.container))).await?;
+    let details = daemon.get_raw(&format!("{}/json", path_of(&args.container))).await?;
     let wanted = args.port.as_ref().map(|port| match port.contains('/') {
         true => port.to_ascii_lowercase(),
         false => format!("{port}/tcp"),
@@ -41,7 +41,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Port) -> Result<(), CliError
         let name = &args.container;
         return Err(CliError::failed(format!("no public port '{port}' published for {name}")));
     }
-    lines.sort_by(|a, b| human::natural(a, b));
+    lines.sort_by(|a, b| human::natural_cmp(a, b));
     lines.iter().try_for_each(print_line)
 }
 

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::args::Pruning;
 use crate::client::{Daemon, ListFilters};
-use crate::commands::{confirmed, print_line};
+use crate::commands::{confirm, print_line};
 use crate::error::CliError;
 use crate::output::human;
 
@@ -16,7 +16,7 @@ struct PruneReport {
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Pruning) -> Result<(), CliError> {
-    if !args.is_forced() && !confirmed("WARNING! This will remove all stopped containers.")? {
+    if !args.is_forced() && !confirm("WARNING! This will remove all stopped containers.")? {
         return Ok(());
     }
     let mut wanted = ListFilters::default();
@@ -30,7 +30,7 @@ pub(crate) async fn remove_stopped(
     daemon: &mut Daemon,
     wanted: &ListFilters,
 ) -> Result<u64, CliError> {
-    let pruned: PruneReport = daemon.post(&wanted.of("/containers/prune"), &()).await?;
+    let pruned: PruneReport = daemon.post(&wanted.append_to("/containers/prune"), &()).await?;
     if !pruned.containers_deleted.is_empty() {
         print_line(format!("Deleted Containers:\n{}\n", pruned.containers_deleted.join("\n")))?;
     }

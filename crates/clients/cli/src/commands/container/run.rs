@@ -12,10 +12,10 @@ use serde_json::{Value as Json, json};
 use super::attach::Foreground;
 use super::path_of;
 use crate::client::{Daemon, query};
-use crate::commands::session::{ALL_SIGNALS, check_terminal, ended_with, window};
+use crate::commands::terminal::{ALL_SIGNALS, check_terminal, exit_with, terminal_size};
 use crate::commands::{image, print_line, print_warnings};
 use crate::detach_keys::DetachKeys;
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, ExitKind};
 use crate::flags::create::{CreateOptions, Pull, Streams};
 
 #[derive(clap::Args, Debug)]
@@ -48,30 +48,32 @@ pub(super) async fn create(daemon: &mut Daemon, args: &CreateOptions) -> Result<
 pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError> {
     let streams = args.streams();
     check_terminal(streams)?;
-    let id = create_container(daemon, &args.create, streams).await.map_err(own)?;
+    let id = create_container(daemon, &args.create, streams).await.map_err(with_run_exit_code)?;
     let path = path_of(&id);
     if args.detach {
-        let started = daemon.act(Method::POST, &format!("{path}/start")).await;
+        let started = daemon.execute(Method::POST, &format!("{path}/start")).await;
         let printed = print_line(id);
-        return started.map_err(own).and(printed);
+        return started.map_err(with_run_exit_code).and(printed);
     }
     let signals = if args.sig_proxy { ALL_SIGNALS } else { &[] };
     let (keys, auto_remove) = (&args.detach_keys, args.create.rm);
     let foreground = Foreground { path: &path, streams, keys, signals, auto_remove };
-    ended_with(foreground.start(daemon).await.map_err(own)?)
+    exit_with(foreground.start(daemon).await.map_err(with_run_exit_code)?)
 }
 
 /// Gives a failure of `run` an exit code that can't be mistaken for the container's. The API only
 /// tells a missing executable from other failures by its message.
-pub(super) fn own(error: CliError) -> CliError {
+pub(super) fn with_run_exit_code(error: CliError) -> CliError {
     let says = |texts: [&str; 2]| {
         error.code.is_some() && texts.iter().any(|text| error.message.contains(text))
     };
     let exit = match error.exit {
-        Exit::Done => Exit::Done,
-        _ if says(["executable file not found", "no such file or directory"]) => Exit::Program(127),
-        _ if says(["permission denied", "is a directory"]) => Exit::Program(126),
-        _ => Exit::Usage,
+        ExitKind::Success => ExitKind::Success,
+        _ if says(["executable file not found", "no such file or directory"]) => {
+            ExitKind::Program(127)
+        }
+        _ if says(["permission denied", "is a directory"]) => ExitKind::Program(126),
+        _ => ExitKind::Usage,
     };
     CliError { exit, ..error }
 }
@@ -82,7 +84,7 @@ async fn create_container(
     streams: Streams,
 ) -> Result<String, CliError> {
     let mut body = args.body(streams)?;
-    if let Some((rows, columns)) = window() {
+    if let Some((rows, columns)) = terminal_size() {
         body["HostConfig"]["ConsoleSize"] = json!([rows, columns]);
     }
     let Some(path) = args.cidfile.as_deref().filter(|path| !path.is_empty()) else {
@@ -110,8 +112,8 @@ async fn pull_and_create(
 ) -> Result<String, CliError> {
     let (reference, platform) = (image::tagged(args.image()), args.platform.as_deref());
     let pull = async |daemon: &mut Daemon| {
-        let said = image::fetch(daemon, &reference, platform, args.quiet).await?;
-        said.iter().filter(|_| !args.quiet).for_each(|line| eprintln!("{line}"));
+        let output = image::fetch(daemon, &reference, platform, args.quiet).await?;
+        output.iter().filter(|_| !args.quiet).for_each(|line| eprintln!("{line}"));
         Ok::<(), CliError>(())
     };
     if args.pull == Pull::Always {

@@ -80,13 +80,13 @@ pub(super) fn unpack(archive: impl Read, dir: &Path, top: &Path) -> io::Result<(
         let mut entry = entry?;
         let name = entry.path()?.into_owned();
         is_inside |= name.components().all(|part| part == Component::CurDir);
-        let path = place(top, &name, is_inside)?;
+        let path = rebase_name(top, &name, is_inside)?;
         let kind = entry.header().entry_type();
         if path.as_os_str().is_empty() && kind.is_dir() {
             safefs::set_mode(&root, entry.header().mode()?)?;
         } else if kind.is_hard_link() {
-            let target = entry.link_name()?.ok_or_else(|| leads_elsewhere(&name))?;
-            let target = place(top, &target, is_inside)?;
+            let target = entry.link_name()?.ok_or_else(|| escape_error(&name))?;
+            let target = rebase_name(top, &target, is_inside)?;
             let (from, first) = open_parent(&root, &target)?;
             let (into, last) = open_parent(&root, &path)?;
             remove_file(&into, last)?;
@@ -102,7 +102,7 @@ pub(super) fn unpack(archive: impl Read, dir: &Path, top: &Path) -> io::Result<(
 }
 
 /// Replaces the first component of an archive's name with `top`.
-fn place(top: &Path, name: &Path, is_inside: bool) -> io::Result<PathBuf> {
+fn rebase_name(top: &Path, name: &Path, is_inside: bool) -> io::Result<PathBuf> {
     let mut parts = name.components().filter(|part| *part != Component::CurDir);
     if !is_inside && !name.starts_with(".") {
         parts.next();
@@ -111,7 +111,7 @@ fn place(top: &Path, name: &Path, is_inside: bool) -> io::Result<PathBuf> {
     for part in parts {
         match part {
             Component::Normal(part) => path.push(part),
-            _ => return Err(leads_elsewhere(name)),
+            _ => return Err(escape_error(name)),
         }
     }
     Ok(path)
@@ -119,7 +119,7 @@ fn place(top: &Path, name: &Path, is_inside: bool) -> io::Result<PathBuf> {
 
 fn open_parent<'a>(root: &Root, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
     root.open_parent(path).map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
-        Some(Errno::ELOOP | Errno::ENOTDIR) => leads_elsewhere(path),
+        Some(Errno::ELOOP | Errno::ENOTDIR) => escape_error(path),
         _ => error,
     })
 }
@@ -155,7 +155,7 @@ fn remove_file(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
 }
 
-fn leads_elsewhere(name: &Path) -> io::Error {
+fn escape_error(name: &Path) -> io::Error {
     io::Error::other(format!("{} leads elsewhere", name.display()))
 }
 
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_directory_comes_back_with_its_symlinks_unfollowed() {
+    fn a_directory_round_trips_with_its_symlinks_unfollowed() {
         let dir = tempfile::tempdir().unwrap();
         let from = dir.path().join("from");
         fs::create_dir_all(from.join("sub")).unwrap();

@@ -40,7 +40,7 @@ impl NewImage {
     /// The two routes have different keys for the message.
     pub(crate) fn query(&self, message_key: &str) -> Result<String, CliError> {
         if let Some(reference) = &self.reference
-            && ImageName::parse(reference).map_err(CliError::refused)?.digest.is_some()
+            && ImageName::parse(reference).map_err(CliError::from_daemon)?.digest.is_some()
         {
             return Err(CliError::failed(format!("`{reference}`: a new image has no digest yet")));
         }

@@ -1,16 +1,16 @@
 //! `shoal push` and `shoal search`. A request only carries the credentials of the registry that it
 //! names.
 
-use docker_api::escaped;
+use docker_api::percent_encode;
 use http::{Method, Response};
 use serde_json::{Value, json};
 
-use super::{follow, login, tagged};
+use super::{login, show_progress, tagged};
 use crate::args::{Filters, ListFormat};
-use crate::client::{Daemon, Lines, ListFilters, REGISTRY_LOGIN, request};
+use crate::client::{Daemon, JsonLines, ListFilters, REGISTRY_LOGIN, request};
 use crate::commands::print_line;
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Push {
@@ -62,8 +62,10 @@ pub(crate) async fn upload(
 }
 
 async fn send(daemon: &mut Daemon, reference: &str, quiet: bool) -> Result<Vec<String>, CliError> {
-    let path = format!("/images/{}/push", escaped(reference));
-    let lines = follow(ask(daemon, Method::POST, &path, reference).await?, quiet).await?;
+    let path = format!("/images/{}/push", percent_encode(reference));
+    let lines =
+        show_progress(send_with_login(daemon, Method::POST, &path, reference).await?, quiet)
+            .await?;
     Ok(lines.into_iter().filter(|line| line.contains(": digest: ")).collect())
 }
 
@@ -72,27 +74,27 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
     for (key, value) in &args.filters.filters {
         wanted.add(key, value.clone());
     }
-    let (term, limit) = (escaped(&args.term), args.limit);
-    let path = wanted.of(&format!("/images/search?term={term}&limit={limit}"));
+    let (term, limit) = (percent_encode(&args.term), args.limit);
+    let path = wanted.append_to(&format!("/images/search?term={term}&limit={limit}"));
     // A term need not be a name; its registry is that of any name with the same beginning.
     let is_host = |first: &&str| *first == "localhost" || first.contains(['.', ':']);
     let host = args.term.split_once('/').map(|(first, _)| first).filter(is_host);
     let name = format!("{}/any", host.unwrap_or("docker.io"));
-    let mut answer = Lines::of(ask(daemon, Method::GET, &path, &name).await?);
-    let row = |one: &Value| {
-        let words = one["description"].as_str().unwrap_or_default().replace(char::is_control, " ");
+    let mut response = JsonLines::new(send_with_login(daemon, Method::GET, &path, &name).await?);
+    let row = |item: &Value| {
+        let words = item["description"].as_str().unwrap_or_default().replace(char::is_control, " ");
         row_of(json!({
-            "Name": one["name"], "StarCount": one["star_count"].to_string(),
-            "Description": if args.no_trunc { words } else { human::cut(&words, WORDS_CHARS_MAX) },
-            "IsOfficial": if one["is_official"] == true { "[OK]" } else { "" },
+            "Name": item["name"], "StarCount": item["star_count"].to_string(),
+            "Description": if args.no_trunc { words } else { human::truncate(&words, DESCRIPTION_CHARS_MAX) },
+            "IsOfficial": if item["is_official"] == true { "[OK]" } else { "" },
         }))
     };
-    let rows: Vec<Row> = answer.next::<Vec<Value>>().await?.iter().flatten().map(row).collect();
+    let rows: Vec<Row> = response.next::<Vec<Value>>().await?.iter().flatten().map(row).collect();
     RESULTS.print(&args.format, &rows)
 }
 
 /// Sends a request with the user's login for the registry of `image`.
-pub(super) async fn ask(
+pub(super) async fn send_with_login(
     daemon: &mut Daemon,
     method: Method,
     path: &str,
@@ -105,9 +107,9 @@ pub(super) async fn ask(
     daemon.send(request).await
 }
 
-const RESULTS: List = List {
+const RESULTS: ListLayout = ListLayout {
     table: "{{.Name}}\t{{.Description}}\t{{.StarCount}}\t{{.IsOfficial}}",
-    heads: &[
+    headers: &[
         ("Name", "NAME"),
         ("Description", "DESCRIPTION"),
         ("StarCount", "STARS"),
@@ -117,4 +119,4 @@ const RESULTS: List = List {
 };
 
 /// Docker's width of a description.
-const WORDS_CHARS_MAX: usize = 45;
+const DESCRIPTION_CHARS_MAX: usize = 45;

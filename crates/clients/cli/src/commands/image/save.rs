@@ -4,16 +4,16 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use docker_api::{Body, escaped};
+use docker_api::{Body, percent_encode};
 use http::Method;
 
-use crate::client::{Daemon, piece, request};
+use crate::client::{Daemon, next_chunk, request};
 use crate::commands::image::Save;
 use crate::error::CliError;
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Save) -> Result<(), CliError> {
     let names: Vec<String> =
-        args.images.iter().map(|name| format!("names={}", escaped(name))).collect();
+        args.images.iter().map(|name| format!("names={}", percent_encode(name))).collect();
     let path = format!("/images/get?{}", names.join("&"));
     download(daemon, &path, args.output.as_deref()).await
 }
@@ -28,22 +28,24 @@ pub(crate) async fn download(
         let message = "cowardly refusing to save to a terminal: name a file or redirect";
         return Err(CliError::usage("--output", message));
     }
-    let answer = daemon.send(request(Method::GET, path, Body::default())?).await?;
-    let mut body = answer.into_body();
+    let response = daemon.send(request(Method::GET, path, Body::default())?).await?;
+    let mut body = response.into_body();
     let Some(file) = output else {
         return copy(&mut body, &mut io::stdout().lock(), Path::new("standard output")).await;
     };
     // Devices and pipes are written to directly, since they can't be replaced by a rename.
     if file.metadata().is_ok_and(|meta| !meta.is_file() && !meta.is_dir()) {
-        let mut out = File::options().write(true).open(file).map_err(|error| bad(file, &error))?;
+        let mut out =
+            File::options().write(true).open(file).map_err(|error| write_error(file, &error))?;
         return copy(&mut body, &mut out, file).await;
     }
-    let part = beside(file);
+    let part = temp_path(file);
     let saved = match File::create(&part) {
         Ok(mut out) => copy(&mut body, &mut out, file).await,
-        Err(error) => Err(bad(file, &error)),
+        Err(error) => Err(write_error(file, &error)),
     };
-    let saved = saved.and_then(|()| fs::rename(&part, file).map_err(|error| bad(file, &error)));
+    let saved =
+        saved.and_then(|()| fs::rename(&part, file).map_err(|error| write_error(file, &error)));
     if saved.is_err() {
         let _ = fs::remove_file(&part);
     }
@@ -51,18 +53,18 @@ pub(crate) async fn download(
 }
 
 async fn copy(body: &mut Body, out: &mut dyn Write, name: &Path) -> Result<(), CliError> {
-    while let Some(piece) = piece(body).await? {
-        out.write_all(&piece).map_err(|error| bad(name, &error))?;
+    while let Some(piece) = next_chunk(body).await? {
+        out.write_all(&piece).map_err(|error| write_error(name, &error))?;
     }
-    out.flush().map_err(|error| bad(name, &error))
+    out.flush().map_err(|error| write_error(name, &error))
 }
 
-fn beside(file: &Path) -> PathBuf {
+fn temp_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(format!(".{}.part", std::process::id()));
     name.into()
 }
 
-fn bad(file: &Path, error: &io::Error) -> CliError {
+fn write_error(file: &Path, error: &io::Error) -> CliError {
     CliError::failed(format!("--output: cannot write {}: {error}", file.display()))
 }

@@ -5,20 +5,20 @@ use std::net::IpAddr;
 
 use types::{IpamPool, NetworkDriver, NetworkSpec};
 
-use super::Side;
+use super::NetworkScope;
 use crate::commands::network::Create;
 use crate::error::CliError;
 use crate::flags::values::labels;
 
-pub(super) fn of(args: &Create) -> Result<(NetworkSpec, Side), CliError> {
+pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), CliError> {
     let driver = NetworkDriver::from_name(&args.driver).ok_or_else(|| {
         CliError::usage("--driver", format!("could not find plugin {}", args.driver))
             .hint("there are: overlay, bridge, macvlan, ipvlan")
     })?;
     let side = match args.scope.as_deref() {
-        None if driver == NetworkDriver::Overlay || args.ingress => Side::Cluster,
-        None | Some("local") => Side::Node,
-        Some("swarm") => Side::Cluster,
+        None if driver == NetworkDriver::Overlay || args.ingress => NetworkScope::Cluster,
+        None | Some("local") => NetworkScope::Node,
+        Some("swarm") => NetworkScope::Cluster,
         Some(other) => {
             let message = format!("unknown scope `{other}`: swarm or local");
             return Err(CliError::usage("--scope", message));
@@ -106,21 +106,21 @@ mod tests {
         create: Create,
     }
 
-    fn made(line: &str) -> Result<(NetworkSpec, Side), String> {
+    fn made(line: &str) -> Result<(NetworkSpec, NetworkScope), String> {
         let words = std::iter::once("create").chain(line.split_whitespace());
         let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
-        of(&line.create).map_err(|error| error.message)
+        from_args(&line.create).map_err(|error| error.message)
     }
 
     #[test]
-    fn the_driver_says_whose_a_network_is() {
+    fn the_driver_decides_the_scope() {
         for (line, driver, side) in [
-            ("lan", "bridge", Side::Node),
-            ("-d overlay back", "overlay", Side::Cluster),
-            ("-d macvlan -o parent=eth0 lan", "macvlan", Side::Node),
-            ("-d ipvlan --scope local lan", "ipvlan", Side::Node),
-            ("-d macvlan --scope swarm --config-from c lan", "macvlan", Side::Cluster),
-            ("--config-only --subnet 10.7.0.0/24 -o parent=eth0 c", "bridge", Side::Node),
+            ("lan", "bridge", NetworkScope::Node),
+            ("-d overlay back", "overlay", NetworkScope::Cluster),
+            ("-d macvlan -o parent=eth0 lan", "macvlan", NetworkScope::Node),
+            ("-d ipvlan --scope local lan", "ipvlan", NetworkScope::Node),
+            ("-d macvlan --scope swarm --config-from c lan", "macvlan", NetworkScope::Cluster),
+            ("--config-only --subnet 10.7.0.0/24 -o parent=eth0 c", "bridge", NetworkScope::Node),
         ] {
             let (spec, found) = made(line).unwrap();
             assert_eq!((spec.driver.name(), found), (driver, side), "{line}");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_a_subnet_belongs_to_it() {
+    fn ranges_and_gateways_belong_to_their_subnet() {
         let line = "--subnet fd00:1::/64 --subnet 10.1.0.0/24 --ip-range 10.1.0.128/25 \
                     --gateway 10.1.0.254 --gateway fd00:1::9 --aux-address a=10.1.0.7 --ipv6 lan";
         let (spec, _) = made(line).unwrap();

@@ -7,15 +7,15 @@ use docker_api::object::Created;
 use http::Method;
 use serde_json::Value as Json;
 
-use super::plan::{Ids, Plan, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
+use super::plan::{DeployPlan, Ids, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
 use super::{Files, POLL_PERIOD};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
-use crate::commands::{now, print_line, session};
+use crate::commands::{now, print_line, terminal};
 use crate::error::CliError;
-use crate::output::board::{Board, Progress};
-use crate::progress;
-use crate::wait::{Judge, Outcome};
+use crate::output::board::{Progress, ProgressBoard};
+use crate::service_progress;
+use crate::wait::{ConvergenceTracker, Outcome};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {
@@ -48,7 +48,8 @@ impl ResourceChange {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let (plan, mut lines) = (Plan::new(daemon, &args.files.load()?, &args.plan).await?, Vec::new());
+    let (plan, mut lines) =
+        (DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?, Vec::new());
     for change in &plan.resources {
         lines.push(match change.update {
             None => format!("+ {}", change.line()),
@@ -66,11 +67,11 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
     }
     lines.extend(pruned(&plan, &args.plan).iter().map(|name| format!("- service {name}")));
     print_line(if lines.is_empty() { "No changes.".to_owned() } else { lines.join("\n") })?;
-    session::ended_with(if args.exit_code && !lines.is_empty() { 2 } else { 0 })
+    terminal::exit_with(if args.exit_code && !lines.is_empty() { 2 } else { 0 })
 }
 
 /// The services to remove. Warns of those that stay.
-fn pruned(plan: &Plan, options: &PlanOptions) -> Vec<String> {
+fn pruned(plan: &DeployPlan, options: &PlanOptions) -> Vec<String> {
     if !options.prune && !plan.orphans.is_empty() {
         eprintln!("WARNING: not in the files: {}; --prune removes them", plan.orphans.join(", "));
     }
@@ -78,20 +79,23 @@ fn pruned(plan: &Plan, options: &PlanOptions) -> Vec<String> {
 }
 
 pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), CliError> {
-    let mut plan = Plan::new(daemon, &args.files.load()?, &args.plan).await?;
-    let board = Board::new(if args.waiting.quiet { Progress::Quiet } else { Progress::Auto });
+    let mut plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?;
+    let board =
+        ProgressBoard::new(if args.waiting.quiet { Progress::Quiet } else { Progress::Auto });
     let since = now();
     // First, because a renamed service wants its ports again.
     for name in pruned(&plan, &args.plan) {
         let (line, path) = (format!("service {name}"), format!("/services/{name}"));
-        board.step(&line, ("Removing", "Removed"), daemon.act(Method::DELETE, &path)).await?;
+        board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await?;
     }
     for change in &plan.resources {
         let ResourceChange { kind, body, update } = change;
         let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
         let words = if update.is_some() { UPDATE } else { CREATE };
-        let made: Json = board.step(&change.line(), words, daemon.post(&path, body)).await?;
-        plan.ids.entry((kind, name_of(body).to_owned())).or_insert_with(|| id_of(&made).to_owned());
+        let created: Json = board.step(&change.line(), words, daemon.post(&path, body)).await?;
+        plan.ids
+            .entry((kind, name_of(body).to_owned()))
+            .or_insert_with(|| id_of(&created).to_owned());
     }
     let mut results = Vec::new();
     for mut change in plan.services {
@@ -108,7 +112,7 @@ pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), Cli
 /// Returns the status to display.
 async fn apply(
     daemon: &mut Daemon,
-    board: &Board,
+    board: &ProgressBoard,
     ids: &Ids,
     ServiceChange { mut spec, old, differences, login }: ServiceChange,
 ) -> Result<&'static str, CliError> {
@@ -117,7 +121,8 @@ async fn apply(
     {
         for file in files {
             let id = ids.get(&(kind, file.name.clone())).and_then(|id| id.parse().ok());
-            file.id = id.ok_or_else(|| CliError::senseless(&format!("{} has no id", file.name)))?;
+            file.id =
+                id.ok_or_else(|| CliError::invalid_response(&format!("{} has no id", file.name)))?;
         }
     }
     let (path, words) = match old {
@@ -135,42 +140,48 @@ async fn apply(
             (format!("{path}/update?version={}", live.version.index), UPDATE)
         }
     };
-    let answer: Created =
-        board.step(&line, words, daemon.post_with(&path, &spec, login.as_ref())).await?;
-    answer.warnings.iter().flatten().for_each(|warning| board.warn(&format!("{line}: {warning}")));
+    let response: Created =
+        board.step(&line, words, daemon.post_with_login(&path, &spec, login.as_ref())).await?;
+    response
+        .warnings
+        .iter()
+        .flatten()
+        .for_each(|warning| board.warn(&format!("{line}: {warning}")));
     Ok(words.1)
 }
 
 async fn wait(
     daemon: &mut Daemon,
-    board: &Board,
+    board: &ProgressBoard,
     results: Vec<(String, &str)>,
     (since, waiting): (Timestamp, &Waiting),
 ) -> Result<(), CliError> {
-    let begun = Instant::now();
-    let mut open: Vec<_> = results.into_iter().map(|result| (result, Judge::new(since))).collect();
+    let started = Instant::now();
+    let mut open: Vec<_> =
+        results.into_iter().map(|result| (result, ConvergenceTracker::new(since))).collect();
     while !open.is_empty() {
         for ((name, result), mut judge) in std::mem::take(&mut open) {
-            let (service, tasks) = progress::observe(daemon, &name).await?;
-            let verdict = judge.look(&service, &tasks, begun.elapsed());
+            let (service, tasks) = service_progress::observe(daemon, &name).await?;
+            let verdict = judge.evaluate(&service, &tasks, started.elapsed());
             let state = if service.spec.mode.is_job() { "completed" } else { "running" };
             let count = format!("{result}, {}/{} {state}", verdict.done, verdict.desired);
             let line = format!("service {name}");
-            let limit = waiting.wait_timeout.filter(|limit| begun.elapsed() >= limit.as_duration());
+            let limit =
+                waiting.wait_timeout.filter(|limit| started.elapsed() >= limit.as_duration());
             match (verdict.outcome, limit) {
                 (Outcome::Converged, _) => board.done(&line, &count),
                 // Services come in their start order, and one may be stuck behind an earlier one.
                 (Outcome::Failed(reason), _) if open.is_empty() => {
                     board.failed(&line, &reason);
-                    return Err(progress::failed(&name, &reason));
+                    return Err(service_progress::failed(&name, &reason));
                 }
                 (_, Some(limit)) => {
-                    return Err(progress::timed_out(&name, limit, &verdict.waits_for));
+                    return Err(service_progress::timed_out(&name, limit, &verdict.waits_for));
                 }
                 (_, None) => {
-                    let why =
+                    let cause =
                         verdict.verify_secs.map_or(verdict.waits_for.as_str(), |_| "verifying");
-                    board.working(&line, &format!("{count}: {why}"));
+                    board.working(&line, &format!("{count}: {cause}"));
                     open.push(((name, result), judge));
                 }
             }

@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use compose::stack::{self, IMAGE, NAMESPACE};
-use compose::{Project, Target};
-use docker_api::{escaped, object};
+use compose::{DeployTarget, Project};
+use docker_api::{object, percent_encode};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::{ServiceMode, ServiceSpec};
 
 use crate::client::Daemon;
-use crate::commands::{image, pin};
+use crate::commands::{image, pin_image};
+use crate::compose_files::{read_file, reject_unsupported};
 use crate::error::CliError;
-use crate::project::{read_file, refuse};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PlanOptions {
@@ -32,7 +32,7 @@ pub(super) struct PlanOptions {
 pub(super) type Ids = BTreeMap<(&'static str, String), String>;
 
 #[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct DeployPlan {
     /// Networks, secrets and configs that are new or differ.
     pub(super) resources: Vec<ResourceChange>,
     /// All services of the project, in their start order.
@@ -68,11 +68,16 @@ pub(super) fn name_of(object: &Json) -> &str {
 /// The checked specs by their names in the files, or every fault that keeps them from a cluster.
 pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliError> {
     let spec = |name: &str| {
-        let wrong =
-            |why: String| project.root["services"][name].error(format!("service {name}: {why}"));
-        let spec = docker_api::of_value::<ServiceSpec>(stack::service(project, name, &read_file)?);
-        let spec = spec.map_err(|why| wrong(why.to_string()))?;
-        spec.check(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(|why| wrong(why.to_string()))
+        let wrong = |reason: String| {
+            project.root["services"][name].error(format!("service {name}: {reason}"))
+        };
+        let spec = docker_api::decode_value::<ServiceSpec>(stack::service_request(
+            project, name, &read_file,
+        )?);
+        let spec = spec.map_err(|reason| wrong(reason.to_string()))?;
+        spec.validate(types::limits::FORMAT_LEVEL)
+            .map(|()| spec)
+            .map_err(|reason| wrong(reason.to_string()))
     };
     let (mut specs, mut faults) = (Vec::new(), Vec::new());
     for name in project.start_order()? {
@@ -81,10 +86,10 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
             Err(fault) => faults.push(fault),
         }
     }
-    refuse(project, Target::Stack, faults).map(|()| specs)
+    reject_unsupported(project, DeployTarget::Stack, faults).map(|()| specs)
 }
 
-impl Plan {
+impl DeployPlan {
     pub(super) async fn new(
         daemon: &mut Daemon,
         project: &Project,
@@ -92,19 +97,19 @@ impl Plan {
     ) -> Result<Self, CliError> {
         let (specs, mut plan) = (specs(project)?, Self::default());
         let mut old: Vec<object::Service> =
-            daemon.list("/services", &super::of_stack(&project.name)).await?;
+            daemon.list("/services", &super::stack_filter(&project.name)).await?;
         for kind in ["networks", "secrets", "configs"] {
             let all: Vec<Json> = daemon.get(&format!("/{kind}")).await?;
-            let id = |one: &Json| ((kind, name_of(one).to_owned()), id_of(one).to_owned());
+            let id = |item: &Json| ((kind, name_of(item).to_owned()), id_of(item).to_owned());
             plan.ids.extend(all.iter().map(id));
             for (key, node) in project.root[kind].entries() {
-                let old = all.iter().find(|one| name_of(one) == node["name"].text());
+                let old = all.iter().find(|item| name_of(item) == node["name"].text());
                 plan.resources.extend(resource(daemon, project, (kind, key), old).await?);
             }
         }
         let mut digests = BTreeMap::new();
         for (name, mut spec) in specs {
-            let old = old.extract_if(.., |one| one.spec.name == spec.name).next();
+            let old = old.extract_if(.., |item| item.spec.name == spec.name).next();
             let old_spec = old.as_ref().map(|old| &*old.spec);
             let login = image::login(&spec.task.container.image).await?;
             let image = &mut spec.task.container.image;
@@ -113,7 +118,8 @@ impl Plan {
             let when = options.resolve_image.as_str();
             let resolves = when == "always" || (when == "changed" && known.is_none());
             if resolves && !digests.contains_key(image) {
-                digests.insert(image.clone(), pin::resolve(daemon, image, login.as_ref()).await);
+                digests
+                    .insert(image.clone(), pin_image::resolve(daemon, image, login.as_ref()).await);
             }
             // An unreachable registry is no reason to replace tasks.
             let known = known.filter(|known| is_pin_of(known, image));
@@ -127,9 +133,9 @@ impl Plan {
             plan.services.push(ServiceChange { spec, old, differences, login });
         }
         let prefix = format!("{}_", project.name);
-        let is_disabled = |name: &str| project.disabled[name].is_given();
-        old.retain(|one| !one.spec.name.strip_prefix(&prefix).is_some_and(is_disabled));
-        plan.orphans = old.iter().map(|one| one.spec.name.clone()).collect();
+        let is_disabled = |name: &str| project.disabled[name].is_present();
+        old.retain(|item| !item.spec.name.strip_prefix(&prefix).is_some_and(is_disabled));
+        plan.orphans = old.iter().map(|item| item.spec.name.clone()).collect();
         Ok(plan)
     }
 
@@ -143,7 +149,7 @@ impl Plan {
         }
         let container = &mut spec.task.container;
         let files = container.secrets.iter_mut().chain(&mut container.configs);
-        files.for_each(|file| file.id = types::DataId::MAX);
+        files.for_each(|file| file.id = types::SecretOrConfigId::MAX);
         json!(spec)
     }
 }
@@ -181,7 +187,7 @@ async fn resource(
 ) -> Result<Option<ResourceChange>, CliError> {
     let node = &project.root[kind][key];
     let name = node["name"].text();
-    let refuse = |why: &str| Err(node.error(format!("{kind}.{key}: {name} {why}")).into());
+    let refuse = |reason: &str| Err(node.error(format!("{kind}.{key}: {name} {reason}")).into());
     let is_local = old.is_some_and(|old| old["Scope"] == "local");
     if is_local && types::NetworkId::from_predefined_name(name).is_none() {
         return refuse("is a network of this node alone: remove it, as `shoal compose down` does");
@@ -189,32 +195,32 @@ async fn resource(
     if node["external"].is_set() {
         return if old.is_some() { Ok(None) } else { refuse("is external, and does not exist") };
     }
-    let body = stack::resource(project, kind, key, &read_file)?;
+    let body = stack::resource_request(project, kind, key, &read_file)?;
     let Some(old) = old else { return Ok(Some(ResourceChange { kind, body, update: None })) };
     if old.get("Spec").unwrap_or(old)["Labels"][NAMESPACE] != project.name.as_str() {
         return refuse("exists outside this stack: write `external: true`, or another `name`");
     }
     if kind == "networks" {
         let is_same = |flag: &str| (old[flag] == true) == (body[flag] == true);
-        return match holds(old, &body) && is_same("Internal") && is_same("Attachable") {
+        return match is_superset(old, &body) && is_same("Internal") && is_same("Attachable") {
             true => Ok(None),
             false => {
                 refuse("has other settings, and a network cannot change: give it a new `name`")
             }
         };
     }
-    let id = escaped(id_of(old));
-    let answer: Json = daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
+    let id = percent_encode(id_of(old));
+    let response: Json = daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
     let update = Some(format!("/{kind}/{id}/update?version={}", old["Version"]["Index"]));
-    Ok((answer["Equal"] != true).then_some(ResourceChange { kind, body, update }))
+    Ok((response["Equal"] != true).then_some(ResourceChange { kind, body, update }))
 }
 
 /// `true` if `whole` contains everything in `part`.
-fn holds(whole: &Json, part: &Json) -> bool {
+fn is_superset(whole: &Json, part: &Json) -> bool {
     match (whole, part) {
-        (_, Json::Object(part)) => part.iter().all(|(key, one)| holds(&whole[key], one)),
+        (_, Json::Object(part)) => part.iter().all(|(key, item)| is_superset(&whole[key], item)),
         (Json::Array(all), Json::Array(part)) => {
-            part.iter().all(|one| all.iter().any(|other| holds(other, one)))
+            part.iter().all(|item| all.iter().any(|other| is_superset(other, item)))
         }
         _ => whole == part,
     }
@@ -243,8 +249,9 @@ pub(in crate::commands) fn compare(path: &str, old: &Json, new: &Json, lines: &m
         }
     } else if matches!(name, "Secrets" | "Configs") {
         let files = |list: &Json| -> Json {
-            let file =
-                |one: &Json| json!([one.get("SecretName").or(one.get("ConfigName")), one["File"]]);
+            let file = |entry: &Json| {
+                json!([entry.get("SecretName").or(entry.get("ConfigName")), entry["File"]])
+            };
             list.as_array().into_iter().flatten().map(file).collect()
         };
         lines.push(format!("{name}: {} -> {}", files(old), files(new)));

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
-use docker_api::{Body, escaped};
+use docker_api::{Body, percent_encode};
 use http::{HeaderValue, Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::Addresses;
-use crate::client::{Daemon, piece, query, read, request};
+use crate::client::{Daemon, next_chunk, query, read_json, request};
 use crate::commands::stack::compare;
 use crate::commands::{print, print_line};
 use crate::error::CliError;
@@ -22,8 +22,8 @@ use crate::output::table::align;
 
 const UNKNOWN: &str = "/shoal/swarm/unknown";
 /// Nodes that know the address try it again within this time.
-const ARRIVAL_MAX: Duration = Duration::from_secs(20);
-const ARRIVAL_POLL: Duration = Duration::from_millis(200);
+const RECONNECT_WAIT: Duration = Duration::from_secs(20);
+const RECONNECT_POLL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Backup {
@@ -97,7 +97,7 @@ pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), Cli
 pub(super) fn read_or_create_key(key_file: Option<&Path>) -> Result<String, CliError> {
     match key_file.filter(|path| path.exists()) {
         Some(path) => read_text("--key-file", path),
-        None => new_key().and_then(|key| hand_over(&key, key_file).map(|()| key)),
+        None => new_key().and_then(|key| save_or_print_key(&key, key_file).map(|()| key)),
     }
 }
 
@@ -107,7 +107,7 @@ fn new_key() -> Result<String, CliError> {
     Ok(key.text().to_string())
 }
 
-fn hand_over(key: &str, key_file: Option<&Path>) -> Result<(), CliError> {
+fn save_or_print_key(key: &str, key_file: Option<&Path>) -> Result<(), CliError> {
     match key_file {
         Some(path) => save(path, format!("{key}\n").as_bytes()),
         None => print_line(format!(
@@ -131,11 +131,11 @@ async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(
     let key = known.map_or_else(new_key, |path| read_text("--key-file", path))?;
     let mut body = send(daemon, "/shoal/swarm/backup", &key, Body::default()).await?.into_body();
     let mut file = Vec::new();
-    while let Some(piece) = piece(&mut body).await? {
+    while let Some(piece) = next_chunk(&mut body).await? {
         file.extend_from_slice(&piece);
     }
     if known.is_none() {
-        hand_over(&key, args.key_file.as_deref())?;
+        save_or_print_key(&key, args.key_file.as_deref())?;
     }
     save(path, &file)?;
     print_line(format!("The swarm is saved in {}.", path.display()))
@@ -164,7 +164,7 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     let (from, file) = source(args)?;
     let key = match &args.key_file {
         Some(path) => read_text("--key-file", path)?,
-        None => crate::commands::login::secret("Enter the key of the file: ")?,
+        None => crate::commands::login::read_secret("Enter the key of the file: ")?,
     };
     let (addresses, availability) =
         (&args.addresses, args.addresses.availability.to_possible_value());
@@ -176,8 +176,9 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
         ("from", from.as_deref()),
     ]);
     let path = format!("/shoal/swarm/restore?{options}");
-    let answer: Value = read(send(daemon, &path, &key, docker_api::full(file)).await?).await?;
-    answer["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
+    let response: Value =
+        read_json(send(daemon, &path, &key, docker_api::full(file)).await?).await?;
+    response["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("The swarm is restored: this node is its only manager.")?;
     let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;
     print_line(format!(
@@ -186,24 +187,26 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
          Settings, such as --worker-images, are as they were at the backup.\n\
          Nodes that joined after the backup are admitted for the next {hours} hours."
     ))?;
-    let begun = Instant::now();
-    while answer["AddressIsKnown"] == true
-        && begun.elapsed() < ARRIVAL_MAX
+    let started = Instant::now();
+    while response["AddressIsKnown"] == true
+        && started.elapsed() < RECONNECT_WAIT
         && !daemon.get::<Unknown>(UNKNOWN).await?.awaited.is_empty()
     {
-        tokio::time::sleep(ARRIVAL_POLL).await;
+        tokio::time::sleep(RECONNECT_POLL).await;
     }
     unknown(daemon, None).await
 }
 
 pub(super) async fn rejoin(daemon: &mut Daemon, address: &str) -> Result<(), CliError> {
-    daemon.act(Method::POST, &format!("/shoal/swarm/rejoin?address={}", escaped(address))).await?;
+    daemon
+        .execute(Method::POST, &format!("/shoal/swarm/rejoin?address={}", percent_encode(address)))
+        .await?;
     print_line(format!("This node follows the swarm at {address}."))
 }
 
 pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result<(), CliError> {
     if let Some(service) = remove {
-        daemon.act(Method::DELETE, &format!("{UNKNOWN}/{}", escaped(service))).await?;
+        daemon.execute(Method::DELETE, &format!("{UNKNOWN}/{}", percent_encode(service))).await?;
         return print_line(service);
     }
     let Unknown { tasks, awaited } = daemon.get(UNKNOWN).await?;
@@ -229,7 +232,7 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
 
 pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
     let service = &args.service;
-    let path = format!("{UNKNOWN}/{}", escaped(service));
+    let path = format!("{UNKNOWN}/{}", percent_encode(service));
     let templates: Value = daemon.get(&path).await?;
     let differences = differences(service, &templates);
     if args.dry_run {
@@ -238,11 +241,11 @@ pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
     // Scripts were written before there was a question; running the command is their answer.
     if args.force || !std::io::stdin().is_terminal() {
         eprintln!("{differences}");
-    } else if !crate::commands::confirmed(&differences)? {
+    } else if !crate::commands::confirm(&differences)? {
         return Ok(());
     }
     let shown = templates["Fingerprint"].as_str().unwrap_or_default();
-    daemon.act(Method::POST, &format!("{path}/adopt?fingerprint={shown}")).await?;
+    daemon.execute(Method::POST, &format!("{path}/adopt?fingerprint={shown}")).await?;
     eprintln!("Nodes do not store published ports, update settings and logins: set them again.");
     print_line(service)
 }
@@ -272,18 +275,18 @@ pub(super) async fn send(
 ) -> Result<Response<Body>, CliError> {
     let key = HeaderValue::from_str(key.trim())
         .map_err(|_| CliError::usage("--key-file", "must hold one line, the key"))?;
-    let mut asked = request(Method::POST, path, body)?;
-    asked.headers_mut().insert("shoal-backup-key", key);
-    daemon.send(asked).await
+    let mut requested = request(Method::POST, path, body)?;
+    requested.headers_mut().insert("shoal-backup-key", key);
+    daemon.send(requested).await
 }
 
 /// One name for a file however it is spelled, also before it exists.
 fn resolved(path: &Path) -> PathBuf {
-    let in_folder = || {
+    let in_dir = || {
         let absolute = std::path::absolute(path).ok()?;
         Some(absolute.parent()?.canonicalize().ok()?.join(absolute.file_name()?))
     };
-    path.canonicalize().ok().or_else(in_folder).unwrap_or_else(|| path.to_owned())
+    path.canonicalize().ok().or_else(in_dir).unwrap_or_else(|| path.to_owned())
 }
 
 fn load(path: &Path) -> Result<Vec<u8>, CliError> {

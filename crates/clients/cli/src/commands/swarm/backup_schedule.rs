@@ -9,14 +9,14 @@ use http::Method;
 use serde_json::Value;
 
 use super::backup::{Backup, read_or_create_key, send};
-use crate::client::{Daemon, query, read};
+use crate::client::{Daemon, query, read_json};
 use crate::commands::print_line;
 use crate::commands::volume::cluster::age;
 use crate::error::CliError;
 
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
 /// Short, because people run `info` when the cluster has no leader.
-const INFO_LIMIT: Duration = Duration::from_secs(1);
+const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn set(
     daemon: &mut Daemon,
@@ -24,7 +24,7 @@ pub(super) async fn set(
     schedule: &str,
 ) -> Result<(), CliError> {
     if schedule == "off" {
-        daemon.act(Method::DELETE, SCHEDULE).await?;
+        daemon.execute(Method::DELETE, SCHEDULE).await?;
         return print_line("The swarm is no longer backed up on a schedule. Existing files stay.");
     }
     let target = args.file.as_deref().and_then(|target| target.to_str());
@@ -40,7 +40,7 @@ pub(super) async fn set(
         ("secret", args.secret.as_deref()),
     ]);
     let response = send(daemon, &format!("{SCHEDULE}?{options}"), &key, Body::default()).await?;
-    let answer: Value = read(response).await?;
+    let answer: Value = read_json(response).await?;
     let file = answer["File"].as_str().unwrap_or(target);
     print_line(format!("The swarm is saved in {file}, and again on the schedule {schedule}."))
 }
@@ -62,16 +62,17 @@ pub(super) async fn status(daemon: &mut Daemon) -> Result<(), CliError> {
         last_success(&status),
         status.file,
     ))?;
-    status
-        .error
-        .map_or(Ok(()), |why| Err(CliError::failed(format!("the last attempt failed: {why}"))))
+    status.error.map_or(Ok(()), |reason| {
+        Err(CliError::failed(format!("the last attempt failed: {reason}")))
+    })
 }
 
 /// The line of `shoal info`; `None` without a schedule.
 pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
-    let status = tokio::time::timeout(INFO_LIMIT, daemon.get(SCHEDULE)).await.ok()?;
+    let status = tokio::time::timeout(INFO_TIMEOUT, daemon.get(SCHEDULE)).await.ok()?;
     let status: ClusterBackupStatus = Option::flatten(status.ok())?;
-    let failure = status.error.as_ref().map(|why| format!("; the last attempt failed: {why}"));
+    let failure =
+        status.error.as_ref().map(|reason| format!("; the last attempt failed: {reason}"));
     Some(format!("Cluster Backup: {}{}", last_success(&status), failure.unwrap_or_default()))
 }
 

@@ -4,9 +4,9 @@ use docker_api::object::{Node, Swarm};
 
 use super::change;
 use crate::client::Daemon;
-use crate::commands::follow::{Waiting, follow};
 use crate::commands::print_line;
 use crate::commands::swarm::Ca;
+use crate::commands::wait_for_nodes::{NodeProgress, wait_for_nodes};
 use crate::error::CliError;
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> {
@@ -16,7 +16,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> 
             spec.certificate_expiry = args.cert_expiry.unwrap_or(spec.certificate_expiry);
         };
         change(daemon, &[], "", edit).await?;
-        if args.detach || !follow_authority(daemon, args.quiet).await? || args.quiet {
+        if args.detach || !wait_for_rotation(daemon, args.quiet).await? || args.quiet {
             return Ok(());
         }
     }
@@ -25,7 +25,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> 
 }
 
 /// Waits until every node trusts only the new CA. Returns `false` if the user interrupts.
-async fn follow_authority(daemon: &mut Daemon, quiet: bool) -> Result<bool, CliError> {
+async fn wait_for_rotation(daemon: &mut Daemon, quiet: bool) -> Result<bool, CliError> {
     let hint = "the change goes on when these nodes are back, or removed with \
                 `shoal node rm --force NODE`";
     let look = async || {
@@ -34,9 +34,9 @@ async fn follow_authority(daemon: &mut Daemon, quiet: bool) -> Result<bool, CliE
         let late: Vec<&Node> = nodes.iter().filter(|node| is_late(node)).collect();
         let waits = swarm.root_rotation_in_progress || !late.is_empty();
         let progress = progress(nodes.len(), &late);
-        Ok(waits.then(|| Waiting { late: progress.clone(), progress }))
+        Ok(waits.then(|| NodeProgress { late: progress.clone(), progress }))
     };
-    follow(quiet, hint, look).await
+    wait_for_nodes(quiet, hint, look).await
 }
 
 fn is_late(node: &Node) -> bool {

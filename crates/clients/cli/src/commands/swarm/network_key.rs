@@ -1,33 +1,33 @@
 //! `shoal swarm rotate-network-key`: rotates the WireGuard keys, with progress.
 
-use docker_api::object::NetworkKeys;
+use docker_api::object::KeyRotationStatus;
 
 use crate::client::Daemon;
-use crate::commands::follow::{Waiting, follow};
 use crate::commands::print_line;
 use crate::commands::swarm::RotateNetworkKey;
+use crate::commands::wait_for_nodes::{NodeProgress, wait_for_nodes};
 use crate::error::CliError;
 
 pub(super) async fn rotate(daemon: &mut Daemon, args: &RotateNetworkKey) -> Result<(), CliError> {
-    let mut now: NetworkKeys = daemon.post("/shoal/network-key/rotate", &()).await?;
+    let mut now: KeyRotationStatus = daemon.post("/shoal/network-key/rotate", &()).await?;
     let wanted = now.generation;
     let hint = "the change goes on; see the log of the daemon on these nodes";
     let look = async || {
         now = daemon.get("/shoal/network-key").await?;
         // If someone has rotated the keys again, this rotation must have finished.
         let waits = !now.lags.is_empty() && now.generation == wanted;
-        Ok(waits.then(|| Waiting { progress: progress(&now), late: self::waits(&now) }))
+        Ok(waits.then(|| NodeProgress { progress: progress(&now), late: self::waits(&now) }))
     };
-    if !args.detach && !follow(args.quiet, hint, look).await? {
+    if !args.detach && !wait_for_nodes(args.quiet, hint, look).await? {
         return Ok(());
     }
     if args.quiet {
         return Ok(());
     }
-    print_line(ending(&now, wanted, args.detach))
+    print_line(summary(&now, wanted, args.detach))
 }
 
-fn ending(now: &NetworkKeys, wanted: u32, detached: bool) -> String {
+fn summary(now: &KeyRotationStatus, wanted: u32, detached: bool) -> String {
     let text = match detached {
         true => format!("Nodes change their keys of encrypted networks to generation {wanted}."),
         false => format!(
@@ -49,12 +49,12 @@ fn nodes(count: u32) -> String {
     }
 }
 
-fn progress(now: &NetworkKeys) -> String {
+fn progress(now: &KeyRotationStatus) -> String {
     let done = now.live.saturating_sub(u32::try_from(now.lags.len()).unwrap_or(u32::MAX));
     format!("{done} of {} are done: {}", nodes(now.live), waits(now))
 }
 
-fn waits(now: &NetworkKeys) -> String {
+fn waits(now: &KeyRotationStatus) -> String {
     let shown = now.lags.iter().take(NAMED_MAX);
     let mut texts: Vec<String> =
         shown.map(|lag| format!("{} waits for {}", lag.name, lag.waits_for)).collect();
@@ -73,13 +73,13 @@ mod tests {
 
     use super::*;
 
-    fn at(live: u32, away: u32, lags: &[&str]) -> NetworkKeys {
+    fn at(live: u32, away: u32, lags: &[&str]) -> KeyRotationStatus {
         let lag = |name: &&str| KeyLag {
             name: (*name).to_owned(),
             waits_for: "its new key".into(),
             ..KeyLag::default()
         };
-        NetworkKeys { generation: 2, live, away, lags: lags.iter().map(lag).collect() }
+        KeyRotationStatus { generation: 2, live, away, lags: lags.iter().map(lag).collect() }
     }
 
     #[test]
@@ -91,14 +91,14 @@ mod tests {
     }
 
     #[test]
-    fn the_end_says_who_is_away() {
+    fn the_summary_mentions_nodes_that_are_down() {
         assert_eq!(
-            ending(&at(3, 0, &[]), 2, false),
+            summary(&at(3, 0, &[]), 2, false),
             "Successfully rotated the keys of encrypted networks: generation 2, on 3 nodes."
         );
-        let away = ending(&at(1, 1, &[]), 2, false);
+        let away = summary(&at(1, 1, &[]), 2, false);
         assert!(away.ends_with("on 1 node.\n1 node is away and gets its key when it is back."));
-        let away = ending(&at(1, 2, &["a"]), 2, true);
+        let away = summary(&at(1, 2, &["a"]), 2, true);
         assert!(away.starts_with("Nodes change their keys"), "{away}");
         assert!(away.ends_with("2 nodes are away and get their keys when they are back."));
     }

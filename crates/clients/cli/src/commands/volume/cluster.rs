@@ -7,15 +7,15 @@ use std::time::Duration;
 use base::Timestamp;
 use clap::Subcommand;
 use docker_api::object::{ClusterVolume, UNREADABLE_HEADER};
-use docker_api::{Body, escaped};
+use docker_api::{Body, percent_encode};
 use http::Method;
 use serde_json::{Value, json};
 
 use crate::args::ListFormat;
-use crate::client::{Daemon, query, read, request};
-use crate::commands::{logs, now, print_line, unknown_filter};
+use crate::client::{Daemon, query, read_json, request};
+use crate::commands::{now, print_line, service_logs, unknown_filter};
 use crate::error::CliError;
-use crate::output::{List, Row, human, row_of};
+use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -91,7 +91,7 @@ pub(crate) enum Command {
 
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     let (volume, action) = match command {
-        Command::Move { volume, node } => (volume, format!("move?node={}", escaped(&node))),
+        Command::Move { volume, node } => (volume, format!("move?node={}", percent_encode(&node))),
         Command::Start { volume, accept_loss } => {
             (volume, format!("start?accept-loss={accept_loss}"))
         }
@@ -107,7 +107,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
                 return Err(CliError::usage(flag, "it is empty: write a value, or leave it out"));
             }
-            let at = at.as_deref().map(moment).transpose()?.map(|at| at.0.to_string());
+            let at = at.as_deref().map(parse_backup_time).transpose()?.map(|at| at.0.to_string());
             let options = query([
                 ("at", at.as_deref()),
                 ("as", name.as_deref()),
@@ -117,26 +117,29 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             (volume, format!("restore?{options}"))
         }
         Command::Backups { key: true, .. } => {
-            let answer: Value = daemon.get("/shoal/backup-key").await?;
-            return print_line(answer["Key"].as_str().unwrap_or_default());
+            let response: Value = daemon.get("/shoal/backup-key").await?;
+            return print_line(response["Key"].as_str().unwrap_or_default());
         }
         Command::Backups { volume: Some(volume), format, .. } => {
             return backups(daemon, &volume, &format).await;
         }
         Command::Backups { format, .. } => {
-            return list(daemon, &format, |one| one.kept.is_none() && one.backup_age_ms.is_none())
-                .await;
+            return list(daemon, &format, |item| {
+                item.kept.is_none() && item.backup_age_ms.is_none()
+            })
+            .await;
         }
     };
-    let answer: Value = daemon.post(&format!("{ALL}/{}/{action}", escaped(&volume)), &()).await?;
-    print_line(answer["Message"].as_str().unwrap_or(&volume))
+    let response: Value =
+        daemon.post(&format!("{ALL}/{}/{action}", percent_encode(&volume)), &()).await?;
+    print_line(response["Message"].as_str().unwrap_or(&volume))
 }
 
 /// A time from `volume backups` selects that backup, even if it was truncated to seconds.
-fn moment(text: &str) -> Result<Timestamp, CliError> {
+fn parse_backup_time(text: &str) -> Result<Timestamp, CliError> {
     match base::time::parse_rfc3339_ns(text) {
         Some(ns) => Ok(Timestamp(ns / 1_000_000 + if text.contains('.') { 0 } else { 999 })),
-        None => logs::time("at", text, now()),
+        None => service_logs::parse_time("at", text, now()),
     }
 }
 
@@ -149,9 +152,9 @@ pub(super) async fn ls(daemon: &mut Daemon, args: &super::Ls) -> Result<(), CliE
             other => return Err(unknown_filter(other, "name, node")),
         }
     }
-    let is_wanted = |one: &ClusterVolume| {
-        (names.is_empty() || names.iter().any(|part| one.name.contains(*part)))
-            && (nodes.is_empty() || nodes.contains(&&one.node))
+    let is_wanted = |item: &ClusterVolume| {
+        (names.is_empty() || names.iter().any(|part| item.name.contains(*part)))
+            && (nodes.is_empty() || nodes.contains(&&item.node))
     };
     list(daemon, &args.format, is_wanted).await
 }
@@ -163,8 +166,10 @@ async fn list(
 ) -> Result<(), CliError> {
     let mut all: Vec<ClusterVolume> = daemon.get(ALL).await?;
     all.retain(is_wanted);
-    all.sort_by(|a, b| human::natural(&a.name, &b.name).then(human::natural(&a.node, &b.node)));
-    let is_default = format.format.as_deref().is_none_or(|asked| asked.trim() == "table");
+    all.sort_by(|a, b| {
+        human::natural_cmp(&a.name, &b.name).then(human::natural_cmp(&a.node, &b.node))
+    });
+    let is_default = format.format.as_deref().is_none_or(|requested| requested.trim() == "table");
     let rows: Vec<Row> = all.iter().map(if is_default { default_row } else { row }).collect();
     VOLUMES.print(format, &rows)
 }
@@ -197,27 +202,28 @@ fn row(volume: &ClusterVolume) -> Row {
 }
 
 async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Result<(), CliError> {
-    let path = format!("{ALL}/{}/backups", escaped(volume));
+    let path = format!("{ALL}/{}/backups", percent_encode(volume));
     let response = daemon.send(request(Method::GET, &path, Body::default())?).await?;
-    if let Some(names) = response.headers().get(UNREADABLE_HEADER).and_then(|one| one.to_str().ok())
+    if let Some(names) =
+        response.headers().get(UNREADABLE_HEADER).and_then(|item| item.to_str().ok())
     {
         eprintln!("WARNING: cannot read {names}");
     }
-    let all: Vec<Value> = read(response).await?;
-    let marked = all.iter().filter(|one| one["IsAfterEmptyStart"] == true).count();
+    let all: Vec<Value> = read_json(response).await?;
+    let marked = all.iter().filter(|item| item["IsAfterEmptyStart"] == true).count();
     if marked > 0 {
         eprintln!(
             "WARNING: {marked} of these were made after an empty start, so a restore skips them"
         );
     }
-    let row = |one: &Value| {
+    let row = |item: &Value| {
         let [time, size, added] =
-            ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| one[name].as_u64().unwrap_or(0));
+            ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| item[name].as_u64().unwrap_or(0));
         row_of(json!({
-            "ID": format!("{:.8}", one["ID"].as_str().unwrap_or_default()),
+            "ID": format!("{:.8}", item["ID"].as_str().unwrap_or_default()),
             "Time": Timestamp(time).to_string(),
             "Size": human::size(size), "Added": human::size(added),
-            "AfterEmptyStart": one["IsAfterEmptyStart"] == true,
+            "AfterEmptyStart": item["IsAfterEmptyStart"] == true,
         }))
     };
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())
@@ -225,14 +231,14 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
 
 /// The line for `shoal info`. `None` without volumes, or if no leader responds at once.
 pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
-    summary(tokio::time::timeout(INFO_LIMIT, daemon.get(ALL)).await.ok()?.ok()?)
+    summary(tokio::time::timeout(INFO_TIMEOUT, daemon.get(ALL)).await.ok()?.ok()?)
 }
 
 fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
-    let kept = all.extract_if(.., |one| one.kept.is_some()).count();
-    let ages: Vec<u64> = all.iter().filter_map(|one| one.copy_age_ms).collect();
-    let bare = all.iter().filter(|one| one.copy_age_ms.or(one.backup_age_ms).is_none());
-    let mut bare: Vec<&str> = bare.map(|one| one.name.as_str()).collect();
+    let kept = all.extract_if(.., |item| item.kept.is_some()).count();
+    let ages: Vec<u64> = all.iter().filter_map(|item| item.copy_age_ms).collect();
+    let bare = all.iter().filter(|item| item.copy_age_ms.or(item.backup_age_ms).is_none());
+    let mut bare: Vec<&str> = bare.map(|item| item.name.as_str()).collect();
     bare.sort_unstable();
     bare.dedup();
     let mut parts = vec![format!("Volumes: {}", all.len())];
@@ -242,7 +248,7 @@ fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
     if !bare.is_empty() {
         parts.push(format!(
             "without copy and backup: {}",
-            human::cut(&bare.join(", "), NAMES_CHARS_MAX)
+            human::truncate(&bare.join(", "), NAMES_CHARS_MAX)
         ));
     }
     (all.len() + kept > 0).then(|| parts.join(", "))
@@ -259,9 +265,9 @@ pub(crate) fn age(ms: u64) -> String {
 
 const ALL: &str = "/shoal/volumes";
 
-const VOLUMES: List = List {
+const VOLUMES: ListLayout = ListLayout {
     table: "{{.Name}}\t{{.Node}}\t{{.Copy}}\t{{.Backup}}\t{{.Size}}\t{{.Status}}",
-    heads: &[
+    headers: &[
         ("Name", "VOLUME"),
         ("Node", "NODE"),
         ("Copy", "COPY"),
@@ -273,9 +279,9 @@ const VOLUMES: List = List {
     id: "Name",
 };
 
-const BACKUPS: List = List {
+const BACKUPS: ListLayout = ListLayout {
     table: "{{.ID}}\t{{.Time}}\t{{.Size}}\t{{.Added}}",
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Time", "TIME"),
         ("Size", "SIZE"),
@@ -286,7 +292,7 @@ const BACKUPS: List = List {
 };
 
 /// Short, because people run `info` when the cluster has no leader.
-const INFO_LIMIT: Duration = Duration::from_secs(1);
+const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 const NAMES_CHARS_MAX: usize = 80;
 
 #[cfg(test)]
@@ -294,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_that_is_only_asked_for_protects_nothing() {
+    fn a_copy_that_is_only_configured_protects_nothing() {
         let named = |name: &str| ClusterVolume { name: name.into(), ..ClusterVolume::default() };
         let all = vec![
             ClusterVolume { holder: Some("h2".into()), copy_age_ms: Some(3_100), ..named("data") },

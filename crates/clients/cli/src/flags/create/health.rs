@@ -4,7 +4,7 @@
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
-use super::merged;
+use super::merge_objects;
 use crate::flags::values::parse_duration;
 
 #[derive(clap::Args, Debug, Serialize)]
@@ -44,7 +44,8 @@ impl Health {
             None | Some("") => Json::Null,
             Some(command) => json!(["CMD-SHELL", command]),
         };
-        Some(merged([json!({ "Test": test }), json!(self)])).filter(|config| *config != json!({}))
+        Some(merge_objects([json!({ "Test": test }), json!(self)]))
+            .filter(|config| *config != json!({}))
     }
 }
 

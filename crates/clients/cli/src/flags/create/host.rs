@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value as Json, json};
 use types::DeviceRequest;
 
-use super::{as_map, listed, merged, parse_pair};
+use super::{as_map, merge_objects, non_empty, parse_pair};
 use crate::error::CliError;
 use crate::flags::mounts::{Device, parse_device, parse_gpus};
 use crate::flags::spec::environment::read_text;
@@ -97,15 +97,15 @@ impl HostAccess {
         // The API has no such option: it takes empty lists of paths.
         let (unmasking, others): (Vec<_>, Vec<_>) =
             self.security_opt.iter().partition(|option| *option == "systempaths=unconfined");
-        let paths = listed(&unmasking).map(|_| json!([]));
+        let paths = non_empty(&unmasking).map(|_| json!([]));
         let options = others.into_iter().map(|option| security_option(option));
         let options = options.collect::<Result<Vec<_>, _>>()?;
         let composed = json!({
-            "Devices": devices, "DeviceRequests": listed(&requests),
-            "SecurityOpt": listed(&self.security_opt).map(|_| options),
+            "Devices": devices, "DeviceRequests": non_empty(&requests),
+            "SecurityOpt": non_empty(&self.security_opt).map(|_| options),
             "MaskedPaths": paths, "ReadonlyPaths": paths,
         });
-        Ok(merged([json!(self), composed]))
+        Ok(merge_objects([json!(self), composed]))
     }
 }
 
@@ -128,7 +128,7 @@ fn as_capabilities<S: Serializer>(names: &[String], serializer: S) -> Result<S::
         name if name == "ALL" || name.starts_with("CAP_") => name,
         name => format!("CAP_{name}"),
     };
-    let set = listed(names).map(|names| names.iter().map(canonical).collect::<BTreeSet<_>>());
+    let set = non_empty(names).map(|names| names.iter().map(canonical).collect::<BTreeSet<_>>());
     set.serialize(serializer)
 }
 

@@ -166,7 +166,7 @@ impl CreateOptions {
         if self.rm && self.resources.restarts() {
             return Err(CliError::usage("--rm", "cannot be combined with --restart"));
         }
-        let host = merged([
+        let host = merge_objects([
             json!({ "AutoRemove": self.rm, "ContainerIDFile": self.cidfile }),
             json!(self.resources),
             self.limits.host_config(),
@@ -176,17 +176,17 @@ impl CreateOptions {
         ]);
         let process = &self.process;
         let composed = json!({
-            "Image": self.image(), "Cmd": listed(&self.image_and_args[1..]),
+            "Image": self.image(), "Cmd": non_empty(&self.image_and_args[1..]),
             "Entrypoint": process.entrypoint.as_ref().map(|program| [program]),
             "AttachStdin": streams.stdin, "AttachStdout": streams.stdout,
             "AttachStderr": streams.stderr, "StdinOnce": streams.stdin && process.open_stdin,
-            "Env": listed(&process.variables()?), "Labels": process.labels()?,
+            "Env": non_empty(&process.variables()?), "Labels": process.labels()?,
             "ExposedPorts": set_of(self.network.exposed()),
             "Volumes": set_of(self.storage.anonymous()),
             "Healthcheck": self.health.config(), "HostConfig": host,
             "NetworkingConfig": { "EndpointsConfig": self.network.endpoints()? },
         });
-        Ok(merged([json!(process), composed]))
+        Ok(merge_objects([json!(process), composed]))
     }
 }
 
@@ -227,12 +227,12 @@ pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// Merges the fields of several objects, dropping nulls.
-pub(crate) fn merged<const N: usize>(objects: [Json; N]) -> Json {
+pub(crate) fn merge_objects<const N: usize>(objects: [Json; N]) -> Json {
     let fields = objects.into_iter().flat_map(crate::output::row_of);
     Json::Object(fields.filter(|(_, value)| !value.is_null()).collect())
 }
 
-fn listed<T>(items: &[T]) -> Option<&[T]> {
+fn non_empty<T>(items: &[T]) -> Option<&[T]> {
     (!items.is_empty()).then_some(items)
 }
 
@@ -243,5 +243,5 @@ fn set_of(keys: impl Iterator<Item = String>) -> Option<Map<String, Json>> {
 }
 
 fn as_map<S: Serializer>(pairs: &[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
-    listed(pairs).map(labels).serialize(serializer)
+    non_empty(pairs).map(labels).serialize(serializer)
 }

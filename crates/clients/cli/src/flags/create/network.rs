@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::ports::{Bindings, parse_expose, parse_publish, unbracketed};
-use super::{listed, merged, parse_pair};
+use super::{merge_objects, non_empty, parse_pair};
 use crate::error::CliError;
 use crate::flags::mounts::fields;
 use crate::flags::values::labels;
@@ -101,14 +101,14 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn config(&self) -> Json {
-        let addresses = merged([json!({
+        let addresses = merge_objects([json!({
             "IPv4Address": self.ip, "IPv6Address": self.ip6,
-            "LinkLocalIPs": listed(&self.link_local_ip),
+            "LinkLocalIPs": non_empty(&self.link_local_ip),
         })]);
-        merged([json!({
+        merge_objects([json!({
             "IPAMConfig": (addresses != json!({})).then_some(addresses),
-            "Aliases": listed(&self.alias), "Links": listed(&self.link),
-            "DriverOpts": listed(&self.driver_opt).map(labels),
+            "Aliases": non_empty(&self.alias), "Links": non_empty(&self.link),
+            "DriverOpts": non_empty(&self.driver_opt).map(labels),
             "GwPriority": self.gw_priority, "MacAddress": self.mac_address,
         })])
     }
@@ -130,7 +130,7 @@ impl Networking {
             let host = json!({ "HostIp": binding.host_ip, "HostPort": binding.host_port });
             ports.entry(&binding.port).or_default().push(host);
         }
-        merged([json!(self), json!({ "NetworkMode": self.mode(), "PortBindings": ports })])
+        merge_objects([json!(self), json!({ "NetworkMode": self.mode(), "PortBindings": ports })])
     }
 
     pub(super) fn endpoints(&self) -> Result<Map<String, Json>, CliError> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 use types::Ulimit;
 
-use super::merged;
+use super::merge_objects;
 use crate::flags::mounts::parse_ulimit;
 use crate::flags::values::{parse_bytes, parse_cpus, parse_swap};
 
@@ -109,7 +109,7 @@ pub(super) struct FixedLimits {
 impl FixedLimits {
     pub(super) fn host_config(&self) -> Json {
         let last: BTreeMap<_, _> = self.ulimit.iter().map(|limit| (&limit.name, limit)).collect();
-        merged([json!(self), json!({ "Ulimits": last.values().collect::<Vec<_>>() })])
+        merge_objects([json!(self), json!({ "Ulimits": last.values().collect::<Vec<_>>() })])
     }
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 use types::{Mount, MountKind};
 
-use super::{as_map, listed, merged, parse_pair};
+use super::{as_map, merge_objects, non_empty, parse_pair};
 use crate::error::CliError;
 use crate::flags::mounts::parse_mount;
 use crate::flags::values::{labels, parse_bytes, parse_label};
@@ -74,7 +74,7 @@ impl Storage {
             }
         }
         let log = json!({ "Type": driver, "Config": labels(&self.log_opt) });
-        Ok(merged([json!(self), json!({ "Binds": listed(&binds), "LogConfig": log })]))
+        Ok(merge_objects([json!(self), json!({ "Binds": non_empty(&binds), "LogConfig": log })]))
     }
 }
 

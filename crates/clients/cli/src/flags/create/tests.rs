@@ -54,7 +54,7 @@ fn overlay(base: &mut Json, changes: &Json) {
 /// Removes what has no meaning: unset fields of endpoints and devices, and the order of sets.
 fn normalized(mut body: Json) -> Json {
     let unset = [Json::Null, json!(0), json!(""), json!({})];
-    let trim = |one: &mut Json| one.as_object_mut().unwrap().retain(|_, v| !unset.contains(v));
+    let trim = |item: &mut Json| item.as_object_mut().unwrap().retain(|_, v| !unset.contains(v));
     let sort = |set: &mut Json| set.as_array_mut().map(|set| set.sort_by_key(Json::to_string));
     let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object_mut().unwrap();
     endpoints.values_mut().for_each(trim);
@@ -89,10 +89,10 @@ fn recorded_steps() -> Vec<Json> {
 }
 
 #[test]
-fn bodies_equal_those_of_dockers_command() {
+fn bodies_equal_the_docker_clis() {
     let (steps, mut command) = (recorded_steps(), command());
     let plain = &steps[0]["requests"][0]["body"];
-    let (mut equal, mut refused, mut wrong) = (0, 0, Vec::new());
+    let (mut equal, mut rejected, mut wrong) = (0, 0, Vec::new());
     for step in &steps[1..] {
         let (line, request) = (step["run"].as_str().unwrap(), &step["requests"][0]);
         let Some(words) = arguments(step) else { continue };
@@ -103,7 +103,7 @@ fn bodies_equal_those_of_dockers_command() {
             continue;
         }
         match body(&mut command, &words) {
-            Err(_) if request["status"] != 201 => refused += 1,
+            Err(_) if request["status"] != 201 => rejected += 1,
             Err(error) => wrong.push(format!("{line}: {error}")),
             Ok(_) if request.is_null() => wrong.push(format!("{line}: is not refused")),
             Ok(sent) => {
@@ -119,16 +119,16 @@ fn bodies_equal_those_of_dockers_command() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(equal > 400 && refused > 80, "only {equal} bodies and {refused} refusals");
+    assert!(equal > 400 && rejected > 80, "only {equal} bodies and {rejected} refusals");
 }
 
 #[test]
 fn files_are_read_as_editors_save_them() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let text = "\u{feff}A=ä b\r\n# note\r\n\r\nNOT_SET_HERE\r\nB=\"2\"";
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    let path = folder.path().join("file").display().to_string();
+    let path = dir.path().join("file").display().to_string();
     for bytes in [text.as_bytes().to_vec(), little, big] {
         std::fs::write(&path, bytes).unwrap();
         let line = format!("-e UNSET_HERE --env-file {path} -l B=3 --label-file {path} x");
@@ -170,7 +170,7 @@ fn ranges_are_paired_port_by_port() {
 }
 
 #[test]
-fn any_value_is_taken_or_refused_by_the_name_of_its_option() {
+fn any_value_is_accepted_or_rejected_with_its_option() {
     let command = command();
     let options = command.get_arguments().filter_map(|arg| Some(format!("--{}", arg.get_long()?)));
     let options = proptest::sample::select(options.collect::<Vec<_>>());

@@ -46,11 +46,11 @@ pub(crate) fn create(args: &Create) -> Result<ServiceSpec, CliError> {
         rollback: None,
         endpoint: None,
     };
-    let ports: Vec<PortSpec> = args.publish.iter().flat_map(|one| one.0.clone()).collect();
+    let ports: Vec<PortSpec> = args.publish.iter().flat_map(|item| item.0.clone()).collect();
     if !ports.is_empty() {
         spec.endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });
     }
-    task::fill(&mut spec, &args.lists);
+    task::set_lists(&mut spec, &args.lists);
     apply_common(&mut spec, &args.common)?;
     Ok(spec)
 }
@@ -110,7 +110,7 @@ mod tests {
     fn spec(line: &str) -> Result<ServiceSpec, CliError> {
         let words = ["shoal", "service", "create"].into_iter().chain(line.split_whitespace());
         let args = Args::try_parse_from(words).map_err(|error| CliError {
-            exit: crate::Exit::Usage,
+            exit: crate::ExitKind::Usage,
             ..CliError::failed(error.to_string())
         })?;
         let Command::Service(Service::Create(args)) = args.command else {
@@ -171,11 +171,11 @@ mod tests {
         let spec = spec("nginx").unwrap();
         assert_eq!(spec.mode, ServiceMode::Replicated(1));
         assert_eq!(spec.task.restart.delay, Millis(5_000).into());
-        assert!(spec.check(types::limits::FORMAT_LEVEL).is_ok(), "{}", spec.name);
+        assert!(spec.validate(types::limits::FORMAT_LEVEL).is_ok(), "{}", spec.name);
     }
 
     #[test]
-    fn what_is_wrong_is_refused_by_name() {
+    fn errors_name_the_invalid_option() {
         for (line, name) in [
             ("--mode globl nginx", "--mode"),
             ("--max-concurrent 2 nginx", "--max-concurrent"),
@@ -196,7 +196,7 @@ mod tests {
         ] {
             let error = spec(line).unwrap_err();
             assert!(error.message.contains(name), "{line}: {error}");
-            assert_eq!(error.exit, crate::Exit::Usage, "{line}");
+            assert_eq!(error.exit, crate::ExitKind::Usage, "{line}");
         }
     }
 }

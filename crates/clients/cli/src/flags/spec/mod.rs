@@ -1,14 +1,14 @@
 //! Applies the options of `service create` and `service update` to a service spec. An option that
 //! is not given changes nothing.
 
-mod change;
 mod create;
 pub(crate) mod environment;
+mod rollout;
 mod task;
 mod update;
 
-pub(crate) use change::set_label;
 pub(crate) use create::create;
+pub(crate) use rollout::set_label;
 pub(crate) use update::update;
 
 use types::{RestartCondition, ServiceSpec};
@@ -39,7 +39,7 @@ fn apply_common(spec: &mut ServiceSpec, common: &Common) -> Result<(), CliError>
     }
     apply_capabilities(spec, common);
     task::apply(spec, &common.container)?;
-    change::apply(spec, &common.change);
+    rollout::apply(spec, &common.change);
     if let Some(mode) = common.endpoint_mode {
         spec.endpoint.get_or_insert_default().mode = mode;
     }

@@ -1,7 +1,7 @@
 //! Applies the update and rollback options, and those that map to Shoal's labels. An empty value
 //! unsets an option.
 
-use types::{Labels, ServiceSpec, UpdateConfig, wishes};
+use types::{Labels, ServiceSpec, UpdateConfig, labels};
 
 use super::set;
 use crate::args::service_options::Change;
@@ -26,16 +26,16 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
     update.apply(&mut spec.update);
     rollback.apply(&mut spec.rollback);
     for (label, value) in [
-        (wishes::UPDATE_DEADLINE, &change.update_deadline),
-        (wishes::DEPENDS_ON, &change.depends_on),
-        (wishes::SCHEDULE, &change.schedule),
-        (wishes::TIME_ZONE, &change.timezone),
-        (wishes::REBALANCE, &change.rebalance),
+        (labels::UPDATE_DEADLINE, &change.update_deadline),
+        (labels::DEPENDS_ON, &change.depends_on),
+        (labels::SCHEDULE, &change.schedule),
+        (labels::TIME_ZONE, &change.timezone),
+        (labels::REBALANCE, &change.rebalance),
     ] {
         set_label(&mut spec.labels, label, value.as_ref());
     }
     let container = &mut spec.task.container.labels;
-    set_label(container, wishes::ISOLATION_STOP, change.isolation_stop.as_ref());
+    set_label(container, labels::ISOLATION_STOP, change.isolation_stop.as_ref());
 }
 
 pub(crate) fn set_label(labels: &mut Labels, label: &str, value: Option<&String>) {

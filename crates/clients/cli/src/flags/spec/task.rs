@@ -27,7 +27,7 @@ pub(super) fn apply(spec: &mut ServiceSpec, options: &Container) -> Result<(), C
     set(&mut host.cpu_shares, options.cpu_shares);
     apply_health(&mut container.healthcheck, options)?;
     for option in &options.security_opt {
-        secure(container.privileges.get_or_insert_default(), option)?;
+        apply_security_option(container.privileges.get_or_insert_default(), option)?;
     }
     let resources = &mut spec.task.resources;
     if options.memory_swap.is_some() {
@@ -88,7 +88,7 @@ fn apply_health(check: &mut Option<Healthcheck>, options: &Container) -> Result<
 }
 
 /// Options of `docker run --security-opt`.
-fn secure(privileges: &mut Privileges, option: &str) -> Result<(), CliError> {
+fn apply_security_option(privileges: &mut Privileges, option: &str) -> Result<(), CliError> {
     let wrong = |message: String| CliError::usage("--security-opt", message);
     match option.split_once(['=', ':']).unwrap_or((option, "true")) {
         ("no-new-privileges", value) => privileges.no_new_privileges = value != "false",
@@ -118,7 +118,7 @@ fn secure(privileges: &mut Privileges, option: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-pub(super) fn fill(spec: &mut ServiceSpec, lists: &Lists) {
+pub(super) fn set_lists(spec: &mut ServiceSpec, lists: &Lists) {
     let container = &mut spec.task.container;
     container.mounts.clone_from(&lists.mount);
     container.secrets.clone_from(&lists.secret);
@@ -137,7 +137,7 @@ pub(super) fn fill(spec: &mut ServiceSpec, lists: &Lists) {
     container.host.device_cgroup_rules.clone_from(&lists.device_cgroup_rule);
 }
 
-pub(super) fn change(spec: &mut ServiceSpec, changes: &Changes) {
+pub(super) fn update_lists(spec: &mut ServiceSpec, changes: &Changes) {
     let container = &mut spec.task.container;
     let added = |target: &str| changes.mount_add.iter().any(|mount| mount.target == target);
     container

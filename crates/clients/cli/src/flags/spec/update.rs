@@ -42,13 +42,13 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
     let generic = &mut task.resources.reservations.generic;
     generic.retain(|kind, _| !args.generic_resource_rm.contains(kind));
     generic.extend(args.generic_resource_add.iter().cloned());
-    task.networks.retain(|one| !args.network_rm.contains(&one.target));
+    task.networks.retain(|item| !args.network_rm.contains(&item.target));
     task.networks.extend(args.network_add.iter().cloned());
     if args.force {
         task.force_update += 1;
     }
     change_ports(spec, args);
-    task::change(spec, &args.changes);
+    task::update_lists(spec, &args.changes);
     Ok(())
 }
 
@@ -56,8 +56,8 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
 /// Docker does.
 fn change_ports(spec: &mut ServiceSpec, args: &Update) {
     let key = |port: &PortSpec| (port.target, port.protocol, port.mode);
-    let removed: Vec<_> = args.publish_rm.iter().flat_map(|one| &one.0).map(key).collect();
-    let added: Vec<PortSpec> = args.publish_add.iter().flat_map(|one| one.0.clone()).collect();
+    let removed: Vec<_> = args.publish_rm.iter().flat_map(|item| &item.0).map(key).collect();
+    let added: Vec<PortSpec> = args.publish_add.iter().flat_map(|item| item.0.clone()).collect();
     if removed.is_empty() && added.is_empty() {
         return;
     }

@@ -15,9 +15,9 @@ pub(super) enum Line {
     Symlink(PathBuf, PathBuf),
     Link(PathBuf, PathBuf),
     /// `.wh.NAME`.
-    Remove(PathBuf),
+    Whiteout(PathBuf),
     /// `.wh..wh..opq` in the directory.
-    Empty(PathBuf),
+    Opaque(PathBuf),
 }
 
 /// Metadata that an entry has besides its name: mode, owner and an extended attribute.
@@ -53,8 +53,8 @@ impl Display for Line {
             Self::Fifo(path, owner) => write!(f, "fifo {} {owner}", path.display()),
             Self::Symlink(path, to) => write!(f, "symlink {} {}", path.display(), to.display()),
             Self::Link(path, to) => write!(f, "link {} {}", path.display(), to.display()),
-            Self::Remove(path) => write!(f, "remove {}", path.display()),
-            Self::Empty(path) => write!(f, "empty /{}", path.display()),
+            Self::Whiteout(path) => write!(f, "remove {}", path.display()),
+            Self::Opaque(path) => write!(f, "empty /{}", path.display()),
         }
     }
 }
@@ -75,8 +75,8 @@ impl Line {
             "fifo" => Self::Fifo(path, owner()),
             "symlink" => Self::Symlink(path, words[2].into()),
             "link" => Self::Link(path, words[2].into()),
-            "remove" => Self::Remove(path),
-            "empty" => Self::Empty(path.strip_prefix("/").unwrap().to_owned()),
+            "remove" => Self::Whiteout(path),
+            "empty" => Self::Opaque(path.strip_prefix("/").unwrap().to_owned()),
             other => panic!("{other}"),
         }
     }
@@ -122,11 +122,11 @@ pub(super) fn archive(layer: usize, lines: &[Line]) -> Vec<u8> {
                 header.set_link_name(to).unwrap();
                 (tar::EntryType::Link, path.clone())
             }
-            Line::Remove(path) => {
+            Line::Whiteout(path) => {
                 let name = format!(".wh.{}", path.file_name().unwrap().display());
                 (tar::EntryType::Regular, path.with_file_name(name))
             }
-            Line::Empty(path) => (tar::EntryType::Regular, path.join(".wh..wh..opq")),
+            Line::Opaque(path) => (tar::EntryType::Regular, path.join(".wh..wh..opq")),
         };
         header.set_entry_type(kind);
         header.set_size(content.len() as u64);

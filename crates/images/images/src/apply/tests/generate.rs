@@ -8,15 +8,15 @@ use super::model::Tree;
 
 /// Where the whiteouts appear in a layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Marks {
+pub(super) enum WhiteoutOrder {
     /// As the specification recommends.
     First,
     Anywhere,
 }
 
-pub(super) struct Chance(u64);
+pub(super) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15))
     }
@@ -28,33 +28,33 @@ impl Chance {
         (self.0 >> 33) as usize % end
     }
 
-    fn one<T: Clone>(&mut self, of: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.number(of.len())].clone()
     }
 
     fn path(&mut self) -> PathBuf {
         let depth = 1 + self.number(3);
-        (0..depth).map(|_| self.one(&["a", "b", "c"])).collect()
+        (0..depth).map(|_| self.pick(&["a", "b", "c"])).collect()
     }
 
     fn owner(&mut self) -> Owner {
         Owner {
-            mode: self.one(&[0o755, 0o700, 0o1777, 0o4750]),
-            uid: self.one(&[0, 33]),
-            gid: self.one(&[0, 44]),
-            note: self.one(&["", "", "n"]).to_owned(),
+            mode: self.pick(&[0o755, 0o700, 0o1777, 0o4750]),
+            uid: self.pick(&[0, 33]),
+            gid: self.pick(&[0, 44]),
+            note: self.pick(&["", "", "n"]).to_owned(),
         }
     }
 }
 
 /// Generates the layers of an image. Occasionally a layer is repeated.
-pub(super) fn image(chance: &mut Chance, marks: Marks) -> Vec<Vec<Line>> {
+pub(super) fn image(rng: &mut Rng, marks: WhiteoutOrder) -> Vec<Vec<Line>> {
     let (mut tree, mut layers) = (Tree::default(), Vec::<Vec<Line>>::new());
-    for at in 0..2 + chance.number(4) {
-        let again = (at > 0 && chance.number(12) == 0).then(|| chance.one(&layers));
+    for at in 0..2 + rng.number(4) {
+        let again = (at > 0 && rng.number(12) == 0).then(|| rng.pick(&layers));
         let lines = match again.filter(|lines| fits(&tree, lines)) {
             Some(lines) => lines,
-            None => layer(chance, &tree, marks),
+            None => layer(rng, &tree, marks),
         };
         tree.apply(at, &lines);
         layers.push(lines);
@@ -66,61 +66,60 @@ pub(super) fn image(chance: &mut Chance, marks: Marks) -> Vec<Vec<Line>> {
 fn fits(tree: &Tree, lines: &[Line]) -> bool {
     lines.iter().all(|line| match line {
         Line::Dir(path, _) | Line::File(path, ..) | Line::Fifo(path, _) => {
-            tree.real(path).as_ref() == Some(path) && tree.can_hold(path.parent().unwrap())
+            tree.resolve_parents(path).as_ref() == Some(path)
+                && tree.can_hold(path.parent().unwrap())
         }
-        Line::Remove(_) | Line::Empty(_) => true,
+        Line::Whiteout(_) | Line::Opaque(_) => true,
         Line::Symlink(..) | Line::Link(..) => false,
     })
 }
 
 /// Generates some entries on top of `below`, avoiding cases that depend on the order of entries.
-fn layer(chance: &mut Chance, below: &Tree, marks: Marks) -> Vec<Line> {
+fn layer(rng: &mut Rng, below: &Tree, marks: WhiteoutOrder) -> Vec<Line> {
     let mut removed = Vec::new();
-    for _ in 0..chance.number(4) {
+    for _ in 0..rng.number(4) {
         let known = below.paths();
-        let path = match known.is_empty() || chance.number(4) == 0 {
-            true => chance.path(),
-            false => chance.one(&known),
+        let path = match known.is_empty() || rng.number(4) == 0 {
+            true => rng.path(),
+            false => rng.pick(&known),
         };
-        removed.push(match chance.number(4) {
-            0 if chance.number(8) == 0 => Line::Empty(PathBuf::new()),
-            0 => Line::Empty(path),
-            _ => Line::Remove(path),
+        removed.push(match rng.number(4) {
+            0 if rng.number(8) == 0 => Line::Opaque(PathBuf::new()),
+            0 => Line::Opaque(path),
+            _ => Line::Whiteout(path),
         });
     }
     let removed = without_circles(below, &removed);
     let mut tree = below.clone();
     tree.apply(0, &removed);
     let (mut lines, mut done) = (Vec::new(), LayerPaths::default());
-    for _ in 0..chance.number(7) {
-        let path = chance.path();
-        if chance.number(2) == 0 {
+    for _ in 0..rng.number(7) {
+        let path = rng.path();
+        if rng.number(2) == 0 {
             // As most tools do, with the directories that lead there.
             let parents: Vec<&Path> = path.ancestors().skip(1).collect();
             for parent in parents.into_iter().rev().filter(|path| path.file_name().is_some()) {
-                let line = Line::Dir(parent.to_owned(), chance.owner());
+                let line = Line::Dir(parent.to_owned(), rng.owner());
                 add(&mut tree, &mut lines, &mut done, parent, line);
             }
         }
-        let line = match chance.number(8) {
-            0 | 1 => Line::Dir(path.clone(), chance.owner()),
-            2 => {
-                Line::Symlink(path.clone(), chance.one(&["/a", "../b", "b/c", "c", "/x/y"]).into())
-            }
+        let line = match rng.number(8) {
+            0 | 1 => Line::Dir(path.clone(), rng.owner()),
+            2 => Line::Symlink(path.clone(), rng.pick(&["/a", "../b", "b/c", "c", "/x/y"]).into()),
             // The kernel gives it no attributes of users.
-            3 => Line::Fifo(path.clone(), Owner { note: String::new(), ..chance.owner() }),
+            3 => Line::Fifo(path.clone(), Owner { note: String::new(), ..rng.owner() }),
             4 | 5 if !tree.single_files().is_empty() => {
-                Line::Link(path.clone(), chance.one(&tree.single_files()))
+                Line::Link(path.clone(), rng.pick(&tree.single_files()))
             }
             _ => {
-                let text = format!("text{}", chance.number(1_000));
-                Line::File(path.clone(), chance.owner(), text)
+                let text = format!("text{}", rng.number(1_000));
+                Line::File(path.clone(), rng.owner(), text)
             }
         };
         add(&mut tree, &mut lines, &mut done, &path, line);
     }
     for mark in removed {
-        let at = if marks == Marks::First { 0 } else { chance.number(lines.len() + 1) };
+        let at = if marks == WhiteoutOrder::First { 0 } else { rng.number(lines.len() + 1) };
         lines.insert(at, mark);
     }
     lines
@@ -129,8 +128,8 @@ fn layer(chance: &mut Chance, below: &Tree, marks: Marks) -> Vec<Line> {
 /// Drops whiteouts whose path goes through a symlink that another whiteout removes.
 fn without_circles(below: &Tree, marks: &[Line]) -> Vec<Line> {
     let leads_to = |tree: &Tree, mark: &Line| match mark {
-        Line::Remove(path) => tree.real(path),
-        Line::Empty(path) => tree.resolve(path),
+        Line::Whiteout(path) => tree.resolve_parents(path),
+        Line::Opaque(path) => tree.resolve(path),
         _ => None,
     };
     let stays = |(at, mark): &(usize, &Line)| {
@@ -151,7 +150,7 @@ struct LayerPaths {
 }
 
 fn add(tree: &mut Tree, lines: &mut Vec<Line>, done: &mut LayerPaths, path: &Path, line: Line) {
-    let Some(real) = tree.real(path) else { return };
+    let Some(real) = tree.resolve_parents(path) else { return };
     let directory = real.parent().unwrap().to_owned();
     let is_free = |path: &Path| !done.paths.contains(path) && !done.around.contains(path);
     let source = match &line {

@@ -15,13 +15,13 @@ pub(super) struct Tree {
 
 #[derive(Clone, Debug)]
 struct Node {
-    what: What,
+    what: NodeKind,
     time: Option<i64>,
     inode: usize,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum NodeKind {
     Dir(Owner),
     File(Owner, String),
     Fifo(Owner),
@@ -34,12 +34,12 @@ impl Tree {
         let before = self.clone();
         for line in lines {
             match line {
-                Line::Remove(path) => {
-                    if let Some(path) = before.real(path) {
+                Line::Whiteout(path) => {
+                    if let Some(path) = before.resolve_parents(path) {
                         self.remove(&path);
                     }
                 }
-                Line::Empty(path) => {
+                Line::Opaque(path) => {
                     let Some(directory) = before.resolve(path) else { continue };
                     self.nodes
                         .retain(|path, _| *path == directory || !path.starts_with(&directory));
@@ -54,23 +54,23 @@ impl Tree {
 
     pub(super) fn add(&mut self, time: i64, line: &Line) {
         let (path, what) = match line {
-            Line::Dir(path, owner) => (path, What::Dir(owner.clone())),
-            Line::File(path, owner, text) => (path, What::File(owner.clone(), text.clone())),
-            Line::Fifo(path, owner) => (path, What::Fifo(owner.clone())),
-            Line::Symlink(path, to) => (path, What::Symlink(to.clone())),
+            Line::Dir(path, owner) => (path, NodeKind::Dir(owner.clone())),
+            Line::File(path, owner, text) => (path, NodeKind::File(owner.clone(), text.clone())),
+            Line::Fifo(path, owner) => (path, NodeKind::Fifo(owner.clone())),
+            Line::Symlink(path, to) => (path, NodeKind::Symlink(to.clone())),
             Line::Link(path, to) => {
-                let node = self.nodes[&self.real(to).unwrap()].clone();
-                let path = self.real(path).unwrap();
+                let node = self.nodes[&self.resolve_parents(to).unwrap()].clone();
+                let path = self.resolve_parents(path).unwrap();
                 self.make_parents(&path);
                 self.remove(&path);
                 self.nodes.insert(path, node);
                 return;
             }
-            Line::Remove(_) | Line::Empty(_) => return,
+            Line::Whiteout(_) | Line::Opaque(_) => return,
         };
-        let path = self.real(path).unwrap();
+        let path = self.resolve_parents(path).unwrap();
         self.make_parents(&path);
-        let stays = matches!(what, What::Dir(_)) && self.is_dir(&path);
+        let stays = matches!(what, NodeKind::Dir(_)) && self.is_dir(&path);
         if !stays {
             self.remove(&path);
         }
@@ -82,7 +82,7 @@ impl Tree {
         for path in path.ancestors().skip(1).filter(|path| path.file_name().is_some()) {
             if !self.is_dir(path) {
                 let owner = Owner { mode: 0o755, uid: 0, gid: 0, note: String::new() };
-                let node = Node { what: What::Dir(owner), time: None, inode: 0 };
+                let node = Node { what: NodeKind::Dir(owner), time: None, inode: 0 };
                 self.nodes.insert(path.to_owned(), node);
             }
         }
@@ -95,19 +95,19 @@ impl Tree {
     /// With all links followed, unless they lead in a circle.
     pub(super) fn resolve(&self, path: &Path) -> Option<PathBuf> {
         let link = |path: &Path| match self.nodes.get(path).map(|node| &node.what) {
-            Some(What::Symlink(to)) => Ok(Some(to.clone())),
+            Some(NodeKind::Symlink(to)) => Ok(Some(to.clone())),
             _ => Ok(None),
         };
         resolve(path, link).ok()
     }
 
     /// Resolves the symlinks in the directories of `path`.
-    pub(super) fn real(&self, path: &Path) -> Option<PathBuf> {
+    pub(super) fn resolve_parents(&self, path: &Path) -> Option<PathBuf> {
         Some(self.resolve(path.parent().unwrap())?.join(path.file_name().unwrap()))
     }
 
     pub(super) fn is_dir(&self, path: &Path) -> bool {
-        self.nodes.get(path).is_some_and(|node| matches!(node.what, What::Dir(_)))
+        self.nodes.get(path).is_some_and(|node| matches!(node.what, NodeKind::Dir(_)))
     }
 
     /// `true` if something may be put below `path`: there is nothing but directories on the way.
@@ -122,7 +122,7 @@ impl Tree {
     /// Returns the files that have only one name, because overlayfs copies up only one.
     pub(super) fn single_files(&self) -> Vec<PathBuf> {
         let names = |inode| self.nodes.values().filter(|node| node.inode == inode).count();
-        let files = self.nodes.iter().filter(|(_, node)| !matches!(node.what, What::Dir(_)));
+        let files = self.nodes.iter().filter(|(_, node)| !matches!(node.what, NodeKind::Dir(_)));
         files.filter(|(_, node)| names(node.inode) == 1).map(|(path, _)| path.clone()).collect()
     }
 
@@ -130,12 +130,12 @@ impl Tree {
         let (mut listing, mut inodes) = (Listing::new(), BTreeMap::new());
         for (path, node) in &self.nodes {
             let what = match &node.what {
-                What::Dir(owner) => format!("dir {owner}"),
-                What::File(owner, text) => format!("file {owner} {text}"),
-                What::Fifo(owner) => format!("fifo {owner}"),
-                What::Symlink(to) => format!("symlink {}", to.display()),
+                NodeKind::Dir(owner) => format!("dir {owner}"),
+                NodeKind::File(owner, text) => format!("file {owner} {text}"),
+                NodeKind::Fifo(owner) => format!("fifo {owner}"),
+                NodeKind::Symlink(to) => format!("symlink {}", to.display()),
             };
-            if !matches!(node.what, What::Dir(_)) {
+            if !matches!(node.what, NodeKind::Dir(_)) {
                 inodes.entry(node.inode).or_insert_with(Vec::new).push(path.clone());
             }
             listing.insert(path.clone(), EntryView { what, time: node.time });

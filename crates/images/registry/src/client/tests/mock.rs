@@ -82,7 +82,7 @@ pub(super) fn refusal(status: &str, code: &str, message: &str) -> String {
 
 /// A registry with the repository `team/app`.
 #[derive(Clone)]
-pub(super) struct Registry {
+pub(super) struct MockRegistry {
     /// The response to a request without credentials.
     pub(super) challenge: String,
     /// The response to a token that is no longer valid.
@@ -100,7 +100,7 @@ pub(super) struct Registry {
     pub(super) uses: usize,
 }
 
-impl Default for Registry {
+impl Default for MockRegistry {
     fn default() -> Self {
         let challenge = unauthorized(r#"Bearer realm="http://ADDRESS/token",service="registry""#);
         Self {
@@ -116,9 +116,9 @@ impl Default for Registry {
     }
 }
 
-impl Registry {
+impl MockRegistry {
     pub(super) fn start(mut self) -> Server {
-        Server::start(move |request| self.answer(request))
+        Server::start(move |request| self.respond(request))
     }
 
     /// Adds a storage service that, like S3, rejects a signed URL with an `Authorization` header.
@@ -133,12 +133,14 @@ impl Registry {
         Self { storage: Some(storage.address), ..self }
     }
 
-    pub(super) fn answer(&mut self, request: &Request) -> String {
+    pub(super) fn respond(&mut self, request: &Request) -> String {
         let token = format!("t{}", self.uses / self.token_uses);
         if let Some(query) = request.target.strip_prefix("/token?") {
             let mut scopes = query.split('&').filter(|field| field.starts_with("scope="));
             return match &self.other_scope {
-                Some(refusal) if scopes.any(|one| !one.contains("team%2Fapp")) => refusal.clone(),
+                Some(rejection) if scopes.any(|item| !item.contains("team%2Fapp")) => {
+                    rejection.clone()
+                }
                 _ => http("200 OK", "", &self.token.replace("TOKEN", &token)),
             };
         }

@@ -6,8 +6,8 @@
 
 use netplan::set;
 
-use super::{LINK_PART, PORT_PART, PROTOCOL_PART, Set, UDP, address_part, members, of};
-use crate::kernel::nft::expression::{Base, ESTABLISHED, Family, Meta, RELATED, Rule};
+use super::{LINK_PART, PORT_PART, PROTOCOL_PART, Set, UDP, address_part, for_family, members};
+use crate::kernel::nft::expression::{ESTABLISHED, Family, Meta, PayloadBase, RELATED, Rule};
 use crate::kernel::nft::table::Chain;
 use crate::kernel::nft::{hook, priority};
 
@@ -21,8 +21,8 @@ pub(super) fn sets() -> Vec<Set> {
     ];
     for family in Family::ALL {
         let address = address_part(family);
-        sets.push(members(of(family, set::NODES4, set::NODES6), &[address]));
-        sets.push(members(of(family, set::MANAGERS4, set::MANAGERS6), &[address]));
+        sets.push(members(for_family(family, set::NODES4, set::NODES6), &[address]));
+        sets.push(members(for_family(family, set::MANAGERS4, set::MANAGERS6), &[address]));
     }
     sets
 }
@@ -31,8 +31,8 @@ pub(super) fn sets() -> Vec<Set> {
 /// two lookups.
 pub(super) fn chains(gateway: &str, vxlan_port: Option<u16>) -> Vec<Chain> {
     let filter = |name, number, rules| Chain::base(name, "filter", number, priority::FILTER, rules);
-    let from_bridge = || coming(set::BRIDGES).jump(FROM_BRIDGE);
-    let to_bridge = going(set::BRIDGES).jump(TO_BRIDGE);
+    let from_bridge = || from_bridge(set::BRIDGES).jump(FROM_BRIDGE);
+    let to_bridge = to_bridge(set::BRIDGES).jump(TO_BRIDGE);
     vec![
         Chain::plain(FROM_BRIDGE, from_rules(gateway, vxlan_port)),
         Chain::plain(TO_BRIDGE, to_rules()),
@@ -42,34 +42,34 @@ pub(super) fn chains(gateway: &str, vxlan_port: Option<u16>) -> Vec<Chain> {
 }
 
 /// Matches packets that come from a bridge in `set`.
-fn coming(set: &str) -> Rule {
-    Rule::new().meta(Meta::InLink, 0).within(set, 0)
+fn from_bridge(set: &str) -> Rule {
+    Rule::new().meta(Meta::InLink, 0).in_set(set, 0)
 }
 
 /// Matches packets that go to a bridge in `set`.
-fn going(set: &str) -> Rule {
-    Rule::new().meta(Meta::OutLink, 0).within(set, 0)
+fn to_bridge(set: &str) -> Rule {
+    Rule::new().meta(Meta::OutLink, 0).in_set(set, 0)
 }
 
 fn vxlan(rule: Rule, port: u16) -> Rule {
-    rule.protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
+    rule.protocol(UDP).load(PayloadBase::Transport, 2, 2, 0).equals(0, &port.to_be_bytes())
 }
 
 /// Returns the rules for packets that leave a bridge.
 fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
     let within =
-        Rule::new().meta(Meta::InLink, 0).meta(Meta::OutLink, 4).within(set::WITHIN, 0).accept();
-    let mut rules = vec![within, going(set::BRIDGES).drop(), coming(set::CLOSED).reject()];
+        Rule::new().meta(Meta::InLink, 0).meta(Meta::OutLink, 4).in_set(set::WITHIN, 0).accept();
+    let mut rules = vec![within, to_bridge(set::BRIDGES).drop(), from_bridge(set::CLOSED).reject()];
     for family in Family::ALL {
-        let nodes = of(family, set::NODES4, set::NODES6);
-        let managers = of(family, set::MANAGERS4, set::MANAGERS6);
+        let nodes = for_family(family, set::NODES4, set::NODES6);
+        let managers = for_family(family, set::MANAGERS4, set::MANAGERS6);
         rules.extend([nodes, managers].map(|addresses| {
-            Rule::of(family)
+            Rule::for_family(family)
                 .not_out_link(gateway)
                 .destination(family, 0)
-                .within(addresses, 0)
-                .service(0)
-                .within(set::GUARDED, 0)
+                .in_set(addresses, 0)
+                .load_protocol_and_port(0)
+                .in_set(set::GUARDED, 0)
                 .reject()
         }));
     }
@@ -80,7 +80,7 @@ fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
 /// Returns the rules for packets that enter a bridge from elsewhere.
 fn to_rules() -> Vec<Rule> {
     vec![
-        going(set::CLOSED).drop(),
+        to_bridge(set::CLOSED).drop(),
         Rule::new().state(ESTABLISHED | RELATED).accept(),
         Rule::new().drop(),
     ]
@@ -88,8 +88,9 @@ fn to_rules() -> Vec<Rule> {
 
 /// Returns the rules that protect the node's own ports from containers.
 fn input_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
-    let mut rules = vec![coming(set::BRIDGES).service(0).within(set::GUARDED, 0).reject()];
-    rules.extend(vxlan_port.map(|port| vxlan(coming(set::BRIDGES), port).reject()));
+    let mut rules =
+        vec![from_bridge(set::BRIDGES).load_protocol_and_port(0).in_set(set::GUARDED, 0).reject()];
+    rules.extend(vxlan_port.map(|port| vxlan(from_bridge(set::BRIDGES), port).reject()));
     rules
 }
 
@@ -98,10 +99,10 @@ const TO_BRIDGE: &str = "to_bridge";
 
 /// Traffic to published ports is not masqueraded here, because it goes through the mesh.
 pub(super) fn masquerade(gateway: &str) -> Rule {
-    coming(set::MASKED)
+    from_bridge(set::MASKED)
         .meta(Meta::InLink, 0)
         .meta(Meta::OutLink, 4)
-        .not_within(set::WITHIN, 0)
+        .not_in_set(set::WITHIN, 0)
         .not_out_link(gateway)
         .masquerade()
 }

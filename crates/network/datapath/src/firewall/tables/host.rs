@@ -3,14 +3,15 @@
 //!
 //! Packets that have nothing to do with Shoal pass without a verdict.
 
-use netplan::{MeshLinks, set};
+use netplan::{MeshSubnets, set};
 
 use super::bridge;
 use super::{
-    NUMBER_PART, PORT_PART, PROTOCOL_PART, SCTP, TCP, UDP, address_part, bytes, members, of, seen,
+    NUMBER_PART, PORT_PART, PROTOCOL_PART, SCTP, TCP, UDP, address_part, bytes, for_family,
+    members, seen,
 };
-use crate::kernel::nft::expression::{Base, Family, Rule};
-use crate::kernel::nft::table::{Chain, Table, TimeOuts};
+use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
+use crate::kernel::nft::table::{Chain, ConntrackTimeouts, Table};
 use crate::kernel::nft::{INET, hook, priority};
 
 /// The parameters of the host's table.
@@ -19,23 +20,23 @@ pub(crate) struct HostTable<'a> {
     pub(crate) name: &'a str,
     /// The host's end of its link to the mesh.
     pub(crate) gateway: &'a str,
-    pub(crate) links: MeshLinks,
+    pub(crate) links: MeshSubnets,
     /// The cluster's VXLAN port, once it is known.
     pub(crate) vxlan_port: Option<u16>,
     /// The kernel supports conntrack timeout objects.
-    pub(crate) time_outs: bool,
+    pub(crate) has_timeouts: bool,
 }
 
 impl HostTable<'_> {
     pub(crate) fn table(&self) -> Table {
         let sets = Family::ALL.into_iter().flat_map(|family| {
             let address = address_part(family);
-            let bound = of(family, set::BOUND4, set::BOUND6);
-            let sources = of(family, set::MEMBERS4, set::MEMBERS6);
+            let bound = for_family(family, set::BOUND4, set::BOUND6);
+            let sources = for_family(family, set::MEMBERS4, set::MEMBERS6);
             [
                 bytes(bound, &[address, PROTOCOL_PART, PORT_PART], &[address]),
                 members(sources, &[address, NUMBER_PART]),
-                seen(of(family, STRANGERS4, STRANGERS6), &[address, NUMBER_PART]),
+                seen(for_family(family, STRANGERS4, STRANGERS6), &[address, NUMBER_PART]),
             ]
         });
         let mut sets: Vec<super::Set> = sets.collect();
@@ -46,32 +47,38 @@ impl HostTable<'_> {
         let mut chains = vec![
             Chain::plain("publish", self.publish_rules()),
             Chain::plain("bound", self.bound_rules()),
-            Chain::plain("foreign", foreign_rules(None)),
-            Chain::plain("clear", foreign_rules(Some(CLEAR_IN))),
+            Chain::plain("foreign", unknown_sender_rules(None)),
+            Chain::plain("clear", unknown_sender_rules(Some(CLEAR_IN))),
             Chain::base("first", "filter", pre, priority::FIRST, self.first_rules()),
             Chain::base("sent", "filter", out, priority::FIRST, self.sent_rules()),
             Chain::base("pre", "nat", pre, priority::DESTINATION, published_rules()),
-            Chain::base("out", "nat", out, priority::DESTINATION, self.own_rules()),
-            Chain::base("post", "nat", hook::POSTROUTING, priority::SOURCE, self.post_rules()),
+            Chain::base("out", "nat", out, priority::DESTINATION, self.output_rules()),
+            Chain::base(
+                "post",
+                "nat",
+                hook::POSTROUTING,
+                priority::SOURCE,
+                self.postrouting_rules(),
+            ),
         ];
         sets.extend(bridge::sets());
         chains.extend(bridge::chains(self.gateway, self.vxlan_port));
-        let time_outs = if self.time_outs { TIME_OUTS.to_vec() } else { Vec::new() };
-        Table::new(INET, self.name, sets, time_outs, chains).counting(&[CLEAR_IN, CLEAR_OUT])
+        let time_outs = if self.has_timeouts { TIMEOUTS.to_vec() } else { Vec::new() };
+        Table::new(INET, self.name, sets, time_outs, chains).with_counters(&[CLEAR_IN, CLEAR_OUT])
     }
 
     fn first_rules(&self) -> Vec<Rule> {
         // Nobody at our link may come to what listens on the loopback only.
-        let loopback = Rule::of(Family::V4)
+        let loopback = Rule::for_family(Family::V4)
             .in_link(self.gateway)
             .destination(Family::V4, 0)
             .mask(0, 0, &[255, 0, 0, 0])
-            .is(0, &[127, 0, 0, 0])
+            .equals(0, &[127, 0, 0, 0])
             .drop();
         let mut rules = vec![loopback];
         if let Some(port) = self.vxlan_port {
-            rules.push(sealed(port).jump("clear"));
-            rules.extend(Family::ALL.into_iter().map(|family| foreign(family, port)));
+            rules.push(unencrypted(port).jump("clear"));
+            rules.extend(Family::ALL.into_iter().map(|family| unknown_sender(family, port)));
         }
         rules.extend(self.untracked_rules());
         rules
@@ -79,75 +86,81 @@ impl HostTable<'_> {
 
     /// Returns the rules that drop outgoing packets which should have been encrypted.
     fn sent_rules(&self) -> Vec<Rule> {
-        let sealed = self.vxlan_port.map(|port| sealed(port).count(CLEAR_OUT).drop());
+        let sealed = self.vxlan_port.map(|port| unencrypted(port).count(CLEAR_OUT).drop());
         sealed.into_iter().chain(self.untracked_rules()).collect()
     }
 
     fn untracked_rules(&self) -> Vec<Rule> {
         let port = self.vxlan_port;
-        let rule = |port: u16| vxlan(Rule::new(), port).untracked();
+        let rule = |port: u16| vxlan(Rule::new(), port).notrack();
         port.into_iter().map(rule).collect()
     }
 
     /// Returns the rules that forward published ports to the mesh, keeping the client's address.
     fn publish_rules(&self) -> Vec<Rule> {
-        let mut rules = self.time_out_rules(Rule::new);
+        let mut rules = self.timeout_rules(Rule::new);
         let (v4, v6) = (self.links.mesh_v4().octets(), self.links.mesh_v6().octets());
-        rules.push(Rule::of(Family::V4).value(0, &v4).lead_to(Family::V4, 0, None));
-        rules.push(Rule::of(Family::V6).value(0, &v6).lead_to(Family::V6, 0, None));
+        rules.push(Rule::for_family(Family::V4).value(0, &v4).dnat(Family::V4, 0, None));
+        rules.push(Rule::for_family(Family::V6).value(0, &v6).dnat(Family::V6, 0, None));
         rules
     }
 
     /// Returns the rules for ports that are published on a single address.
     fn bound_rules(&self) -> Vec<Rule> {
         let found = |family: Family, rule: Rule| {
-            let rule = rule.destination(family, 0).service(family.registers());
-            rule.map(of(family, set::BOUND4, set::BOUND6), 0, 0)
+            let rule = rule.destination(family, 0).load_protocol_and_port(family.registers());
+            rule.map(for_family(family, set::BOUND4, set::BOUND6), 0, 0)
         };
         let lead = |family: Family| {
-            let about = move || Rule::of(family);
-            if !self.time_outs {
-                return vec![found(family, about()).lead_to(family, 0, None)];
+            let about = move || Rule::for_family(family);
+            if !self.has_timeouts {
+                return vec![found(family, about()).dnat(family, 0, None)];
             }
-            let rule = |object: &TimeOuts| {
+            let rule = |object: &ConntrackTimeouts| {
                 let rule = found(family, about().protocol(object.protocol));
-                rule.time_outs(object.name).lead_to(family, 0, None)
+                rule.set_timeouts(object.name).dnat(family, 0, None)
             };
-            TIME_OUTS.iter().map(rule).collect()
+            TIMEOUTS.iter().map(rule).collect()
         };
         Family::ALL.into_iter().flat_map(lead).collect()
     }
 
-    fn time_out_rules(&self, about: impl Fn() -> Rule) -> Vec<Rule> {
-        if !self.time_outs {
+    fn timeout_rules(&self, about: impl Fn() -> Rule) -> Vec<Rule> {
+        if !self.has_timeouts {
             return Vec::new();
         }
-        let rule = |object: &TimeOuts| about().protocol(object.protocol).time_outs(object.name);
-        TIME_OUTS.iter().map(rule).collect()
+        let rule = |object: &ConntrackTimeouts| {
+            about().protocol(object.protocol).set_timeouts(object.name)
+        };
+        TIMEOUTS.iter().map(rule).collect()
     }
 
     /// Returns the rules for the node's own connections. IPv6 cannot leave the loopback interface,
     /// so netd forwards ::1.
-    fn own_rules(&self) -> Vec<Rule> {
+    fn output_rules(&self) -> Vec<Rule> {
         let mut localhost = [0; 16];
         localhost[15] = 1;
-        let mut rules =
-            vec![Rule::of(Family::V6).destination(Family::V6, 0).is(0, &localhost).leave()];
+        let mut rules = vec![
+            Rule::for_family(Family::V6)
+                .destination(Family::V6, 0)
+                .equals(0, &localhost)
+                .return_from_chain(),
+        ];
         rules.extend(published_rules());
         rules
     }
 
-    fn post_rules(&self) -> Vec<Rule> {
+    fn postrouting_rules(&self) -> Vec<Rule> {
         let outwards = || Rule::new().in_link(self.gateway).not_out_link(self.gateway);
         let mut rules = vec![
-            Rule::of(Family::V4)
+            Rule::for_family(Family::V4)
                 .out_link(self.gateway)
                 .source(Family::V4, 0)
                 .mask(0, 0, &[255, 0, 0, 0])
-                .is(0, &[127, 0, 0, 0])
+                .equals(0, &[127, 0, 0, 0])
                 .masquerade(),
         ];
-        rules.extend(self.time_out_rules(outwards));
+        rules.extend(self.timeout_rules(outwards));
         rules.push(outwards().masquerade());
         rules.push(bridge::masquerade(self.gateway));
         rules
@@ -156,34 +169,38 @@ impl HostTable<'_> {
 
 fn published_rules() -> Vec<Rule> {
     vec![
-        Rule::new().for_here().service(0).within(set::PORTS, 0).jump("publish"),
-        Rule::new().for_here().jump("bound"),
+        Rule::new()
+            .match_local_destination()
+            .load_protocol_and_port(0)
+            .in_set(set::PORTS, 0)
+            .jump("publish"),
+        Rule::new().match_local_destination().jump("bound"),
     ]
 }
 
 /// Matches VXLAN packets with one of Shoal's VNIs from a sender that is not on that network.
-fn foreign(family: Family, port: u16) -> Rule {
+fn unknown_sender(family: Family, port: u16) -> Rule {
     let vni = family.registers();
-    vxlan(Rule::of(family), port)
-        .load(Base::Transport, 8 + 4, 3, vni)
-        .within(set::VNIS, vni)
+    vxlan(Rule::for_family(family), port)
+        .load(PayloadBase::Transport, 8 + 4, 3, vni)
+        .in_set(set::VNIS, vni)
         .source(family, 0)
-        .not_within(of(family, set::MEMBERS4, set::MEMBERS6), 0)
+        .not_in_set(for_family(family, set::MEMBERS4, set::MEMBERS6), 0)
         .jump("foreign")
 }
 
 /// Matches unencrypted packets with the VNI of an encrypted network.
-fn sealed(port: u16) -> Rule {
-    vxlan(Rule::new(), port).load(Base::Transport, 8 + 4, 3, 0).within(set::SEALED, 0)
+fn unencrypted(port: u16) -> Rule {
+    vxlan(Rule::new(), port).load(PayloadBase::Transport, 8 + 4, 3, 0).in_set(set::SEALED, 0)
 }
 
 /// Returns the rules that drop a packet and remember its sender for a while, so that a peer behind
 /// an unexpected address can be reported.
-fn foreign_rules(counter: Option<&str>) -> Vec<Rule> {
+fn unknown_sender_rules(counter: Option<&str>) -> Vec<Rule> {
     let remember = |family: Family| {
-        let rule = Rule::of(family).source(family, 0);
-        let rule = rule.load(Base::Transport, 8 + 4, 3, family.registers());
-        rule.remember(of(family, STRANGERS4, STRANGERS6), 0)
+        let rule = Rule::for_family(family).source(family, 0);
+        let rule = rule.load(PayloadBase::Transport, 8 + 4, 3, family.registers());
+        rule.add_to_set(for_family(family, STRANGERS4, STRANGERS6), 0)
     };
     let last = counter.map_or_else(Rule::new, |counter| Rule::new().count(counter)).drop();
     Family::ALL.into_iter().map(remember).chain([last]).collect()
@@ -198,13 +215,13 @@ pub(crate) const STRANGERS4: &str = "foreign4";
 pub(crate) const STRANGERS6: &str = "foreign6";
 
 fn vxlan(rule: Rule, port: u16) -> Rule {
-    rule.protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
+    rule.protocol(UDP).load(PayloadBase::Transport, 2, 2, 0).equals(0, &port.to_be_bytes())
 }
 
 /// Established connections last for days, whatever the host's own settings are. Closed ones expire
 /// quickly.
-const TIME_OUTS: &[TimeOuts] = &[
-    TimeOuts {
+const TIMEOUTS: &[ConntrackTimeouts] = &[
+    ConntrackTimeouts {
         name: "tcp",
         protocol: TCP,
         seconds: &[
@@ -221,8 +238,8 @@ const TIME_OUTS: &[TimeOuts] = &[
             (11, 300),
         ],
     },
-    TimeOuts { name: "udp", protocol: UDP, seconds: &[(1, 30), (2, 180)] },
-    TimeOuts {
+    ConntrackTimeouts { name: "udp", protocol: UDP, seconds: &[(1, 30), (2, 180)] },
+    ConntrackTimeouts {
         name: "sctp",
         protocol: SCTP,
         seconds: &[(1, 10), (2, 3), (3, 3), (4, 432_000), (5, 3), (6, 3), (7, 3), (8, 30)],

@@ -12,13 +12,13 @@ use std::net::IpAddr;
 
 use netplan::{MARK, MARK_MASK, link, set};
 
-use super::overlay::to_itself;
+use super::overlay::hairpin;
 use super::{
     LINK_PART, NUMBER_PART, OWN_TABLE, PORT_PART, PROTOCOL_PART, UDP, address_part, bytes,
-    class_chains, classes, members, of,
+    class_chains, classes, for_family, members,
 };
 use crate::kernel::nft::expression::{
-    Base, ConntrackKey, ESTABLISHED, Family, Meta, NEW, RELATED, Rule,
+    ConntrackKey, ESTABLISHED, Family, Meta, NEW, PayloadBase, RELATED, Rule,
 };
 use crate::kernel::nft::table::{Chain, Hook, Table};
 use crate::kernel::nft::{INET, NETDEV, hook, priority};
@@ -31,11 +31,11 @@ pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>) -> Table {
     let (pre, post) = (hook::PREROUTING, hook::POSTROUTING);
     chains.push(Chain::base("raw", "filter", pre, priority::RAW, first_rules()));
     chains.push(Chain::base("marks", "filter", pre, priority::MANGLE, mark_rules()));
-    chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, before_rules()));
+    chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules()));
     let forward = forward_rules(vxlan_port);
     chains.push(Chain::base("forward", "filter", hook::FORWARD, priority::FILTER, forward));
     let mut after: Vec<Rule> =
-        Family::ALL.into_iter().filter_map(|family| to_itself(family, gateways)).collect();
+        Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();
     after.push(Rule::new().in_links(link::TASK_PREFIX).out_link(link::UP).masquerade());
     chains.push(Chain::base("post", "nat", post, priority::SOURCE, after));
     Table::new(INET, OWN_TABLE, sets(), Vec::new(), chains)
@@ -50,36 +50,38 @@ fn sets() -> Vec<super::Set> {
     for family in Family::ALL {
         let address = address_part(family);
         let port = [PROTOCOL_PART, PORT_PART];
-        sets.push(classes(of(family, set::PUBLISHED4, set::PUBLISHED6), &port));
+        sets.push(classes(for_family(family, set::PUBLISHED4, set::PUBLISHED6), &port));
         sets.push(bytes(
-            of(family, set::TARGET4, set::TARGET6),
+            for_family(family, set::TARGET4, set::TARGET6),
             &[PROTOCOL_PART, PORT_PART, NUMBER_PART],
             &[address, PORT_PART],
         ));
         let bound = [address, PROTOCOL_PART, PORT_PART];
-        sets.push(bytes(of(family, set::HELD4, set::HELD6), &bound, &[address, PORT_PART]));
-        sets.push(members(of(family, set::OPEN4, set::OPEN6), &bound));
-        let local = of(family, set::LOCAL4, set::LOCAL6);
+        sets.push(bytes(for_family(family, set::HELD4, set::HELD6), &bound, &[address, PORT_PART]));
+        sets.push(members(for_family(family, set::OPEN4, set::OPEN6), &bound));
+        let local = for_family(family, set::LOCAL4, set::LOCAL6);
         sets.push(members(local, &[address, PROTOCOL_PART, PORT_PART]));
-        sets.push(members(of(family, set::SOURCE4, set::SOURCE6), &[LINK_PART, address]));
-        sets.push(members(of(family, set::NODES4, set::NODES6), &[address]));
-        sets.push(members(of(family, set::MANAGERS4, set::MANAGERS6), &[address]));
-        sets.push(members(of(family, set::SELF4, set::SELF6), &[address, address]));
+        sets.push(members(for_family(family, set::SOURCE4, set::SOURCE6), &[LINK_PART, address]));
+        sets.push(members(for_family(family, set::NODES4, set::NODES6), &[address]));
+        sets.push(members(for_family(family, set::MANAGERS4, set::MANAGERS6), &[address]));
+        sets.push(members(for_family(family, set::SELF4, set::SELF6), &[address, address]));
     }
     sets
 }
 
 fn slot(family: Family, class: u32) -> Rule {
     let port = family.registers();
-    Rule::of(family)
-        .service(0)
+    Rule::for_family(family)
+        .load_protocol_and_port(0)
         .random(class, 2)
-        .map(of(family, set::TARGET4, set::TARGET6), 0, 0)
-        .lead_to(family, 0, Some(port))
+        .map(for_family(family, set::TARGET4, set::TARGET6), 0, 0)
+        .dnat(family, 0, Some(port))
 }
 
 fn find(family: Family) -> Rule {
-    Rule::of(family).service(0).dispatch(of(family, set::PUBLISHED4, set::PUBLISHED6), 0)
+    Rule::for_family(family)
+        .load_protocol_and_port(0)
+        .verdict_map(for_family(family, set::PUBLISHED4, set::PUBLISHED6), 0)
 }
 
 /// Conntrack zones separate two connections of one client that came through different nodes.
@@ -87,15 +89,15 @@ fn find(family: Family) -> Rule {
 fn first_rules() -> Vec<Rule> {
     let zone = Rule::new()
         .in_link(link::VXLAN)
-        .load(Base::Link, SOURCE_HARDWARE + 4, 2, 0)
-        .swap(0, 2)
+        .load(PayloadBase::Link, SOURCE_MAC_OFFSET + 4, 2, 0)
+        .swap_bytes(0, 2)
         .set_original_zone(0);
     let own = Family::ALL.into_iter().map(|family| {
-        Rule::of(family)
+        Rule::for_family(family)
             .in_links(link::TASK_PREFIX)
             .meta(Meta::InLink, 0)
             .source(family, 4)
-            .not_within(of(family, set::SOURCE4, set::SOURCE6), 0)
+            .not_in_set(for_family(family, set::SOURCE4, set::SOURCE6), 0)
             .drop()
     });
     std::iter::once(zone).chain(own).collect()
@@ -105,86 +107,88 @@ fn mark_rules() -> Vec<Rule> {
     let remember = Rule::new()
         .in_link(link::VXLAN)
         .state(NEW)
-        .load(Base::Link, SOURCE_HARDWARE + 2, 4, 0)
-        .swap(0, 4)
-        .set_tracked_mark(0);
+        .load(PayloadBase::Link, SOURCE_MAC_OFFSET + 2, 4, 0)
+        .swap_bytes(0, 4)
+        .set_conntrack_mark(0);
     let back = Rule::new()
         .not_in_link(link::VXLAN)
-        .tracked(ConntrackKey::Direction, 0)
-        .is(0, &[REPLY])
-        .tracked(ConntrackKey::Mark, 0)
+        .load_conntrack(ConntrackKey::Direction, 0)
+        .equals(0, &[REPLY])
+        .load_conntrack(ConntrackKey::Mark, 0)
         .mask(0, 1, &MARK_MASK.to_ne_bytes())
-        .is(1, &MARK.to_ne_bytes())
+        .equals(1, &MARK.to_ne_bytes())
         .set_mark(0);
     vec![remember, back]
 }
 
 /// Returns the rules that look up published ports, for all packets from the host and for those that
 /// a task sends to a node's address. Ports on single addresses come first.
-fn before_rules() -> Vec<Rule> {
-    let mut rules: Vec<Rule> = Family::ALL.into_iter().map(held).collect();
-    rules.push(Rule::new().in_link(link::UP).for_here().jump("find"));
+fn prerouting_rules() -> Vec<Rule> {
+    let mut rules: Vec<Rule> = Family::ALL.into_iter().map(host_port_rule).collect();
+    rules.push(Rule::new().in_link(link::UP).match_local_destination().jump("find"));
     rules.extend(Family::ALL.into_iter().map(|family| {
-        Rule::of(family)
+        Rule::for_family(family)
             .in_links(link::TASK_PREFIX)
             .destination(family, 0)
-            .service(family.registers())
-            .within(of(family, set::OPEN4, set::OPEN6), 0)
+            .load_protocol_and_port(family.registers())
+            .in_set(for_family(family, set::OPEN4, set::OPEN6), 0)
             .jump("find")
     }));
     rules.extend(Family::ALL.into_iter().map(|family| {
-        Rule::of(family)
+        Rule::for_family(family)
             .in_links(link::TASK_PREFIX)
             .destination(family, 0)
-            .within(of(family, set::NODES4, set::NODES6), 0)
-            .service(0)
-            .not_within(set::NARROW, 0)
+            .in_set(for_family(family, set::NODES4, set::NODES6), 0)
+            .load_protocol_and_port(0)
+            .not_in_set(set::NARROW, 0)
             .jump("find")
     }));
     rules
 }
 
 /// From the host, packets arrive at the address's alias, and from tasks at the address itself.
-fn held(family: Family) -> Rule {
-    Rule::of(family)
+fn host_port_rule(family: Family) -> Rule {
+    Rule::for_family(family)
         .not_in_link(link::VXLAN)
         .destination(family, 0)
-        .service(family.registers())
-        .map(of(family, set::HELD4, set::HELD6), 0, 0)
-        .lead_to(family, 0, Some(family.registers()))
+        .load_protocol_and_port(family.registers())
+        .map(for_family(family, set::HELD4, set::HELD6), 0, 0)
+        .dnat(family, 0, Some(family.registers()))
 }
 
 fn forward_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
     let tasks = || Rule::new().in_links(link::TASK_PREFIX);
     let mut rules = vec![
         Rule::new().state(ESTABLISHED | RELATED).accept(),
-        tasks().meta(Meta::InLink, 0).not_within(set::OUTWARD, 0).reject(),
-        Rule::new().translated().accept(),
+        tasks().meta(Meta::InLink, 0).not_in_set(set::OUTWARD, 0).reject(),
+        Rule::new().match_dnat().accept(),
     ];
     rules.extend(Family::ALL.into_iter().map(|family| {
-        Rule::of(family)
+        Rule::for_family(family)
             .in_link(link::VXLAN)
             .destination(family, 0)
-            .service(family.registers())
-            .within(of(family, set::LOCAL4, set::LOCAL6), 0)
+            .load_protocol_and_port(family.registers())
+            .in_set(for_family(family, set::LOCAL4, set::LOCAL6), 0)
             .accept()
     }));
     for family in Family::ALL {
-        let nodes = of(family, set::NODES4, set::NODES6);
-        let managers = of(family, set::MANAGERS4, set::MANAGERS6);
+        let nodes = for_family(family, set::NODES4, set::NODES6);
+        let managers = for_family(family, set::MANAGERS4, set::MANAGERS6);
         rules.extend([nodes, managers].map(|addresses| {
-            Rule::of(family)
+            Rule::for_family(family)
                 .in_links(link::TASK_PREFIX)
                 .destination(family, 0)
-                .within(addresses, 0)
-                .service(0)
-                .within(set::GUARDED, 0)
+                .in_set(addresses, 0)
+                .load_protocol_and_port(0)
+                .in_set(set::GUARDED, 0)
                 .reject()
         }));
     }
     if let Some(port) = vxlan_port {
         let port = port.to_be_bytes();
-        rules.push(tasks().protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port).reject());
+        rules.push(
+            tasks().protocol(UDP).load(PayloadBase::Transport, 2, 2, 0).equals(0, &port).reject(),
+        );
     }
     rules.push(tasks().out_link(link::UP).accept());
     rules.push(tasks().reject());
@@ -197,9 +201,9 @@ pub(crate) fn return_table() -> Table {
     let rule = Rule::new()
         .meta(Meta::Mark, 0)
         .mask(0, 1, &MARK_MASK.to_ne_bytes())
-        .is(1, &MARK.to_ne_bytes())
-        .swap(0, 4)
-        .store(Base::Link, 2, 4, 0, None)
+        .equals(1, &MARK.to_ne_bytes())
+        .swap_bytes(0, 4)
+        .store(PayloadBase::Link, 2, 4, 0, None)
         .value(0, &[0; 4])
         .set_mark(0);
     let hook = Hook { kind: "filter", number: hook::EGRESS, priority: 0, link: Some(link::VXLAN) };
@@ -207,5 +211,5 @@ pub(crate) fn return_table() -> Table {
     Table::new(NETDEV, OWN_TABLE, Vec::new(), Vec::new(), vec![chain])
 }
 
-const SOURCE_HARDWARE: u32 = 6;
+const SOURCE_MAC_OFFSET: u32 = 6;
 const REPLY: u8 = 1;

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 
 use netplan::{CLASSES, link, set};
 
-use super::{NUMBER_PART, OWN_TABLE, address_part, bytes, classes, members, numbers, of, slots};
+use super::{
+    NUMBER_PART, OWN_TABLE, address_part, bytes, classes, for_family, members, numbers, slots,
+};
 use crate::kernel::nft::expression::{Family, Meta, Rule};
 use crate::kernel::nft::table::{Chain, Table, class_chain, slot_chain};
 use crate::kernel::nft::{INET, hook, priority};
@@ -25,22 +27,22 @@ pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
     let mut sets = Vec::new();
     for family in Family::ALL {
         let address = address_part(family);
-        sets.push(numbers(of(family, set::VIP4, set::VIP6), &[address]));
-        let slots = of(family, set::BACKEND4, set::BACKEND6);
+        sets.push(numbers(for_family(family, set::VIP4, set::VIP6), &[address]));
+        let slots = for_family(family, set::BACKEND4, set::BACKEND6);
         sets.push(bytes(slots, &[address, NUMBER_PART], &[address]));
         let (blocks, size) = blocks(family);
         sets.extend(blocks.iter().map(|name| bytes(name, &[address], &vec![address; size])));
-        sets.push(members(of(family, set::SELF4, set::SELF6), &[address, address]));
+        sets.push(members(for_family(family, set::SELF4, set::SELF6), &[address, address]));
     }
     sets.push(classes(set::CLASS, &[NUMBER_PART]));
     sets.push(slots(set::SLOT, &[NUMBER_PART]));
-    let mut chains: Vec<Chain> = CLASSES.iter().map(|class| of_class(*class)).collect();
-    chains.extend((0..set::SLOTS_IN_BLOCKS).map(of_slot));
+    let mut chains: Vec<Chain> = CLASSES.iter().map(|class| chain_for_class(*class)).collect();
+    chains.extend((0..set::SLOTS_IN_BLOCKS).map(chain_for_slot));
     // The classes of thousands of addresses are mere numbers. Were they ways to chains, the kernel
     // would go all of them with every change of one.
     let mut before: Vec<Rule> = Family::ALL.into_iter().map(class_as_mark).collect();
-    before.push(Rule::new().meta(Meta::Mark, 0).dispatch(set::CLASS, 0));
-    let after = Family::ALL.into_iter().filter_map(|family| to_itself(family, gateways)).collect();
+    before.push(Rule::new().meta(Meta::Mark, 0).verdict_map(set::CLASS, 0));
+    let after = Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();
     let (pre, post) = (hook::PREROUTING, hook::POSTROUTING);
     chains.extend(guards());
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, before));
@@ -49,16 +51,16 @@ pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
 }
 
 fn guards() -> [Chain; 2] {
-    let dead = Family::ALL.into_iter().map(dead).collect();
+    let dead = Family::ALL.into_iter().map(no_backend).collect();
     [
-        Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, vec![foreign_source()]),
+        Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, vec![spoofed_source()]),
         Chain::base("dead", "filter", hook::PREROUTING, priority::FILTER, dead),
     ]
 }
 
 fn class_as_mark(family: Family) -> Rule {
-    let sets = of(family, set::VIP4, set::VIP6);
-    Rule::of(family).destination(family, 0).map(sets, 0, 0).set_mark(0)
+    let sets = for_family(family, set::VIP4, set::VIP6);
+    Rule::for_family(family).destination(family, 0).map(sets, 0, 0).set_mark(0)
 }
 
 /// Returns the sets of blocks, and the number of slots in each.
@@ -70,9 +72,9 @@ fn blocks(family: Family) -> (&'static [&'static str], usize) {
 }
 
 /// Picks a slot. For small classes, the slot's own chain looks up the backend.
-fn of_class(class: u32) -> Chain {
+fn chain_for_class(class: u32) -> Chain {
     let rules = match class as usize <= set::SLOTS_IN_BLOCKS {
-        true => vec![Rule::new().random(class, 0).dispatch(set::SLOT, 0)],
+        true => vec![Rule::new().random(class, 0).verdict_map(set::SLOT, 0)],
         false => Family::ALL.into_iter().map(|family| one_of_many(family, class)).collect(),
     };
     Chain::plain(&class_chain(class), rules)
@@ -82,18 +84,18 @@ fn one_of_many(family: Family, class: u32) -> Rule {
     unmarked(family)
         .destination(family, 0)
         .random(class, family.registers())
-        .map(of(family, set::BACKEND4, set::BACKEND6), 0, 0)
-        .lead_to(family, 0, None)
+        .map(for_family(family, set::BACKEND4, set::BACKEND6), 0, 0)
+        .dnat(family, 0, None)
 }
 
-fn of_slot(slot: usize) -> Chain {
+fn chain_for_slot(slot: usize) -> Chain {
     let rule = |family: Family| {
         let (sets, size) = blocks(family);
         let place = family.registers() * (slot % size) as u32;
         unmarked(family)
             .destination(family, 0)
             .map(sets[slot / size], 0, 0)
-            .lead_to(family, place, None)
+            .dnat(family, place, None)
             .comment(format!("dnat to address {} of {}", slot % size + 1, sets[slot / size]))
     };
     Chain::plain(&slot_chain(slot as u32), Family::ALL.into_iter().map(rule).collect())
@@ -101,28 +103,28 @@ fn of_slot(slot: usize) -> Chain {
 
 /// Clears the mark, which would otherwise affect routing outside the namespace.
 fn unmarked(family: Family) -> Rule {
-    Rule::of(family).value(0, &[0; 4]).set_mark(0)
+    Rule::for_family(family).value(0, &[0; 4]).set_mark(0)
 }
 
 /// Drops packets whose source address is not that of the sending container.
-fn foreign_source() -> Rule {
-    Rule::new().in_links(link::TASK_PREFIX).source_lies_elsewhere().drop()
+fn spoofed_source() -> Rule {
+    Rule::new().in_links(link::TASK_PREFIX).fails_reverse_path().drop()
 }
 
 /// The route would reject it too, but its errors are rate-limited, and arrive while the sender is
 /// still sending, so it would notice them only on its next attempt.
-fn dead(family: Family) -> Rule {
-    Rule::of(family).opens_tcp().for_nobody(family).reset()
+fn no_backend(family: Family) -> Rule {
+    Rule::for_family(family).opens_tcp().match_unreachable(family).reset()
 }
 
 /// A task that is balanced to itself sees the gateway as the source, so that its reply comes back
 /// here.
-pub(super) fn to_itself(family: Family, gateways: &[IpAddr]) -> Option<Rule> {
+pub(super) fn hairpin(family: Family, gateways: &[IpAddr]) -> Option<Rule> {
     let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == (family == Family::V4))?;
-    let rule = Rule::of(family)
+    let rule = Rule::for_family(family)
         .source(family, 0)
         .destination(family, family.registers())
-        .within(of(family, set::SELF4, set::SELF6), 0)
+        .in_set(for_family(family, set::SELF4, set::SELF6), 0)
         .value(0, &octets(*gateway));
-    Some(rule.come_from(family, 0))
+    Some(rule.snat(family, 0))
 }

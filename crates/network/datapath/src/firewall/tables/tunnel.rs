@@ -6,7 +6,7 @@
 use netplan::{link, set};
 
 use super::{NUMBER_PART, OWN_TABLE, UDP, address_part, members};
-use crate::kernel::nft::expression::{Base, Family, Rule};
+use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
 use crate::kernel::nft::table::{Chain, Table};
 use crate::kernel::nft::{INET, hook, priority};
 
@@ -14,18 +14,18 @@ use crate::kernel::nft::{INET, hook, priority};
 pub(crate) fn table(vxlan_port: u16) -> Table {
     let family = Family::V4;
     let sets = vec![members(set::MEMBERS4, &[address_part(family), NUMBER_PART])];
-    let member = Rule::of(family)
+    let member = Rule::for_family(family)
         .protocol(UDP)
-        .load(Base::Transport, 2, 2, 0)
-        .is(0, &vxlan_port.to_be_bytes())
+        .load(PayloadBase::Transport, 2, 2, 0)
+        .equals(0, &vxlan_port.to_be_bytes())
         .source(family, 0)
-        .load(Base::Transport, 8 + 4, 3, family.registers())
-        .within(set::MEMBERS4, 0);
+        .load(PayloadBase::Transport, 8 + 4, 3, family.registers())
+        .in_set(set::MEMBERS4, 0);
     // What this namespace says to itself, as errors.
     let own = Rule::new().in_link(link::LOOPBACK);
     let rules = vec![own.accept(), member.accept(), Rule::new().count(STRANGE).drop()];
     let chains = vec![Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, rules)];
-    Table::new(INET, OWN_TABLE, sets, Vec::new(), chains).counting(&[STRANGE])
+    Table::new(INET, OWN_TABLE, sets, Vec::new(), chains).with_counters(&[STRANGE])
 }
 
 /// Counts the packets that authenticated peers were not allowed to send.

@@ -4,7 +4,7 @@
 //! not apply.
 
 use super::expression::{
-    ACCEPT, Base, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, RETURN, VALUE,
+    ACCEPT, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, PayloadBase, RETURN, VALUE,
 };
 use super::expression::{VERDICT, VERDICT_REGISTER};
 use crate::kernel::netlink::{attribute, attributes};
@@ -13,8 +13,8 @@ use crate::kernel::netlink::{attribute, attributes};
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
     pub(crate) family: Family,
-    pub(crate) into: Option<Link>,
-    pub(crate) out: Option<Link>,
+    pub(crate) input: Option<Link>,
+    pub(crate) output: Option<Link>,
     /// Protocol and destination port.
     pub(crate) service: Option<(u8, u16)>,
     /// The state of its connection.
@@ -31,9 +31,9 @@ pub(crate) struct Link {
 
 /// Whether a rule matches a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum About {
+pub(crate) enum RuleMatch {
     No,
-    Perhaps,
+    Maybe,
     /// The packet matches, and the rule looks at no more than this.
     Yes(PacketDetail),
 }
@@ -60,7 +60,7 @@ pub(crate) enum Verdict {
 
 /// The contents of a set or map.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Members {
+pub(crate) struct SetContents {
     /// Its keys are the bounds of ranges.
     pub(crate) ranges: bool,
     pub(crate) elements: Vec<Member>,
@@ -76,15 +76,15 @@ pub(crate) struct Member {
 
 /// Evaluates a rule, and returns whether it matches and its verdict. `sets` reads the sets that it
 /// refers to, and returns `None` for an unreadable one.
-pub(crate) fn judge(
+pub(crate) fn evaluate(
     list: &[u8],
     packet: &Packet,
-    sets: &mut dyn FnMut(&str) -> Option<Members>,
-) -> (About, Verdict) {
-    let mut machine = Machine {
+    sets: &mut dyn FnMut(&str) -> Option<SetContents>,
+) -> (RuleMatch, Verdict) {
+    let mut machine = Evaluator {
         packet,
         registers: [None; REGISTERS_BYTES],
-        about: About::Yes(PacketDetail::Nothing),
+        matched: RuleMatch::Yes(PacketDetail::Nothing),
         verdict: Verdict::None,
     };
     for (_, expression) in attributes(list) {
@@ -95,7 +95,7 @@ pub(crate) fn judge(
             break;
         }
     }
-    (machine.about, machine.verdict)
+    (machine.matched, machine.verdict)
 }
 
 /// Decodes a verdict from its netlink attributes.
@@ -115,20 +115,25 @@ pub(crate) fn read_verdict(data: &[u8]) -> Verdict {
     }
 }
 
-struct Machine<'a> {
+struct Evaluator<'a> {
     packet: &'a Packet,
     registers: [Option<u8>; REGISTERS_BYTES],
-    about: About,
+    matched: RuleMatch,
     verdict: Verdict,
 }
 
-impl Machine<'_> {
-    fn step(&mut self, name: &[u8], data: &[u8], sets: &mut dyn FnMut(&str) -> Option<Members>) {
+impl Evaluator<'_> {
+    fn step(
+        &mut self,
+        name: &[u8],
+        data: &[u8],
+        sets: &mut dyn FnMut(&str) -> Option<SetContents>,
+    ) {
         match name {
             b"counter" | b"log" | b"notrack" | b"last" => {}
             b"meta" => self.load_meta(data),
             b"payload" => self.load_payload(data),
-            b"ct" => self.load_tracked(data),
+            b"ct" => self.load_conntrack(data),
             b"bitwise" => self.mask(data),
             b"cmp" => self.compare(data),
             b"range" => self.compare_range(data),
@@ -150,17 +155,17 @@ impl Machine<'_> {
             b"queue" => self.verdict = Verdict::Elsewhere,
             b"match" => self.legacy_match(data),
             b"target" => self.legacy_target(data),
-            _ => self.doubt(),
+            _ => self.mark_uncertain(),
         }
     }
 
-    fn doubt(&mut self) {
-        self.about = self.about.min(About::Perhaps);
+    fn mark_uncertain(&mut self) {
+        self.matched = self.matched.min(RuleMatch::Maybe);
     }
 
-    fn note(&mut self, asked: PacketDetail) {
-        if let About::Yes(before) = self.about {
-            self.about = About::Yes(before.max(asked));
+    fn note(&mut self, requested: PacketDetail) {
+        if let RuleMatch::Yes(before) = self.matched {
+            self.matched = RuleMatch::Yes(before.max(requested));
         }
     }
 
@@ -168,8 +173,8 @@ impl Machine<'_> {
     fn decide(&mut self, is_so: Option<bool>) {
         match is_so {
             Some(true) => {}
-            Some(false) => self.about = About::No,
-            None => self.doubt(),
+            Some(false) => self.matched = RuleMatch::No,
+            None => self.mark_uncertain(),
         }
     }
 
@@ -188,11 +193,11 @@ impl Machine<'_> {
             Some(link) => link.index.to_ne_bytes().map(Some).to_vec(),
             None => vec![None; 16],
         };
-        let (asked, value) = match key {
-            IN_NUMBER => (PacketDetail::Links, link(&packet.into, false)),
-            OUT_NUMBER => (PacketDetail::Links, link(&packet.out, false)),
-            key if key == Meta::InLink as u32 => (PacketDetail::Links, link(&packet.into, true)),
-            key if key == Meta::OutLink as u32 => (PacketDetail::Links, link(&packet.out, true)),
+        let (requested, value) = match key {
+            IN_NUMBER => (PacketDetail::Links, link(&packet.input, false)),
+            OUT_NUMBER => (PacketDetail::Links, link(&packet.output, false)),
+            key if key == Meta::InLink as u32 => (PacketDetail::Links, link(&packet.input, true)),
+            key if key == Meta::OutLink as u32 => (PacketDetail::Links, link(&packet.output, true)),
             key if key == Meta::Family as u32 => {
                 (PacketDetail::Links, vec![Some(packet.family.number())])
             }
@@ -202,7 +207,7 @@ impl Machine<'_> {
             }
             _ => (PacketDetail::More, vec![None; 16]),
         };
-        self.note(asked);
+        self.note(requested);
         self.store(Some(to), &value);
     }
 
@@ -214,9 +219,9 @@ impl Machine<'_> {
             self.packet.service.map_or([None; 2], |(_, port)| port.to_be_bytes().map(Some));
         let protocol_at = if self.packet.family == Family::V4 { 9 } else { 6 };
         let byte = |at: u32| match (base, at) {
-            (Some(base), 2) if base == Base::Transport as u32 => high,
-            (Some(base), 3) if base == Base::Transport as u32 => low,
-            (Some(base), at) if base == Base::Network as u32 && at == protocol_at => {
+            (Some(base), 2) if base == PayloadBase::Transport as u32 => high,
+            (Some(base), 3) if base == PayloadBase::Transport as u32 => low,
+            (Some(base), at) if base == PayloadBase::Network as u32 && at == protocol_at => {
                 self.packet.service.map(|(protocol, _)| protocol)
             }
             _ => None,
@@ -226,7 +231,7 @@ impl Machine<'_> {
         self.store(Some(to), &value);
     }
 
-    fn load_tracked(&mut self, data: &[u8]) {
+    fn load_conntrack(&mut self, data: &[u8]) {
         let Some(to) = number(data, 1) else { return };
         let value = match number(data, 2) {
             Some(key) if key == ConntrackKey::State as u32 => {
@@ -280,7 +285,7 @@ impl Machine<'_> {
 
     fn compare_range(&mut self, data: &[u8]) {
         let end = |kind| attribute(data, kind).and_then(|data| attribute(data, VALUE));
-        let (Some(low), Some(high)) = (end(3), end(4)) else { return self.doubt() };
+        let (Some(low), Some(high)) = (end(3), end(4)) else { return self.mark_uncertain() };
         let value: Option<Vec<u8>> =
             self.loaded(number(data, 1), low.len()).iter().copied().collect();
         let within = value.map(|value| low <= value.as_slice() && value.as_slice() <= high);
@@ -288,19 +293,19 @@ impl Machine<'_> {
         self.decide(within.map(|within| within == wanted));
     }
 
-    fn look_up(&mut self, data: &[u8], sets: &mut dyn FnMut(&str) -> Option<Members>) {
+    fn look_up(&mut self, data: &[u8], sets: &mut dyn FnMut(&str) -> Option<SetContents>) {
         let name = attribute(data, 1).unwrap_or_default();
         let name = String::from_utf8_lossy(name.strip_suffix(b"\0").unwrap_or(name)).into_owned();
-        let members = if self.about == About::No { None } else { sets(&name) };
+        let members = if self.matched == RuleMatch::No { None } else { sets(&name) };
         let Some(members) = members else {
-            self.leave_to(number(data, 3));
-            return self.doubt();
+            self.unknown_map(number(data, 3));
+            return self.mark_uncertain();
         };
         let length = members.elements.first().map_or(0, |member| member.key.len());
         let key: Option<Vec<u8>> = self.loaded(number(data, 2), length).iter().copied().collect();
         let Some(key) = key else {
-            self.leave_to(number(data, 3));
-            return self.doubt();
+            self.unknown_map(number(data, 3));
+            return self.mark_uncertain();
         };
         let found = members.find(&key);
         let is_wanted = number(data, 5).unwrap_or_default() & 1 == 0;
@@ -313,7 +318,7 @@ impl Machine<'_> {
     }
 
     /// Handles a map that is not read, whose result is therefore unknown.
-    fn leave_to(&mut self, to: Option<u32>) {
+    fn unknown_map(&mut self, to: Option<u32>) {
         match to {
             Some(VERDICT_REGISTER) => self.verdict = Verdict::Elsewhere,
             Some(to) => self.store(Some(to), &[None; 16]),
@@ -333,7 +338,7 @@ impl Machine<'_> {
                 self.note(PacketDetail::More);
                 return self.decide(match (other, number(data, 2), self.packet.service) {
                     (b"conntrack", Some(2 | 3), _) if self.packet.state == NEW => {
-                        takes_new(info).then_some(true)
+                        matches_new(info).then_some(true)
                     }
                     (b"multiport", Some(1), Some((_, port))) => lists_port(info, port),
                     _ => None,
@@ -341,17 +346,19 @@ impl Machine<'_> {
             }
         };
         self.note(PacketDetail::More);
-        let short = |at: usize| short(info, at);
+        let short = |at: usize| read_u16(info, at);
         // Of the source first: of that nothing is known unless it may be any.
         let ends = (short(0), short(2), short(4), short(6));
-        let (Some(from), Some(to), Some(low), Some(high)) = ends else { return self.doubt() };
+        let (Some(from), Some(to), Some(low), Some(high)) = ends else {
+            return self.mark_uncertain();
+        };
         // What else these modules ask for, and whether the opposite is asked.
         let rest = info.get(8..).unwrap_or_default();
         let is_plain = (from, to) == (0, u16::MAX) && rest.iter().all(|byte| *byte == 0);
         match self.packet.service {
-            Some((own, _)) if own != protocol => self.about = About::No,
+            Some((own, _)) if own != protocol => self.matched = RuleMatch::No,
             Some((_, port)) if is_plain => self.decide(Some((low..=high).contains(&port))),
-            _ => self.doubt(),
+            _ => self.mark_uncertain(),
         }
     }
 
@@ -369,20 +376,20 @@ impl Machine<'_> {
     }
 
     fn store(&mut self, to: Option<u32>, value: &[Option<u8>]) {
-        let place = to.and_then(place_of).and_then(|at| self.registers.get_mut(at..));
+        let place = to.and_then(register_offset).and_then(|at| self.registers.get_mut(at..));
         for (to, from) in place.into_iter().flatten().zip(value) {
             *to = *from;
         }
     }
 
     fn loaded(&self, from: Option<u32>, length: usize) -> Vec<Option<u8>> {
-        let place = from.and_then(place_of).and_then(|at| self.registers.get(at..));
+        let place = from.and_then(register_offset).and_then(|at| self.registers.get(at..));
         let known = place.into_iter().flatten().copied();
         known.chain(std::iter::repeat(None)).take(length).collect()
     }
 }
 
-impl Members {
+impl SetContents {
     fn find(&self, key: &[u8]) -> Option<&Member> {
         if !self.ranges {
             return self.elements.iter().find(|member| member.key == key);
@@ -394,10 +401,11 @@ impl Members {
 }
 
 /// Returns `true` if an `xt_conntrack_mtinfo2` matches only on states, and NEW is one of them.
-fn takes_new(info: &[u8]) -> bool {
+fn matches_new(info: &[u8]) -> bool {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
-    let [flags, inverted, states] = [146, 148, 150].map(|at| short(info, at).unwrap_or_default());
+    let [flags, inverted, states] =
+        [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
     flags & !STATE_ALIAS == STATE && inverted == 0 && u32::from(states) & NEW != 0
 }
 
@@ -407,12 +415,12 @@ fn lists_port(info: &[u8], port: u16) -> Option<bool> {
     let [DESTINATION, count, .., inverted] = *info.first_chunk::<48>()? else { return None };
     let is_listed = (0..usize::from(count.min(15))).any(|at| {
         let last = at + usize::from(info[32 + at] != 0);
-        (short(info, 2 + 2 * at)..=short(info, 2 + 2 * last)).contains(&Some(port))
+        (read_u16(info, 2 + 2 * at)..=read_u16(info, 2 + 2 * last)).contains(&Some(port))
     });
     Some(is_listed == (inverted == 0))
 }
 
-fn short(info: &[u8], at: usize) -> Option<u16> {
+fn read_u16(info: &[u8], at: usize) -> Option<u16> {
     info.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes)
 }
 
@@ -421,7 +429,7 @@ fn number(data: &[u8], kind: u16) -> Option<u32> {
 }
 
 /// The four 16-byte registers and the sixteen 4-byte ones are the same 64 bytes.
-fn place_of(register: u32) -> Option<usize> {
+fn register_offset(register: u32) -> Option<usize> {
     match register {
         1..=4 => Some((register as usize - 1) * 16),
         8..=23 => Some((register as usize - 8) * 4),

@@ -17,7 +17,7 @@ pub(crate) enum Family {
 
 /// The header that payload offsets are relative to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Base {
+pub(crate) enum PayloadBase {
     Link = 0,
     Network = 1,
     Transport = 2,
@@ -78,8 +78,8 @@ impl Rule {
     }
 
     /// Starts a rule that matches one address family.
-    pub(crate) fn of(family: Family) -> Self {
-        Self::new().meta(Meta::Family, 0).is(0, &[family.number()])
+    pub(crate) fn for_family(family: Family) -> Self {
+        Self::new().meta(Meta::Family, 0).equals(0, &[family.number()])
     }
 
     /// Adds a comment, for rules that `nft` cannot print meaningfully.
@@ -112,7 +112,7 @@ impl Rule {
         })
     }
 
-    pub(crate) fn load(self, base: Base, offset: u32, length: u32, to: u32) -> Self {
+    pub(crate) fn load(self, base: PayloadBase, offset: u32, length: u32, to: u32) -> Self {
         self.expression("payload", |data| {
             data.number_be(1, register(to))
                 .number_be(2, base as u32)
@@ -123,23 +123,23 @@ impl Rule {
 
     pub(crate) fn source(self, family: Family, to: u32) -> Self {
         let offset = if family == Family::V4 { 12 } else { 8 };
-        self.load(Base::Network, offset, family.bytes(), to)
+        self.load(PayloadBase::Network, offset, family.bytes(), to)
     }
 
     pub(crate) fn destination(self, family: Family, to: u32) -> Self {
         let offset = if family == Family::V4 { 16 } else { 24 };
-        self.load(Base::Network, offset, family.bytes(), to)
+        self.load(PayloadBase::Network, offset, family.bytes(), to)
     }
 
     /// Loads the protocol and the destination port into two registers.
-    pub(crate) fn service(self, to: u32) -> Self {
-        self.meta(Meta::Protocol, to).load(Base::Transport, 2, 2, to + 1)
+    pub(crate) fn load_protocol_and_port(self, to: u32) -> Self {
+        self.meta(Meta::Protocol, to).load(PayloadBase::Transport, 2, 2, to + 1)
     }
 
     /// Writes into the packet. `sum` is the offset of the transport checksum to update.
     pub(crate) fn store(
         self,
-        base: Base,
+        base: PayloadBase,
         offset: u32,
         length: u32,
         from: u32,
@@ -158,7 +158,7 @@ impl Rule {
         })
     }
 
-    pub(crate) fn is(self, from: u32, value: &[u8]) -> Self {
+    pub(crate) fn equals(self, from: u32, value: &[u8]) -> Self {
         self.compare(from, 0, value)
     }
 
@@ -186,7 +186,7 @@ impl Rule {
     }
 
     pub(crate) fn in_link(self, name: &str) -> Self {
-        self.meta(Meta::InLink, 0).is(0, &padded(name))
+        self.meta(Meta::InLink, 0).equals(0, &padded(name))
     }
 
     pub(crate) fn not_in_link(self, name: &str) -> Self {
@@ -194,11 +194,11 @@ impl Rule {
     }
 
     pub(crate) fn in_links(self, prefix: &str) -> Self {
-        self.meta(Meta::InLink, 0).is(0, prefix.as_bytes())
+        self.meta(Meta::InLink, 0).equals(0, prefix.as_bytes())
     }
 
     pub(crate) fn out_link(self, name: &str) -> Self {
-        self.meta(Meta::OutLink, 0).is(0, &padded(name))
+        self.meta(Meta::OutLink, 0).equals(0, &padded(name))
     }
 
     pub(crate) fn not_out_link(self, name: &str) -> Self {
@@ -206,7 +206,7 @@ impl Rule {
     }
 
     pub(crate) fn protocol(self, number: u8) -> Self {
-        self.meta(Meta::Protocol, 0).is(0, &[number])
+        self.meta(Meta::Protocol, 0).equals(0, &[number])
     }
 
     /// Matches a UDP port as iptables does. iptables would read any other form back without the
@@ -223,23 +223,23 @@ impl Rule {
     /// Matches a TCP connection request (RFC 9293, section 3.5).
     pub(crate) fn opens_tcp(self) -> Self {
         self.protocol(libc::IPPROTO_TCP as u8)
-            .load(Base::Transport, TCP_FLAGS_OFFSET, 1, 0)
+            .load(PayloadBase::Transport, TCP_FLAGS_OFFSET, 1, 0)
             .mask(0, 0, &[TCP_FIN | TCP_SYN | TCP_RST | TCP_ACK])
-            .is(0, &[TCP_SYN])
+            .equals(0, &[TCP_SYN])
     }
 
-    pub(crate) fn within(self, set: &str, from: u32) -> Self {
+    pub(crate) fn in_set(self, set: &str, from: u32) -> Self {
         self.expression("lookup", |data| data.text(1, set).number_be(2, register(from)))
     }
 
-    pub(crate) fn not_within(self, set: &str, from: u32) -> Self {
+    pub(crate) fn not_in_set(self, set: &str, from: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, set).number_be(2, register(from)).number_be(5, LOOKUP_INVERTED)
         })
     }
 
     /// Adds the key to a set with timeouts. If the set is full, the rule ends.
-    pub(crate) fn remember(self, set: &str, from: u32) -> Self {
+    pub(crate) fn add_to_set(self, set: &str, from: u32) -> Self {
         self.expression("dynset", |data| {
             data.text(1, set).number_be(3, DYNSET_UPDATE).number_be(4, register(from))
         })
@@ -253,7 +253,7 @@ impl Rule {
     }
 
     /// Looks up the key in a verdict map.
-    pub(crate) fn dispatch(self, map: &str, from: u32) -> Self {
+    pub(crate) fn verdict_map(self, map: &str, from: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, map).number_be(2, register(from)).number_be(3, VERDICT_REGISTER)
         })
@@ -272,25 +272,25 @@ impl Rule {
         })
     }
 
-    pub(crate) fn tracked(self, key: ConntrackKey, to: u32) -> Self {
+    pub(crate) fn load_conntrack(self, key: ConntrackKey, to: u32) -> Self {
         self.expression("ct", |data| data.number_be(1, register(to)).number_be(2, key as u32))
     }
 
     /// Matches connections in one of these states.
     pub(crate) fn state(self, states: u32) -> Self {
-        self.tracked_bits(ConntrackKey::State, states)
+        self.conntrack_bits(ConntrackKey::State, states)
     }
 
     /// Matches connections whose destination was translated in this namespace.
-    pub(crate) fn translated(self) -> Self {
-        self.tracked_bits(ConntrackKey::Status, STATUS_DESTINATION_TRANSLATED)
+    pub(crate) fn match_dnat(self) -> Self {
+        self.conntrack_bits(ConntrackKey::Status, STATUS_DESTINATION_TRANSLATED)
     }
 
-    fn tracked_bits(self, key: ConntrackKey, bits: u32) -> Self {
-        self.tracked(key, 0).mask(0, 0, &bits.to_ne_bytes()).differs(0, &[0; 4])
+    fn conntrack_bits(self, key: ConntrackKey, bits: u32) -> Self {
+        self.load_conntrack(key, 0).mask(0, 0, &bits.to_ne_bytes()).differs(0, &[0; 4])
     }
 
-    pub(crate) fn set_tracked_mark(self, from: u32) -> Self {
+    pub(crate) fn set_conntrack_mark(self, from: u32) -> Self {
         self.expression("ct", |data| {
             data.number_be(2, ConntrackKey::Mark as u32).number_be(4, register(from))
         })
@@ -304,7 +304,7 @@ impl Rule {
     }
 
     /// Converts between network and native byte order.
-    pub(crate) fn swap(self, at: u32, size: u32) -> Self {
+    pub(crate) fn swap_bytes(self, at: u32, size: u32) -> Self {
         self.expression("byteorder", |data| {
             data.number_be(1, register(at))
                 .number_be(2, register(at))
@@ -315,51 +315,51 @@ impl Rule {
     }
 
     /// Matches packets for one of the namespace's own addresses.
-    pub(crate) fn for_here(self) -> Self {
+    pub(crate) fn match_local_destination(self) -> Self {
         self.routed_as(libc::RTN_LOCAL)
     }
 
     /// Matches packets for an address that nobody has. For IPv4, the kernel only reveals whether an
     /// address is local and where a packet would leave.
-    pub(crate) fn for_nobody(self, family: Family) -> Self {
+    pub(crate) fn match_unreachable(self, family: Family) -> Self {
         match family {
             Family::V4 => self
                 .routed_as(libc::RTN_UNICAST)
                 .destination_route(FIB_LINK)
-                .is(0, &0u32.to_ne_bytes()),
+                .equals(0, &0u32.to_ne_bytes()),
             Family::V6 => self.routed_as(libc::RTN_UNREACHABLE),
         }
     }
 
     /// Matches packets whose source is not routed over the link that they arrived on.
-    pub(crate) fn source_lies_elsewhere(self) -> Self {
+    pub(crate) fn fails_reverse_path(self) -> Self {
         let fib = self.expression("fib", |data| {
             data.number_be(1, register(0))
                 .number_be(2, FIB_OUT_LINK)
                 .number_be(3, FIB_SOURCE | FIB_IN_LINK | FIB_PRESENT)
         });
-        fib.is(0, &[0])
+        fib.equals(0, &[0])
     }
 
     fn routed_as(self, kind: u8) -> Self {
-        self.destination_route(FIB_ADDRESS_TYPE).is(0, &u32::from(kind).to_ne_bytes())
+        self.destination_route(FIB_ADDRESS_TYPE).equals(0, &u32::from(kind).to_ne_bytes())
     }
 
-    fn destination_route(self, asked: u32) -> Self {
+    fn destination_route(self, requested: u32) -> Self {
         self.expression("fib", |data| {
-            data.number_be(1, register(0)).number_be(2, asked).number_be(3, FIB_DESTINATION)
+            data.number_be(1, register(0)).number_be(2, requested).number_be(3, FIB_DESTINATION)
         })
     }
 
-    pub(crate) fn lead_to(self, family: Family, address: u32, port: Option<u32>) -> Self {
-        self.translate(1, family, address, port)
+    pub(crate) fn dnat(self, family: Family, address: u32, port: Option<u32>) -> Self {
+        self.nat(1, family, address, port)
     }
 
-    pub(crate) fn come_from(self, family: Family, address: u32) -> Self {
-        self.translate(0, family, address, None)
+    pub(crate) fn snat(self, family: Family, address: u32) -> Self {
+        self.nat(0, family, address, None)
     }
 
-    fn translate(self, kind: u32, family: Family, address: u32, port: Option<u32>) -> Self {
+    fn nat(self, kind: u32, family: Family, address: u32, port: Option<u32>) -> Self {
         self.expression("nat", |data| {
             let data = data
                 .number_be(1, kind)
@@ -376,12 +376,12 @@ impl Rule {
         self.expression("masq", |data| data)
     }
 
-    pub(crate) fn untracked(self) -> Self {
+    pub(crate) fn notrack(self) -> Self {
         self.expression("notrack", |data| data)
     }
 
     /// Sets the conntrack timeouts of a new connection.
-    pub(crate) fn time_outs(self, name: &str) -> Self {
+    pub(crate) fn set_timeouts(self, name: &str) -> Self {
         self.expression("objref", |data| data.number_be(1, OBJECT_TIME_OUT).text(2, name))
     }
 
@@ -414,7 +414,7 @@ impl Rule {
         self.verdict(JUMP, Some(chain))
     }
 
-    pub(crate) fn leave(self) -> Self {
+    pub(crate) fn return_from_chain(self) -> Self {
         self.verdict(RETURN, None)
     }
 

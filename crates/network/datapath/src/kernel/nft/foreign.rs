@@ -4,11 +4,11 @@
 
 use std::io;
 
+use super::evaluate::{Member, SetContents, read_verdict};
 use super::expression::{COMMENT, Rule, VALUE, comment};
-use super::packet::{Member, Members, read_verdict};
 use super::table::NftSocket;
 use super::{INET, hook};
-use crate::kernel::netlink::{APPEND, Answer, CREATE, Message, attribute, attributes};
+use crate::kernel::netlink::{APPEND, CREATE, Message, Response, attribute, attributes};
 
 /// Identifies a chain of any table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ pub(crate) struct ForeignRule {
 
 /// Where to insert one of Shoal's rules.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Foreign<'a> {
+pub(crate) struct RulePlacement<'a> {
     pub(crate) chain: &'a ChainName,
     pub(crate) comment: &'a str,
     /// `None` appends the rule.
@@ -39,18 +39,18 @@ pub(crate) struct Foreign<'a> {
 
 impl NftSocket {
     pub(crate) fn foreign_rules(&mut self, chain: &ChainName) -> io::Result<Vec<ForeignRule>> {
-        let answers = self.raw().dump(about(chain, GET_RULE, 0))?;
-        Ok(answers.iter().filter_map(|answer| parse(answer)).collect())
+        let answers = self.raw().dump(chain_message(chain, GET_RULE, 0))?;
+        Ok(answers.iter().filter_map(|response| parse(response)).collect())
     }
 
     /// Finds the rules with this comment in all tables that Shoal does not own.
     pub(crate) fn commented_rules(&mut self, comment: &str) -> io::Result<Vec<(ChainName, u64)>> {
         let message = Message::new(SUBSYSTEM << 8 | GET_RULE, 0, &[0; 4]);
         let answers = self.raw().dump(message)?;
-        let found = |answer: &Answer| {
-            let rule = parse(answer).filter(|rule| rule.comment == comment)?;
-            let name = |kind| Some(text(attribute(answer.get(4..)?, kind)?));
-            let chain = ChainName { family: answer[0], table: name(1)?, name: name(2)? };
+        let found = |response: &Response| {
+            let rule = parse(response).filter(|rule| rule.comment == comment)?;
+            let name = |kind| Some(text(attribute(response.get(4..)?, kind)?));
+            let chain = ChainName { family: response[0], table: name(1)?, name: name(2)? };
             Some((chain, rule.handle))
         };
         Ok(answers.iter().filter_map(found).collect())
@@ -62,35 +62,35 @@ impl NftSocket {
         &mut self,
         chain: &ChainName,
         set: &str,
-    ) -> io::Result<Option<Members>> {
+    ) -> io::Result<Option<SetContents>> {
         let message = |kind| {
             let message = Message::new(SUBSYSTEM << 8 | kind, 0, &[chain.family, 0, 0, 0]);
             message.text(1, &chain.table).text(2, set)
         };
-        let answer = self.raw().ask(message(GET_SET))?;
-        let flags = answer.get(4..).and_then(|rest| attribute(rest, SET_FLAGS));
+        let response = self.raw().query(message(GET_SET))?;
+        let flags = response.get(4..).and_then(|rest| attribute(rest, SET_FLAGS));
         let flags =
             flags.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes);
-        if flags & SET_IS_JOINED != 0 {
+        if flags & SET_IS_CONCAT != 0 {
             return Ok(None);
         }
         let mut elements = Vec::new();
-        for answer in self.raw().dump(message(GET_ELEMENT))? {
-            let list = answer.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
-            elements.extend(attributes(list).into_iter().filter_map(|(_, one)| member(one)));
+        for response in self.raw().dump(message(GET_ELEMENT))? {
+            let list = response.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
+            elements
+                .extend(attributes(list).into_iter().filter_map(|(_, item)| parse_member(item)));
             if elements.len() > MEMBERS_MAX {
                 return Ok(None);
             }
         }
-        Ok(Some(Members { ranges: flags & SET_HAS_RANGES != 0, elements }))
+        Ok(Some(SetContents { ranges: flags & SET_HAS_RANGES != 0, elements }))
     }
 
-    pub(crate) fn add_foreign(&mut self, place: &Foreign<'_>, rule: &Rule) -> io::Result<()> {
+    pub(crate) fn add_foreign(&mut self, place: &RulePlacement<'_>, rule: &Rule) -> io::Result<()> {
         let message = match place.before {
-            Some(handle) => {
-                about(place.chain, NEW_RULE, CREATE).bytes(RULE_POSITION, &handle.to_be_bytes())
-            }
-            None => about(place.chain, NEW_RULE, CREATE | APPEND),
+            Some(handle) => chain_message(place.chain, NEW_RULE, CREATE)
+                .bytes(RULE_POSITION, &handle.to_be_bytes()),
+            None => chain_message(place.chain, NEW_RULE, CREATE | APPEND),
         };
         let message = message.nested(RULE_EXPRESSIONS, |list| list.raw(rule.as_bytes()));
         // Modules of iptables are told for which protocol they are asked; nobody else reads it.
@@ -101,7 +101,8 @@ impl NftSocket {
     }
 
     pub(crate) fn delete_foreign(&mut self, chain: &ChainName, handle: u64) -> io::Result<()> {
-        let message = about(chain, DELETE_RULE, 0).bytes(RULE_HANDLE, &handle.to_be_bytes());
+        let message =
+            chain_message(chain, DELETE_RULE, 0).bytes(RULE_HANDLE, &handle.to_be_bytes());
         match self.commit(vec![message]) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -110,7 +111,7 @@ impl NftSocket {
 
     /// Creates an empty chain that runs before all other forward filters, in a table of the same
     /// name.
-    pub(crate) fn make_user_chain(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn create_user_chain(&mut self, name: &str) -> io::Result<()> {
         let message = |kind| Message::new(SUBSYSTEM << 8 | kind, CREATE, &[INET, 0, 0, 0]);
         let chain = message(NEW_CHAIN)
             .text(1, name)
@@ -120,13 +121,13 @@ impl NftSocket {
     }
 }
 
-fn about(chain: &ChainName, kind: u16, flags: u16) -> Message {
+fn chain_message(chain: &ChainName, kind: u16, flags: u16) -> Message {
     let message = Message::new(SUBSYSTEM << 8 | kind, flags, &[chain.family, 0, 0, 0]);
     message.text(1, &chain.table).text(2, &chain.name)
 }
 
-fn parse(answer: &[u8]) -> Option<ForeignRule> {
-    let rest = answer.get(4..)?;
+fn parse(response: &[u8]) -> Option<ForeignRule> {
+    let rest = response.get(4..)?;
     let handle = u64::from_be_bytes(*attribute(rest, RULE_HANDLE)?.first_chunk()?);
     Some(ForeignRule {
         handle,
@@ -148,7 +149,7 @@ fn parse_comment(mut data: &[u8]) -> Option<String> {
     None
 }
 
-fn member(element: &[u8]) -> Option<Member> {
+fn parse_member(element: &[u8]) -> Option<Member> {
     let flags = attribute(element, 3).and_then(|bytes| bytes.first_chunk().copied());
     Some(Member {
         key: attribute(attribute(element, 1)?, VALUE)?.to_vec(),
@@ -176,7 +177,7 @@ const GET_SET: u16 = 10;
 const GET_ELEMENT: u16 = 13;
 const SET_FLAGS: u16 = 3;
 const SET_HAS_RANGES: u32 = 0x4;
-const SET_IS_JOINED: u32 = 0x80;
+const SET_IS_CONCAT: u32 = 0x80;
 const ELEMENT_ENDS_RANGE: u32 = 1;
 
 /// Sets of ports or interfaces are small. A larger one holds addresses, which are unknown anyway.

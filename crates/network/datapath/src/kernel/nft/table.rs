@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
-use netplan::{Bytes, Edit, Elements, Value};
+use netplan::{ElementBytes, ElementEdit, ElementValue, Elements};
 
 use super::expression::{
     self, GOTO, OBJECT_COUNTER, OBJECT_TIME_OUT, Rule, VALUE, VERDICT, comment, verdict,
@@ -15,7 +15,7 @@ use super::expression::{
 use super::foreign::ChainName;
 use super::kind;
 use crate::kernel::netlink::{
-    APPEND, Answer, CREATE, EXCLUSIVE, Message, Socket, attribute, attributes,
+    APPEND, CREATE, EXCLUSIVE, Message, NetlinkSocket, Response, attribute, attributes,
 };
 
 /// The constant part of a table.
@@ -24,7 +24,7 @@ pub(crate) struct Table {
     pub(crate) family: u8,
     pub(crate) name: String,
     pub(crate) sets: Vec<Set>,
-    pub(crate) time_outs: Vec<TimeOuts>,
+    pub(crate) timeouts: Vec<ConntrackTimeouts>,
     /// Named packet counters. They are separate objects, so that the rules stay constant and can be
     /// compared.
     pub(crate) counters: &'static [&'static str],
@@ -39,11 +39,11 @@ pub(crate) struct Set {
     /// The type by which `nft` prints keys, with six bits per part.
     pub(crate) key_type: u32,
     pub(crate) key_bytes: u32,
-    pub(crate) holds: Holds,
+    pub(crate) kind: SetKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Holds {
+pub(crate) enum SetKind {
     Members,
     /// Elements that rules add, and that expire after a while.
     Seen,
@@ -60,7 +60,7 @@ pub(crate) enum Holds {
 
 /// How long idle connections are tracked.
 #[derive(Clone, Debug)]
-pub(crate) struct TimeOuts {
+pub(crate) struct ConntrackTimeouts {
     pub(crate) name: &'static str,
     pub(crate) protocol: u8,
     /// The timeouts, by the kernel's number for each state.
@@ -85,16 +85,16 @@ pub(crate) struct Hook {
 /// What the kernel has in place of a table's constant part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableState {
-    Nothing,
+    Missing,
     /// A table with this name that another build or an administrator created.
-    Other,
+    Different,
     /// A table with the same identity, and the fingerprint of its rules.
-    This(u64),
+    Matching(u64),
 }
 
 /// A connection to nftables in one network namespace.
 #[derive(Debug)]
-pub(crate) struct NftSocket(Socket);
+pub(crate) struct NftSocket(NetlinkSocket);
 
 impl Chain {
     pub(crate) fn base(
@@ -118,17 +118,17 @@ impl Table {
         family: u8,
         name: &str,
         sets: Vec<Set>,
-        time_outs: Vec<TimeOuts>,
+        timeouts: Vec<ConntrackTimeouts>,
         chains: Vec<Chain>,
     ) -> Self {
         let mut hasher = DefaultHasher::new();
-        format!("{family} {sets:?} {time_outs:?} {chains:?}").hash(&mut hasher);
+        format!("{family} {sets:?} {timeouts:?} {chains:?}").hash(&mut hasher);
         let identity = hasher.finish();
-        Self { family, name: name.to_owned(), sets, time_outs, counters: &[], chains, identity }
+        Self { family, name: name.to_owned(), sets, timeouts, counters: &[], chains, identity }
     }
 
     /// Adds the counters that its rules use.
-    pub(crate) fn counting(mut self, counters: &'static [&'static str]) -> Self {
+    pub(crate) fn with_counters(mut self, counters: &'static [&'static str]) -> Self {
         let mut hasher = DefaultHasher::new();
         (self.identity, counters).hash(&mut hasher);
         (self.identity, self.counters) = (hasher.finish(), counters);
@@ -159,7 +159,7 @@ impl Table {
         for (number, set) in (1..).zip(&self.sets) {
             all.push(self.set_message(number, set));
         }
-        all.extend(self.time_outs.iter().map(|object| self.time_outs_message(object)));
+        all.extend(self.timeouts.iter().map(|object| self.timeouts_message(object)));
         all.extend(self.counters.iter().map(|name| self.counter_message(name)));
         all.extend(self.chains.iter().map(|chain| self.chain_message(chain)));
         for chain in &self.chains {
@@ -179,10 +179,12 @@ impl Table {
     }
 
     fn set_message(&self, number: u32, set: &Set) -> Message {
-        let flags = match set.holds {
-            Holds::Members => 0,
-            Holds::Seen => SET_FORGETS | SET_IS_WRITTEN,
-            Holds::Bytes { .. } | Holds::Numbers | Holds::Classes | Holds::Slots => SET_IS_MAP,
+        let flags = match set.kind {
+            SetKind::Members => 0,
+            SetKind::Seen => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
+            SetKind::Bytes { .. } | SetKind::Numbers | SetKind::Classes | SetKind::Slots => {
+                SET_IS_MAP
+            }
         };
         let message = self
             .message(NEW_SET, CREATE)
@@ -192,20 +194,20 @@ impl Table {
             .number_be(4, set.key_type)
             .number_be(5, set.key_bytes)
             .number_be(10, number);
-        match set.holds {
-            Holds::Members => message,
-            Holds::Seen => message
+        match set.kind {
+            SetKind::Members => message,
+            SetKind::Seen => message
                 .nested(9, |data| data.number_be(1, SEEN_MAX))
                 .bytes(11, &SEEN_MILLIS.to_be_bytes()),
-            Holds::Bytes { data_type, bytes } => {
+            SetKind::Bytes { data_type, bytes } => {
                 message.number_be(6, data_type).number_be(7, bytes)
             }
-            Holds::Numbers => message.number_be(6, kind::NUMBER).number_be(7, 4),
-            Holds::Classes | Holds::Slots => message.number_be(6, VERDICT_TYPE).number_be(7, 0),
+            SetKind::Numbers => message.number_be(6, kind::NUMBER).number_be(7, 4),
+            SetKind::Classes | SetKind::Slots => message.number_be(6, VERDICT_TYPE).number_be(7, 0),
         }
     }
 
-    fn time_outs_message(&self, object: &TimeOuts) -> Message {
+    fn timeouts_message(&self, object: &ConntrackTimeouts) -> Message {
         self.message(NEW_OBJECT, CREATE)
             .text(1, &self.name)
             .text(2, object.name)
@@ -243,7 +245,7 @@ impl Table {
     }
 
     /// Encodes edits in order. Consecutive edits of the same kind and set share a message.
-    fn edits(&self, edits: &[Edit]) -> Vec<Message> {
+    fn edits(&self, edits: &[ElementEdit]) -> Vec<Message> {
         let mut all = Vec::new();
         let mut rest = edits;
         while let Some(first) = rest.first() {
@@ -255,40 +257,41 @@ impl Table {
                 .count();
             let (group, tail) = rest.split_at(same);
             rest = tail;
-            if !matches!(first, Edit::Put { .. }) {
+            if !matches!(first, ElementEdit::Put { .. }) {
                 all.push(self.elements(DELETE_ELEMENT, 0, set, group));
             }
-            if !matches!(first, Edit::Delete { .. }) {
+            if !matches!(first, ElementEdit::Delete { .. }) {
                 all.push(self.elements(NEW_ELEMENT, CREATE, set, group));
             }
         }
         all
     }
 
-    fn holds(&self, set: &str) -> Option<Holds> {
-        self.sets.iter().find(|one| one.name == set).map(|one| one.holds)
+    fn set_kind(&self, set: &str) -> Option<SetKind> {
+        self.sets.iter().find(|item| item.name == set).map(|item| item.kind)
     }
 
-    fn elements(&self, kind: u16, flags: u16, set: &str, edits: &[Edit]) -> Message {
-        let holds = self.holds(set);
-        let message = self.message(kind, flags).room(edits.len() * ELEMENT_BYTES);
+    fn elements(&self, kind: u16, flags: u16, set: &str, edits: &[ElementEdit]) -> Message {
+        let holds = self.set_kind(set);
+        let message = self.message(kind, flags).reserve(edits.len() * ELEMENT_BYTES);
         message.text(1, &self.name).text(2, set).nested(3, |list| {
             edits.iter().fold(list, |list, edit| {
                 list.nested(expression::LIST_ELEMENT, |element| {
                     let (key, value) = match edit {
-                        Edit::Put { key, value, .. } | Edit::Replace { key, value, .. } => {
-                            (key, value)
-                        }
-                        Edit::Delete { key, .. } => (key, &Value::Member),
+                        ElementEdit::Put { key, value, .. }
+                        | ElementEdit::Replace { key, value, .. } => (key, value),
+                        ElementEdit::Delete { key, .. } => (key, &ElementValue::Member),
                     };
                     let element = element.nested(1, |data| data.bytes(VALUE, key));
                     match value {
                         _ if kind == DELETE_ELEMENT => element,
-                        Value::Member => element,
-                        Value::Bytes(bytes) => element.nested(2, |data| data.bytes(VALUE, bytes)),
-                        Value::Class(class) => element.nested(2, |data| match holds {
-                            Some(Holds::Numbers) => data.bytes(VALUE, &class.to_ne_bytes()),
-                            Some(Holds::Slots) => verdict(data, GOTO, Some(&slot_chain(*class))),
+                        ElementValue::Member => element,
+                        ElementValue::Bytes(bytes) => {
+                            element.nested(2, |data| data.bytes(VALUE, bytes))
+                        }
+                        ElementValue::Class(class) => element.nested(2, |data| match holds {
+                            Some(SetKind::Numbers) => data.bytes(VALUE, &class.to_ne_bytes()),
+                            Some(SetKind::Slots) => verdict(data, GOTO, Some(&slot_chain(*class))),
                             _ => verdict(data, GOTO, Some(&class_chain(*class))),
                         }),
                     }
@@ -300,24 +303,24 @@ impl Table {
 
 impl NftSocket {
     pub(crate) fn open() -> io::Result<Self> {
-        Ok(Self(Socket::open(libc::NETLINK_NETFILTER)?))
+        Ok(Self(NetlinkSocket::open(libc::NETLINK_NETFILTER)?))
     }
 
     /// Returns the socket, for other nftables requests.
-    pub(crate) fn raw(&mut self) -> &mut Socket {
+    pub(crate) fn raw(&mut self) -> &mut NetlinkSocket {
         &mut self.0
     }
 
     /// Returns a number that every transaction in the namespace increments.
     pub(crate) fn generation(&mut self) -> io::Result<u32> {
-        let answer = self.0.ask(message(GET_GENERATION, 0, 0))?;
-        let id = answer.get(4..).and_then(|rest| attribute(rest, 1));
+        let response = self.0.query(message(GET_GENERATION, 0, 0))?;
+        let id = response.get(4..).and_then(|rest| attribute(rest, 1));
         Ok(id.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes))
     }
 
     /// Creates or replaces the table in one transaction, and returns the fingerprint of its rules.
-    pub(crate) fn install(&mut self, table: &Table, elements: &[Edit]) -> io::Result<u64> {
-        if self.is_there(table)? {
+    pub(crate) fn install(&mut self, table: &Table, elements: &[ElementEdit]) -> io::Result<u64> {
+        if self.exists(table)? {
             // A packet sees one or the other.
             let mut messages = vec![table.table(DELETE_TABLE, 0)];
             messages.extend(table.creation());
@@ -329,8 +332,8 @@ impl NftSocket {
             self.edit(table, elements, UNKNOWN)?;
         }
         match self.find(table)? {
-            TableState::This(print) => Ok(print),
-            TableState::Nothing | TableState::Other => {
+            TableState::Matching(print) => Ok(print),
+            TableState::Missing | TableState::Different => {
                 Err(io::Error::other(format!("the table {} vanished", table.name)))
             }
         }
@@ -342,7 +345,7 @@ impl NftSocket {
     pub(crate) fn edit(
         &mut self,
         table: &Table,
-        edits: &[Edit],
+        edits: &[ElementEdit],
         generation: u32,
     ) -> io::Result<u32> {
         let mut known = generation;
@@ -355,7 +358,7 @@ impl NftSocket {
                 }
                 result => result?,
             }
-            known = after(known);
+            known = next_generation(known);
         }
         Ok(known)
     }
@@ -381,15 +384,15 @@ impl NftSocket {
             return Ok(());
         }
         let begin = match generation {
-            UNKNOWN => mark(BATCH_BEGIN),
-            generation => mark(BATCH_BEGIN).number_be(BATCH_GENERATION, generation),
+            UNKNOWN => batch_marker(BATCH_BEGIN),
+            generation => batch_marker(BATCH_BEGIN).number_be(BATCH_GENERATION, generation),
         };
-        self.0.transaction(begin, messages, mark(BATCH_END))
+        self.0.transaction(begin, messages, batch_marker(BATCH_END))
     }
 
     /// Returns `true` if a set with this name exists, whoever created it.
     pub(crate) fn has_set(&mut self, family: u8, table: &str, set: &str) -> io::Result<bool> {
-        match self.0.ask(message(GET_SET, 0, family).text(1, table).text(2, set)) {
+        match self.0.query(message(GET_SET, 0, family).text(1, table).text(2, set)) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -397,14 +400,14 @@ impl NftSocket {
     }
 
     /// Returns `true` if a table with this name exists, whoever created it.
-    pub(crate) fn is_there(&mut self, table: &Table) -> io::Result<bool> {
+    pub(crate) fn exists(&mut self, table: &Table) -> io::Result<bool> {
         Ok(self.head(table)?.is_some())
     }
 
     /// Fetches the table without its contents, or returns `None` if it is missing.
-    fn head(&mut self, table: &Table) -> io::Result<Option<Answer>> {
-        match self.0.ask(table.table(GET_TABLE, 0)) {
-            Ok(answer) => Ok(Some(answer)),
+    fn head(&mut self, table: &Table) -> io::Result<Option<Response>> {
+        match self.0.query(table.table(GET_TABLE, 0)) {
+            Ok(response) => Ok(Some(response)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -412,10 +415,10 @@ impl NftSocket {
 
     /// Inspects the table's constant part.
     pub(crate) fn find(&mut self, table: &Table) -> io::Result<TableState> {
-        let Some(answer) = self.head(table)? else { return Ok(TableState::Nothing) };
-        let said = answer.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
-        if said != Some(&table.user_data()) {
-            return Ok(TableState::Other);
+        let Some(response) = self.head(table)? else { return Ok(TableState::Missing) };
+        let output = response.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
+        if output != Some(&table.user_data()) {
+            return Ok(TableState::Different);
         }
         let (sets, chains, rules) = (self.sets(table)?, self.chains(table)?, self.rules(table)?);
         let wanted: BTreeSet<&str> = table.sets.iter().map(|set| set.name).collect();
@@ -427,23 +430,23 @@ impl NftSocket {
             && chains.iter().filter(|(.., hook)| *hook).count() == hooked
             && rules.len() == rules_wanted;
         if !whole {
-            return Ok(TableState::Other);
+            return Ok(TableState::Different);
         }
         let mut hasher = DefaultHasher::new();
         rules.hash(&mut hasher);
-        Ok(TableState::This(hasher.finish()))
+        Ok(TableState::Matching(hasher.finish()))
     }
 
     fn sets(&mut self, table: &Table) -> io::Result<BTreeSet<String>> {
         let answers = self.0.dump(table.message(GET_SET, 0).text(1, &table.name))?;
-        Ok(answers.iter().filter_map(|answer| text(answer.get(4..)?, 2)).collect())
+        Ok(answers.iter().filter_map(|response| text(response.get(4..)?, 2)).collect())
     }
 
     /// Returns each chain's name, and whether it has a hook.
     fn chains(&mut self, table: &Table) -> io::Result<Vec<(String, bool)>> {
         let answers = self.0.dump(table.message(GET_CHAIN, 0))?;
-        let ours = answers.iter().filter_map(|answer| {
-            let rest = answer.get(4..)?;
+        let ours = answers.iter().filter_map(|response| {
+            let rest = response.get(4..)?;
             (text(rest, 1)? == table.name)
                 .then_some(())
                 .and_then(|()| Some((text(rest, 3)?, attribute(rest, 4).is_some())))
@@ -454,7 +457,10 @@ impl NftSocket {
     /// Returns the current rules, without the fields that change with every transaction.
     fn rules(&mut self, table: &Table) -> io::Result<Vec<Vec<u8>>> {
         let answers = self.0.dump(table.message(GET_RULE, 0).text(1, &table.name))?;
-        Ok(answers.into_iter().map(|answer| answer.get(4..).unwrap_or_default().to_vec()).collect())
+        Ok(answers
+            .into_iter()
+            .map(|response| response.get(4..).unwrap_or_default().to_vec())
+            .collect())
     }
 
     /// Returns the elements of all sets, except for those that rules add.
@@ -463,7 +469,7 @@ impl NftSocket {
         table: &Table,
     ) -> io::Result<BTreeMap<&'static str, Elements>> {
         let mut all = BTreeMap::new();
-        for set in table.sets.iter().filter(|set| !matches!(set.holds, Holds::Seen)) {
+        for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen)) {
             all.insert(set.name, self.elements_of(table, set.name)?);
         }
         Ok(all)
@@ -471,9 +477,9 @@ impl NftSocket {
 
     pub(crate) fn elements_of(&mut self, table: &Table, set: &str) -> io::Result<Elements> {
         let message = table.message(GET_ELEMENT, 0).text(1, &table.name).text(2, set);
-        let (holds, mut elements) = (table.holds(set), Elements::new());
-        for answer in self.0.dump(message)? {
-            let list = answer.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
+        let (holds, mut elements) = (table.set_kind(set), Elements::new());
+        for response in self.0.dump(message)? {
+            let list = response.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
             elements
                 .extend(attributes(list).into_iter().filter_map(|(_, e)| parse_element(e, holds)));
         }
@@ -487,13 +493,13 @@ impl NftSocket {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             answers => answers?,
         };
-        let count = |answer: &Answer| {
-            let rest = answer.get(4..)?;
+        let count = |response: &Response| {
+            let rest = response.get(4..)?;
             let packets = attribute(attribute(rest, 4)?, 2)?.first_chunk().copied()?;
             Some((text(rest, 2)?, u64::from_be_bytes(packets)))
         };
-        let ours = answers.iter().filter(|answer| {
-            let name = answer.get(4..).and_then(|rest| text(rest, 1));
+        let ours = answers.iter().filter(|response| {
+            let name = response.get(4..).and_then(|rest| text(rest, 1));
             name.is_some_and(|name| name == table.name)
         });
         Ok(ours.filter_map(count).collect())
@@ -502,7 +508,7 @@ impl NftSocket {
     /// Lists the base chains of all tables.
     pub(crate) fn base_chains(&mut self) -> io::Result<Vec<BaseChain>> {
         let answers = self.0.dump(message(GET_CHAIN, 0, 0))?;
-        Ok(answers.iter().filter_map(|answer| parse_base_chain(answer)).collect())
+        Ok(answers.iter().filter_map(|response| parse_base_chain(response)).collect())
     }
 }
 
@@ -522,12 +528,12 @@ impl BaseChain {
     }
 }
 
-fn parse_base_chain(answer: &[u8]) -> Option<BaseChain> {
-    let rest = answer.get(4..)?;
+fn parse_base_chain(response: &[u8]) -> Option<BaseChain> {
+    let rest = response.get(4..)?;
     let hook = attribute(rest, 4)?;
     let number = |bytes: &[u8]| bytes.first_chunk().copied().map(u32::from_be_bytes);
     Some(BaseChain {
-        family: *answer.first()?,
+        family: *response.first()?,
         table: text(rest, 1)?,
         name: text(rest, 3)?,
         hook: number(attribute(hook, 1)?)?,
@@ -535,22 +541,22 @@ fn parse_base_chain(answer: &[u8]) -> Option<BaseChain> {
     })
 }
 
-fn parse_element(element: &[u8], holds: Option<Holds>) -> Option<(Bytes, Value)> {
-    let key = Bytes::new(attribute(attribute(element, 1)?, VALUE)?)?;
-    let Some(data) = attribute(element, 2) else { return Some((key, Value::Member)) };
+fn parse_element(element: &[u8], holds: Option<SetKind>) -> Option<(ElementBytes, ElementValue)> {
+    let key = ElementBytes::new(attribute(attribute(element, 1)?, VALUE)?)?;
+    let Some(data) = attribute(element, 2) else { return Some((key, ElementValue::Member)) };
     match (attribute(data, VALUE), holds) {
-        (Some(bytes), Some(Holds::Numbers)) => {
+        (Some(bytes), Some(SetKind::Numbers)) => {
             let class = bytes.first_chunk().map_or(u32::MAX, |bytes| u32::from_ne_bytes(*bytes));
-            return Some((key, Value::Class(class)));
+            return Some((key, ElementValue::Class(class)));
         }
-        (Some(bytes), _) => return Some((key, Value::Bytes(Bytes::new(bytes)?))),
+        (Some(bytes), _) => return Some((key, ElementValue::Bytes(ElementBytes::new(bytes)?))),
         (None, _) => {}
     }
     let chain = text(attribute(data, VERDICT)?, 2)?;
-    let kind = if matches!(holds, Some(Holds::Slots)) { SLOT_CHAIN } else { CLASS_CHAIN };
+    let kind = if matches!(holds, Some(SetKind::Slots)) { SLOT_CHAIN } else { CLASS_CHAIN };
     // What leads elsewhere is none of ours, and differs from all.
     let class = chain.strip_prefix(kind).and_then(|class| class.parse().ok()).unwrap_or(u32::MAX);
-    Some((key, Value::Class(class)))
+    Some((key, ElementValue::Class(class)))
 }
 
 fn text(bytes: &[u8], kind: u16) -> Option<String> {
@@ -566,9 +572,11 @@ pub(crate) fn slot_chain(slot: u32) -> String {
     format!("{SLOT_CHAIN}{slot}")
 }
 
-fn set_of(edit: &Edit) -> &'static str {
+fn set_of(edit: &ElementEdit) -> &'static str {
     match edit {
-        Edit::Put { set, .. } | Edit::Replace { set, .. } | Edit::Delete { set, .. } => set,
+        ElementEdit::Put { set, .. }
+        | ElementEdit::Replace { set, .. }
+        | ElementEdit::Delete { set, .. } => set,
     }
 }
 
@@ -577,14 +585,14 @@ fn message(kind: u16, flags: u16, family: u8) -> Message {
 }
 
 /// The kernel's counter skips zero.
-fn after(generation: u32) -> u32 {
+fn next_generation(generation: u32) -> u32 {
     match generation {
         UNKNOWN => UNKNOWN,
         known => known.checked_add(1).unwrap_or(1),
     }
 }
 
-fn mark(kind: u16) -> Message {
+fn batch_marker(kind: u16) -> Message {
     let subsystem = SUBSYSTEM.to_be_bytes();
     Message::new(kind, 0, &[0, 0, subsystem[0], subsystem[1]])
 }
@@ -627,8 +635,8 @@ const GET_OBJECT: u16 = 19;
 const TABLE_USER_DATA: u16 = 6;
 const RULE_USER_DATA: u16 = 7;
 const SET_IS_MAP: u32 = 8;
-const SET_FORGETS: u32 = 0x10;
-const SET_IS_WRITTEN: u32 = 0x20;
+const SET_HAS_TIMEOUT: u32 = 0x10;
+const SET_IS_DYNAMIC: u32 = 0x20;
 
 /// The size limit of a set that rules add to. More elements would say nothing new.
 const SEEN_MAX: u32 = 256;

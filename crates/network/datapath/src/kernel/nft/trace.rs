@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
+use super::evaluate::{Packet, PacketDetail, RuleMatch, SetContents, Verdict, evaluate};
 use super::foreign::{ChainName, ForeignRule};
 use super::hook;
-use super::packet::{About, Members, Packet, PacketDetail, Verdict, judge};
 use super::table::{BaseChain, NftSocket};
 
 /// What one table does with a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum TraceResult {
     Passes,
     /// No rule matched, and the chain drops what is left.
-    Left(RulePosition),
+    DroppedByDefault(RulePosition),
     /// A rule that matches it explicitly drops it.
-    Refused {
+    DroppedByRule {
         chain: String,
     },
 }
@@ -34,124 +34,145 @@ pub(crate) struct RulePosition {
 }
 
 /// Traces packets through one table, and caches what it has read.
-pub(crate) struct Walker<'a> {
+pub(crate) struct Tracer<'a> {
     socket: &'a mut NftSocket,
     /// Rules with this comment are skipped.
-    unseen: &'a str,
+    ignored_comment: &'a str,
     chains: BTreeMap<ChainName, Rc<[ForeignRule]>>,
-    sets: BTreeMap<(ChainName, String), Option<Members>>,
+    sets: BTreeMap<(ChainName, String), Option<SetContents>>,
     rules_left: usize,
     /// Most that a dropping rule may match on and still count as a chain's last word.
-    last_word: PacketDetail,
+    default_drop_detail: PacketDetail,
 }
 
 /// How the walk through one chain ends.
-enum Way {
+enum ChainResult {
     /// The packet returns to the calling chain.
-    Back,
-    Decided(Fate),
+    Returned,
+    Decided(TraceResult),
 }
 
-impl<'a> Walker<'a> {
-    pub(crate) fn new(socket: &'a mut NftSocket, unseen: &'a str) -> Self {
+impl<'a> Tracer<'a> {
+    pub(crate) fn new(socket: &'a mut NftSocket, ignored_comment: &'a str) -> Self {
         let (chains, sets) = (BTreeMap::new(), BTreeMap::new());
         Self {
             socket,
-            unseen,
+            ignored_comment,
             chains,
             sets,
             rules_left: RULES_MAX,
-            last_word: PacketDetail::Nothing,
+            default_drop_detail: PacketDetail::Nothing,
         }
     }
 
-    pub(crate) fn fate(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<Fate> {
+    pub(crate) fn trace(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<TraceResult> {
         self.rules_left = RULES_MAX;
         // Who receives may say so link by link. What is forwarded is ours by its links.
-        self.last_word =
+        self.default_drop_detail =
             if base.hook == hook::INPUT { PacketDetail::Links } else { PacketDetail::Nothing };
         let chain = base.chain_name();
         Ok(match self.walk(&chain, packet, 0)? {
-            Way::Decided(fate) => fate,
-            Way::Back if base.drops => Fate::Left(RulePosition { chain, before: None }),
-            Way::Back => Fate::Passes,
+            ChainResult::Decided(fate) => fate,
+            ChainResult::Returned if base.drops => {
+                TraceResult::DroppedByDefault(RulePosition { chain, before: None })
+            }
+            ChainResult::Returned => TraceResult::Passes,
         })
     }
 
     /// Returns the chains that packets reached, with all their rules.
-    pub(crate) fn seen(self) -> BTreeMap<ChainName, Rc<[ForeignRule]>> {
+    pub(crate) fn visited(self) -> BTreeMap<ChainName, Rc<[ForeignRule]>> {
         self.chains
     }
 
-    fn walk(&mut self, chain: &ChainName, packet: &Packet, depth: usize) -> io::Result<Way> {
+    fn walk(
+        &mut self,
+        chain: &ChainName,
+        packet: &Packet,
+        depth: usize,
+    ) -> io::Result<ChainResult> {
         let rules = self.rules(chain)?;
-        let (unseen, mut may_have_left) = (self.unseen, false);
+        let (unseen, mut may_have_left) = (self.ignored_comment, false);
         for rule in rules.iter().filter(|rule| rule.comment != unseen) {
             self.rules_left = self.rules_left.saturating_sub(1);
             if self.rules_left == 0 || depth > DEPTH_MAX {
-                return Ok(Way::Decided(Fate::Passes));
+                return Ok(ChainResult::Decided(TraceResult::Passes));
             }
-            let (about, verdict) = self.judge(chain, rule, packet);
-            let About::Yes(asked) = about else {
-                may_have_left |= about == About::Perhaps && verdict == Verdict::Return;
+            let (about, verdict) = self.evaluate(chain, rule, packet);
+            let RuleMatch::Yes(requested) = about else {
+                may_have_left |= about == RuleMatch::Maybe && verdict == Verdict::Return;
                 continue;
             };
             let (to, returns) = match verdict {
                 Verdict::None => continue,
-                Verdict::Accept | Verdict::Elsewhere => return Ok(Way::Decided(Fate::Passes)),
-                Verdict::Return => return Ok(Way::Back),
+                Verdict::Accept | Verdict::Elsewhere => {
+                    return Ok(ChainResult::Decided(TraceResult::Passes));
+                }
+                Verdict::Return => return Ok(ChainResult::Returned),
                 // A guard: whoever has business here has left before.
-                Verdict::Drop if may_have_left => return Ok(Way::Back),
-                Verdict::Drop => return Ok(Way::Decided(self.dropped(chain, rule, asked))),
+                Verdict::Drop if may_have_left => return Ok(ChainResult::Returned),
+                Verdict::Drop => {
+                    return Ok(ChainResult::Decided(self.dropped(chain, rule, requested)));
+                }
                 Verdict::Jump(to) => (to, true),
                 Verdict::Goto(to) => (to, false),
             };
             let to = ChainName { name: to, ..chain.clone() };
             if self.only_drops(&to, packet)? {
-                return Ok(Way::Decided(self.dropped(chain, rule, asked)));
+                return Ok(ChainResult::Decided(self.dropped(chain, rule, requested)));
             }
             match self.walk(&to, packet, depth + 1)? {
-                Way::Back if returns => {}
+                ChainResult::Returned if returns => {}
                 // Somebody sent it there for what it is.
-                Way::Decided(Fate::Left(_)) if asked == PacketDetail::More => {
-                    return Ok(Way::Decided(Fate::Refused { chain: to.name }));
+                ChainResult::Decided(TraceResult::DroppedByDefault(_))
+                    if requested == PacketDetail::More =>
+                {
+                    return Ok(ChainResult::Decided(TraceResult::DroppedByRule { chain: to.name }));
                 }
                 way => return Ok(way),
             }
         }
-        Ok(Way::Back)
+        Ok(ChainResult::Returned)
     }
 
     /// Returns `true` for a chain that does nothing but drop.
     fn only_drops(&mut self, chain: &ChainName, packet: &Packet) -> io::Result<bool> {
         let rules = self.rules(chain)?;
         for rule in rules.iter() {
-            match self.judge(chain, rule, packet) {
+            match self.evaluate(chain, rule, packet) {
                 (_, Verdict::None) => {}
-                (About::Yes(PacketDetail::Nothing), Verdict::Drop) => return Ok(true),
+                (RuleMatch::Yes(PacketDetail::Nothing), Verdict::Drop) => return Ok(true),
                 _ => return Ok(false),
             }
         }
         Ok(false)
     }
 
-    fn judge(
+    fn evaluate(
         &mut self,
         chain: &ChainName,
         rule: &ForeignRule,
         packet: &Packet,
-    ) -> (About, Verdict) {
+    ) -> (RuleMatch, Verdict) {
         let Self { socket, sets, .. } = self;
-        judge(&rule.expressions, packet, &mut |set| {
+        evaluate(&rule.expressions, packet, &mut |set| {
             let known = sets.entry((chain.clone(), set.to_owned()));
             known.or_insert_with(|| socket.foreign_members(chain, set).unwrap_or_default()).clone()
         })
     }
 
-    fn dropped(&self, chain: &ChainName, rule: &ForeignRule, asked: PacketDetail) -> Fate {
-        match asked <= self.last_word {
-            true => Fate::Left(RulePosition { chain: chain.clone(), before: Some(rule.handle) }),
-            false => Fate::Refused { chain: chain.name.clone() },
+    fn dropped(
+        &self,
+        chain: &ChainName,
+        rule: &ForeignRule,
+        requested: PacketDetail,
+    ) -> TraceResult {
+        match requested <= self.default_drop_detail {
+            true => TraceResult::DroppedByDefault(RulePosition {
+                chain: chain.clone(),
+                before: Some(rule.handle),
+            }),
+            false => TraceResult::DroppedByRule { chain: chain.name.clone() },
         }
     }
 
@@ -179,27 +200,30 @@ const RULES_MAX: usize = 10_000;
 mod tests {
     use super::*;
     use crate::kernel::nft::INET;
-    use crate::kernel::nft::expression::{Base, ESTABLISHED, Family, NEW, Rule};
-    use crate::kernel::nft::packet::Link;
+    use crate::kernel::nft::evaluate::Link;
+    use crate::kernel::nft::expression::{ESTABLISHED, Family, NEW, PayloadBase, Rule};
     use crate::kernel::nft::table::{Chain, Table};
     use crate::namespace::persistent::in_new;
 
     fn port(port: u16) -> Rule {
-        Rule::new().protocol(17).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
+        Rule::new()
+            .protocol(17)
+            .load(PayloadBase::Transport, 2, 2, 0)
+            .equals(0, &port.to_be_bytes())
     }
 
     /// Matches on a property of the packet that is unknown.
-    fn from_somebody() -> Rule {
-        Rule::of(Family::V4).source(Family::V4, 0).is(0, &[192, 0, 2, 7])
+    fn unknown_condition() -> Rule {
+        Rule::for_family(Family::V4).source(Family::V4, 0).equals(0, &[192, 0, 2, 7])
     }
 
     /// Traces a new datagram to port 4789 from `eth0`, and also returns the chain that drops it.
-    fn fate(input: Vec<Rule>, others: Vec<(&'static str, Vec<Rule>)>) -> String {
+    fn trace(input: Vec<Rule>, others: Vec<(&'static str, Vec<Rule>)>) -> String {
         let link = Link { name: "eth0".into(), index: 2 };
         let packet = Packet {
             family: Family::V4,
-            into: Some(link),
-            out: None,
+            input: Some(link),
+            output: None,
             service: Some((17, 4789)),
             state: NEW,
             translated: false,
@@ -211,42 +235,42 @@ mod tests {
             let mut socket = NftSocket::open()?;
             socket.install(&Table::new(INET, "wall", Vec::new(), Vec::new(), chains), &[])?;
             let base = socket.base_chains()?.remove(0);
-            Walker::new(&mut socket, "ours").fate(&base, &packet)
+            Tracer::new(&mut socket, "ours").trace(&base, &packet)
         });
         match fate.unwrap() {
-            Fate::Passes => "passes".to_owned(),
-            Fate::Left(place) => format!("left to {}", place.chain.name),
-            Fate::Refused { chain } => format!("refused by {chain}"),
+            TraceResult::Passes => "passes".to_owned(),
+            TraceResult::DroppedByDefault(place) => format!("left to {}", place.chain.name),
+            TraceResult::DroppedByRule { chain } => format!("refused by {chain}"),
         }
     }
 
     #[test]
-    fn a_last_word_is_told_from_an_explicit_one() {
+    fn a_default_drop_is_told_from_an_explicit_one() {
         let (drop, accept) = (|| Rule::new().drop(), || Rule::new().accept());
         let jump = |chain| Rule::new().jump(chain);
-        assert_eq!(fate(vec![], vec![]), "passes");
-        assert_eq!(fate(vec![port(22).accept(), drop()], vec![]), "left to input");
-        assert_eq!(fate(vec![port(4789).accept(), drop()], vec![]), "passes");
-        assert_eq!(fate(vec![port(4789).drop(), accept()], vec![]), "refused by input");
+        assert_eq!(trace(vec![], vec![]), "passes");
+        assert_eq!(trace(vec![port(22).accept(), drop()], vec![]), "left to input");
+        assert_eq!(trace(vec![port(4789).accept(), drop()], vec![]), "passes");
+        assert_eq!(trace(vec![port(4789).drop(), accept()], vec![]), "refused by input");
         // Nobody knows whether it is from them.
-        assert_eq!(fate(vec![from_somebody().drop(), accept()], vec![]), "passes");
-        assert_eq!(fate(vec![from_somebody().accept(), drop()], vec![]), "left to input");
+        assert_eq!(trace(vec![unknown_condition().drop(), accept()], vec![]), "passes");
+        assert_eq!(trace(vec![unknown_condition().accept(), drop()], vec![]), "left to input");
         let known = Rule::new().state(ESTABLISHED).accept();
-        assert_eq!(fate(vec![known, Rule::new().reject()], vec![]), "left to input");
+        assert_eq!(trace(vec![known, Rule::new().reject()], vec![]), "left to input");
         // Link by link.
         let by = |name: &str| Rule::new().in_link(name);
-        assert_eq!(fate(vec![by("lo").drop(), by("eth0").drop()], vec![]), "left to input");
+        assert_eq!(trace(vec![by("lo").drop(), by("eth0").drop()], vec![]), "left to input");
 
         // A chain that only drops is a word of whoever leads there.
         let log = || vec![("log", vec![drop()])];
-        assert_eq!(fate(vec![jump("log")], log()), "left to input");
-        assert_eq!(fate(vec![port(4789).jump("log")], log()), "refused by input");
+        assert_eq!(trace(vec![jump("log")], log()), "left to input");
+        assert_eq!(trace(vec![port(4789).jump("log")], log()), "refused by input");
         // One with words of its own has the last one itself.
         let zone = || vec![("zone", vec![port(22).accept(), drop()])];
-        assert_eq!(fate(vec![by("eth0").jump("zone"), accept()], zone()), "left to zone");
-        assert_eq!(fate(vec![port(4789).jump("zone"), accept()], zone()), "refused by zone");
+        assert_eq!(trace(vec![by("eth0").jump("zone"), accept()], zone()), "left to zone");
+        assert_eq!(trace(vec![port(4789).jump("zone"), accept()], zone()), "refused by zone");
         // A guard drops what nobody let go before.
-        let guard = vec![("guard", vec![from_somebody().leave(), drop()])];
-        assert_eq!(fate(vec![jump("guard"), accept()], guard), "passes");
+        let guard = vec![("guard", vec![unknown_condition().return_from_chain(), drop()])];
+        assert_eq!(trace(vec![jump("guard"), accept()], guard), "passes");
     }
 }

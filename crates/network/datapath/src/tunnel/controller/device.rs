@@ -13,29 +13,29 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use netplan::{Scope, link};
+use netplan::{NamespaceId, link};
 use types::{EncryptionBackend, NetworkKey, encryption_port};
 use zeroize::Zeroizing;
 
-use super::wireguard::{self, Device, Peer, Set, WireGuard};
-use super::{Encryption, seen};
+use super::wireguard::{self, Device, Peer, PeerChange, WireGuard};
+use super::{EncryptionState, peer_observation};
 use crate::firewall::tables;
-use crate::kernel::route::{self, Elsewhere, Link};
-use crate::node::{Node, TUNNEL};
+use crate::kernel::route::{self, Link, TargetDevice};
+use crate::state::{DataPathState, TUNNEL};
 use crate::tunnel::encryption::{TunnelKey, TunnelObservation, TunnelPeer};
 
-impl Node {
+impl DataPathState {
     /// Ensures the tunnel's namespace, its table and its devices.
     pub(crate) fn ensure_tunnel(&mut self) -> io::Result<()> {
         if !self.planner.is_tunnelled() {
             return Ok(());
         }
-        if !self.sandbox_is_there(Scope::Tunnel) {
+        if !self.sandbox_exists(NamespaceId::Tunnel) {
             self.encryption.kernel = None;
         }
-        self.ensure_space(Scope::Tunnel)?;
+        self.ensure_handle(NamespaceId::Tunnel)?;
         let port = self.vxlan_port();
-        if let (Some(space), Some(port)) = (self.spaces.get_mut(&Scope::Tunnel), port) {
+        if let (Some(space), Some(port)) = (self.handles.get_mut(&NamespaceId::Tunnel), port) {
             space.set_tables(format!("{port}"), || vec![tables::tunnel::table(port)]);
         }
         self.encryption.mtu = self.tunnel_mtu()?;
@@ -43,61 +43,61 @@ impl Node {
         if self.encryption.keys.is_none() {
             return Ok(());
         }
-        self.sort_devices(backend)?;
-        self.fill_devices()
+        self.sync_devices(backend)?;
+        self.configure_devices()
     }
 
     /// Computes the tunnel's MTU: the size of the underlay's packets, less the headers around the
     /// inner ones.
     fn tunnel_mtu(&mut self) -> io::Result<u32> {
-        let Some(address) = self.around.address else { return Ok(UNDERLAY_MTU - OVER_V6) };
+        let Some(address) = self.host_info.address else { return Ok(UNDERLAY_MTU - OVERHEAD_V6) };
         let addresses = self.host.route.addresses()?;
         let own = addresses.iter().find(|(_, net)| net.addr() == address).map(|(link, _)| *link);
         let links = self.host.route.links()?;
         let mtu = links.iter().find(|link| Some(link.index) == own).map(|link| link.mtu);
-        let over = if address.is_ipv4() { OVER_V4 } else { OVER_V6 };
-        Ok(mtu.unwrap_or(UNDERLAY_MTU).clamp(MTU_LEAST + over, MTU_MOST + over) - over)
+        let over = if address.is_ipv4() { OVERHEAD_V4 } else { OVERHEAD_V6 };
+        Ok(mtu.unwrap_or(UNDERLAY_MTU).clamp(MTU_MIN + over, MTU_MAX + over) - over)
     }
 
     /// Removes obsolete and foreign devices, creates the kernel's, and sets up the rest.
-    fn sort_devices(&mut self, backend: EncryptionBackend) -> io::Result<()> {
+    fn sync_devices(&mut self, backend: EncryptionBackend) -> io::Result<()> {
         let kind = match backend {
             EncryptionBackend::Kernel => wireguard::KIND,
             EncryptionBackend::UserSpace => TUN,
         };
         let generations: Vec<u32> =
             self.encryption.keys.iter().flat_map(BTreeMap::keys).copied().collect();
-        let Some(space) = self.spaces.get_mut(&Scope::Tunnel) else { return Ok(()) };
-        let links = space.learn_links()?;
+        let Some(space) = self.handles.get_mut(&NamespaceId::Tunnel) else { return Ok(()) };
+        let links = space.refresh_links()?;
         for name in link::TUNNELS {
-            let there = links.iter().find(|link| link.name == name);
+            let current = links.iter().find(|link| link.name == name);
             let wanted = generations.iter().any(|generation| link::tunnel(*generation) == name);
-            let mut usable = there.filter(|link| wanted && link.kind == kind).cloned();
-            if let (Some(link), None) = (there, &usable) {
+            let mut usable = current.filter(|link| wanted && link.kind == kind).cloned();
+            if let (Some(link), None) = (current, &usable) {
                 space.route.batch(vec![route::delete_link(link.index)], route::ABSENT)?;
             }
             if wanted && usable.is_none() && backend == EncryptionBackend::Kernel {
                 let namespace = self.sandboxes.open_one(TUNNEL)?;
-                let device = Elsewhere { name, mtu: self.encryption.mtu, namespace: &namespace };
+                let device = TargetDevice { name, mtu: self.encryption.mtu, namespace: &namespace };
                 self.host.route.request(wireguard::add_device(&device))?;
-                usable = space.learn_links()?.into_iter().find(|link| link.name == name);
-                space.doubt();
+                usable = space.refresh_links()?.into_iter().find(|link| link.name == name);
+                space.invalidate();
             }
             let (mtu, alias) = (self.encryption.mtu, &self.names.alias);
-            if let Some(link) = usable.filter(|link| !is_dressed(link, mtu)) {
+            if let Some(link) = usable.filter(|link| !is_configured(link, mtu)) {
                 let messages = vec![
                     route::set_queue(link.index, QUEUE_PACKETS),
-                    route::dress(link.index, alias, mtu),
+                    route::configure_link(link.index, alias, mtu),
                 ];
                 space.route.batch(messages, &[])?;
-                space.doubt();
+                space.invalidate();
             }
         }
         Ok(())
     }
 
     /// Gives the kernel's devices their keys and peers, and records their state.
-    pub(crate) fn fill_devices(&mut self) -> io::Result<()> {
+    pub(crate) fn configure_devices(&mut self) -> io::Result<()> {
         let kernel = self.encryption.backend == Some(EncryptionBackend::Kernel);
         let (true, Some(own)) = (kernel, self.own_encryption()) else { return Ok(()) };
         let Some(keys) = self.encryption.keys.clone() else { return Ok(()) };
@@ -109,9 +109,13 @@ impl Node {
         for (generation, key) in &keys {
             let peers = self.tunnel_peers(*generation, &own);
             let port = encryption_port(own.ports, *generation);
-            let failure = match self.fill_device(*generation, key, port, &peers) {
+            let failure = match self.configure_device(*generation, key, port, &peers) {
                 Ok(device) => {
-                    let peers = device.peers.iter().map(|(key, peer)| seen(*key, peer)).collect();
+                    let peers = device
+                        .peers
+                        .iter()
+                        .map(|(key, peer)| peer_observation(*key, peer))
+                        .collect();
                     let generation = *generation;
                     all.push(TunnelObservation {
                         generation,
@@ -129,12 +133,14 @@ impl Node {
                 ..TunnelObservation::default()
             });
         }
-        self.encryption.told.retain(|(generation, _), _| keys.contains_key(generation));
-        self.encryption.see(all);
+        self.encryption
+            .configured_endpoints
+            .retain(|(generation, _), _| keys.contains_key(generation));
+        self.encryption.record_observation(all);
         Ok(())
     }
 
-    fn fill_device(
+    fn configure_device(
         &mut self,
         generation: u32,
         key: &TunnelKey,
@@ -142,7 +148,7 @@ impl Node {
         peers: &[TunnelPeer],
     ) -> io::Result<Device> {
         let name = link::tunnel(generation);
-        let Encryption { kernel, told, .. } = &mut self.encryption;
+        let EncryptionState { kernel, configured_endpoints, .. } = &mut self.encryption;
         let Some(kernel) = kernel else { return Ok(Device::default()) };
         let mut device = kernel.device(name)?;
         if device.public != Some(key.public) {
@@ -155,20 +161,20 @@ impl Node {
         } else if device.port != port {
             kernel.set_port(name, port)?;
         }
-        let mut changes: Vec<(NetworkKey, Set)> = Vec::new();
+        let mut changes: Vec<(NetworkKey, PeerChange)> = Vec::new();
         let wanted: BTreeSet<NetworkKey> = peers.iter().map(|peer| peer.key).collect();
-        for there in device.peers.keys().filter(|there| !wanted.contains(there)) {
-            told.remove(&(generation, *there));
-            changes.push((*there, Set::Remove));
+        for current in device.peers.keys().filter(|current| !wanted.contains(current)) {
+            configured_endpoints.remove(&(generation, *current));
+            changes.push((*current, PeerChange::Remove));
         }
         for peer in peers {
-            let there = device.peers.get(&peer.key);
-            let before = told.get(&(generation, peer.key)).copied();
-            if let Some(set) = difference(peer, there, before) {
+            let current = device.peers.get(&peer.key);
+            let before = configured_endpoints.get(&(generation, peer.key)).copied();
+            if let Some(set) = difference(peer, current, before) {
                 changes.push((peer.key, set));
             }
             if let Some(endpoint) = peer.endpoint {
-                told.insert((generation, peer.key), endpoint);
+                configured_endpoints.insert((generation, peer.key), endpoint);
             }
         }
         if changes.is_empty() {
@@ -181,25 +187,29 @@ impl Node {
 
 /// Returns the change that a kernel peer needs. A learned endpoint is kept, unless another has been
 /// configured since or the peer has gone silent.
-fn difference(peer: &TunnelPeer, there: Option<&Peer>, told: Option<SocketAddr>) -> Option<Set> {
+fn difference(
+    peer: &TunnelPeer,
+    current: Option<&Peer>,
+    reported: Option<SocketAddr>,
+) -> Option<PeerChange> {
     // Something to send is what makes the kernel begin a handshake.
-    let awaited = there.is_none_or(|there| there.handshake.is_zero());
+    let awaited = current.is_none_or(|current| current.handshake.is_zero());
     let keepalive = if peer.keepalive || awaited { KEEPALIVE_SECONDS } else { 0 };
-    let Some(there) = there else {
+    let Some(current) = current else {
         let (address, endpoint) = (Some(peer.address), peer.endpoint);
-        return Some(Set::Put { address, endpoint, keepalive: Some(keepalive) });
+        return Some(PeerChange::Put { address, endpoint, keepalive: Some(keepalive) });
     };
     let alone = [(peer.address.into(), 32)];
-    let address = (there.allowed != alone).then_some(peer.address);
-    let silent = there.handshake_age().is_none_or(|age| age > SESSION_LIFE);
-    let moved = told.is_some_and(|told| Some(told) != peer.endpoint);
+    let address = (current.allowed != alone).then_some(peer.address);
+    let silent = current.handshake_age().is_none_or(|age| age > SESSION_LIFE);
+    let moved = reported.is_some_and(|reported| Some(reported) != peer.endpoint);
     let endpoint = peer
         .endpoint
-        .filter(|endpoint| there.endpoint != Some(*endpoint))
-        .filter(|_| there.endpoint.is_none() || moved || silent);
-    let keepalive = (there.keepalive != keepalive).then_some(keepalive);
+        .filter(|endpoint| current.endpoint != Some(*endpoint))
+        .filter(|_| current.endpoint.is_none() || moved || silent);
+    let keepalive = (current.keepalive != keepalive).then_some(keepalive);
     let same = address.is_none() && endpoint.is_none() && keepalive.is_none();
-    (!same).then_some(Set::Put { address, endpoint, keepalive })
+    (!same).then_some(PeerChange::Put { address, endpoint, keepalive })
 }
 
 /// Reads a private key from its file.
@@ -216,7 +226,7 @@ fn read_key(path: &Path) -> io::Result<Zeroizing<[u8; 32]>> {
     Ok(key)
 }
 
-fn is_dressed(link: &Link, mtu: u32) -> bool {
+fn is_configured(link: &Link, mtu: u32) -> bool {
     link.up && link.mtu == mtu && link.queue == QUEUE_PACKETS
 }
 
@@ -226,11 +236,11 @@ const TUN: &str = "tun";
 const QUEUE_PACKETS: u32 = 10_000;
 
 /// The IP and UDP headers, plus WireGuard's own overhead.
-const OVER_V4: u32 = 20 + 8 + 32;
-const OVER_V6: u32 = 40 + 8 + 32;
+const OVERHEAD_V4: u32 = 20 + 8 + 32;
+const OVERHEAD_V6: u32 = 40 + 8 + 32;
 const UNDERLAY_MTU: u32 = 1_500;
-const MTU_LEAST: u32 = 576;
-const MTU_MOST: u32 = 65_000;
+const MTU_MIN: u32 = 576;
+const MTU_MAX: u32 = 65_000;
 
 /// Most NAT mappings last longer than this.
 const KEEPALIVE_SECONDS: u16 = 25;
@@ -248,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_has_learned_stays_and_what_is_told_anew_is_set() {
+    fn a_learned_endpoint_stays_until_another_is_configured() {
         let at = |text: &str| Some(text.parse::<SocketAddr>().unwrap());
         let wanted = TunnelPeer {
             number: 7,
@@ -258,26 +268,27 @@ mod tests {
             keepalive: false,
         };
         let whole = difference(&wanted, None, None);
-        let put = |address, endpoint, keepalive| Some(Set::Put { address, endpoint, keepalive });
+        let put =
+            |address, endpoint, keepalive| Some(PeerChange::Put { address, endpoint, keepalive });
         assert_eq!(whole, put(Some(wanted.address), wanted.endpoint, Some(25)));
-        let mut there = Peer {
+        let mut current = Peer {
             endpoint: at("198.51.100.1:9"),
             allowed: vec![(wanted.address.into(), 32)],
             handshake: SystemTime::now().duration_since(UNIX_EPOCH).unwrap(),
             ..Peer::default()
         };
-        assert_eq!(difference(&wanted, Some(&there), wanted.endpoint), None);
-        assert_eq!(difference(&wanted, Some(&there), None), None, "a new daemon");
+        assert_eq!(difference(&wanted, Some(&current), wanted.endpoint), None);
+        assert_eq!(difference(&wanted, Some(&current), None), None, "a new daemon");
         assert_eq!(
-            difference(&wanted, Some(&there), at("192.0.2.6:4793")),
+            difference(&wanted, Some(&current), at("192.0.2.6:4793")),
             put(None, wanted.endpoint, None)
         );
-        there.allowed.push(([10, 0, 0, 8].into(), 32));
-        let more = difference(&wanted, Some(&there), wanted.endpoint);
+        current.allowed.push(([10, 0, 0, 8].into(), 32));
+        let more = difference(&wanted, Some(&current), wanted.endpoint);
         assert_eq!(more, put(Some(wanted.address), None, None));
-        there.allowed.pop();
-        there.handshake = Duration::from_secs(1);
-        let silent = difference(&wanted, Some(&there), wanted.endpoint);
+        current.allowed.pop();
+        current.handshake = Duration::from_secs(1);
+        let silent = difference(&wanted, Some(&current), wanted.endpoint);
         assert_eq!(silent, put(None, wanted.endpoint, None));
     }
 }

@@ -8,15 +8,15 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use netplan::{Scope, TunnelNode, link};
+use netplan::{NamespaceId, TunnelNode, link};
 use types::{NetworkId, NodeId, PathCheck, TunnelCheck, encryption_port};
 
 use crate::firewall::tables::host::{CLEAR_IN, CLEAR_OUT};
 use crate::firewall::tables::tunnel::STRANGE;
-use crate::node::Node;
+use crate::state::DataPathState;
 use crate::tunnel::encryption::{PeerObservation, TunnelObservation};
 
-impl Node {
+impl DataPathState {
     /// Describes the unencrypted packets of encrypted networks, if there were any recently.
     pub(crate) fn clear_text(&mut self) -> io::Result<Vec<String>> {
         let counts = self.host.counts()?;
@@ -29,14 +29,14 @@ impl Node {
                 all.push(format!("{text}: they are dropped"));
             }
         }
-        self.count_strange()?;
+        self.count_unauthorized()?;
         Ok(all)
     }
 
     /// Counts the packets that came through the tunnel for a network that their sender is not on,
     /// and returns whether there were any recently.
-    fn count_strange(&mut self) -> io::Result<(u64, bool)> {
-        let Some(space) = self.spaces.get_mut(&Scope::Tunnel) else { return Ok((0, false)) };
+    fn count_unauthorized(&mut self) -> io::Result<(u64, bool)> {
+        let Some(space) = self.handles.get_mut(&NamespaceId::Tunnel) else { return Ok((0, false)) };
         let strange = space.counts()?.get(STRANGE).copied().unwrap_or_default();
         Ok((strange, self.has_risen(STRANGE, strange)))
     }
@@ -53,14 +53,14 @@ impl Node {
     }
 }
 
-impl Node {
+impl DataPathState {
     /// Adds the tunnel's state to the path results of an encrypted network.
     pub(crate) fn check_tunnels(
         &mut self,
         network: NetworkId,
         mut paths: Vec<PathCheck>,
     ) -> io::Result<Vec<PathCheck>> {
-        let numbers = self.look_at_ends(network)?;
+        let numbers = self.tunnel_peers_of(network)?;
         for path in &mut paths {
             let number = numbers.get(&path.node).copied();
             path.tunnel = number.map(|number| self.check_tunnel(number, Some(path)));
@@ -70,12 +70,15 @@ impl Node {
 
     /// Refreshes the tunnel's state, and returns the numbers of its peers. An unencrypted network
     /// has none.
-    pub(super) fn look_at_ends(&mut self, network: NetworkId) -> io::Result<BTreeMap<NodeId, u32>> {
+    pub(super) fn tunnel_peers_of(
+        &mut self,
+        network: NetworkId,
+    ) -> io::Result<BTreeMap<NodeId, u32>> {
         let part = self.planner.network(network).or(self.planner.ingress());
         if !part.is_some_and(|part| part.id == network && part.encrypted) {
             return Ok(BTreeMap::new());
         }
-        self.look_at_tunnel(true)?;
+        self.poll_tunnel(true)?;
         Ok(self.encryption.nodes.iter().map(|(number, node)| (node.node, *number)).collect())
     }
 
@@ -86,12 +89,12 @@ impl Node {
             ..TunnelCheck::default()
         };
         let Some(node) = self.encryption.nodes.get(&number) else { return check };
-        let Some(generation) = self.encryption.judged.uses.get(&number).copied() else {
-            check.trouble = self.keyless(node);
+        let Some(generation) = self.encryption.decision.uses.get(&number).copied() else {
+            check.problem = self.explain_missing_key(node);
             return check;
         };
         check.generation = generation;
-        let tunnel = self.encryption.seen.iter().find(|seen| seen.generation == generation);
+        let tunnel = self.encryption.observed.iter().find(|seen| seen.generation == generation);
         let key = node.encryption.keys.get(&generation);
         let peer = tunnel.and_then(|tunnel| tunnel.peers.iter().find(|p| Some(&p.key) == key));
         if let Some(peer) = peer {
@@ -100,12 +103,12 @@ impl Node {
             (check.sent_bytes, check.received_bytes) = (peer.sent_bytes, peer.received_bytes);
             check.drops.clone_from(&peer.drops);
         }
-        check.trouble = self.trouble(node, generation, (tunnel, peer), path);
+        check.problem = self.describe_problem(node, generation, (tunnel, peer), path);
         check
     }
 
     /// Explains why there is no common key.
-    fn keyless(&self, node: &TunnelNode) -> String {
+    fn explain_missing_key(&self, node: &TunnelNode) -> String {
         let own = self.encryption.keys.iter().flat_map(BTreeMap::keys).copied().max();
         match own {
             None => "this node has no key of its own for encrypted networks yet".to_owned(),
@@ -118,7 +121,7 @@ impl Node {
         }
     }
 
-    fn trouble(
+    fn describe_problem(
         &self,
         node: &TunnelNode,
         generation: u32,
@@ -149,11 +152,13 @@ impl Node {
             };
             return format!("no handshake with it: {doubt}");
         }
-        if let Some(path) = path.filter(|path| path.answered > 0 && path.passes < path.wanted) {
+        if let Some(path) =
+            path.filter(|path| path.answered > 0 && path.measured_mtu < path.wanted_mtu)
+        {
             return format!(
                 "packets of {} bytes do not pass, of {} they do: the link's own size, encrypted, \
                  is more than the way between the nodes takes",
-                path.wanted, path.passes
+                path.wanted_mtu, path.measured_mtu
             );
         }
         String::new()
@@ -161,8 +166,8 @@ impl Node {
 
     /// Describes how the devices and the namespace differ from the desired state.
     pub(crate) fn tunnel_problems(&mut self) -> io::Result<Vec<String>> {
-        let Some(wanted) = self.planner.wanted(Scope::Tunnel) else { return Ok(Vec::new()) };
-        let Some(space) = self.spaces.get_mut(&Scope::Tunnel) else {
+        let Some(wanted) = self.planner.desired(NamespaceId::Tunnel) else { return Ok(Vec::new()) };
+        let Some(space) = self.handles.get_mut(&NamespaceId::Tunnel) else {
             return Ok(vec!["the namespace of encrypted networks is missing".to_owned()]);
         };
         let changes = space.differences(wanted)?;
@@ -179,7 +184,7 @@ impl Node {
                 all.push(format!("the device {name} of encrypted networks is missing"));
             }
         }
-        let (strange, lately) = self.count_strange()?;
+        let (strange, lately) = self.count_unauthorized()?;
         if lately {
             all.push(format!(
                 "{strange} packets came through the tunnel from nodes that are not on the network \

@@ -9,20 +9,20 @@ use types::{NetworkId, NodeId};
 
 use crate::firewall::tables::host::{CLEAR_IN, CLEAR_OUT};
 use crate::firewall::tables::tunnel::STRANGE;
-use crate::node::Node;
+use crate::state::DataPathState;
 use crate::tunnel::encryption::{
-    EncryptionStatus, PeerStatus, TunnelObservation, TunnelStatus, TunnelTo,
+    EncryptionStatus, PeerStatus, TunnelCheckResult, TunnelObservation, TunnelStatus,
 };
 
-impl Node {
+impl DataPathState {
     pub(crate) fn encryption_status(&self) -> EncryptionStatus {
         let count = |counter: &'static str| {
             self.encryption.counted.get(counter).map_or(0, |(count, _)| *count)
         };
         EncryptionStatus {
             backend: self.encryption.backend,
-            sends_with: self.encryption.judged.sends_with,
-            tunnels: self.encryption.seen.iter().map(|seen| self.tunnel_status(seen)).collect(),
+            sends_with: self.encryption.decision.sends_with,
+            tunnels: self.encryption.observed.iter().map(|seen| self.tunnel_status(seen)).collect(),
             clear_in: count(CLEAR_IN),
             clear_out: count(CLEAR_OUT),
             strange: count(STRANGE),
@@ -30,13 +30,16 @@ impl Node {
     }
 
     fn tunnel_status(&self, tunnel: &TunnelObservation) -> TunnelStatus {
-        let (generation, passed) = (tunnel.generation, self.encryption.seen_at.elapsed());
-        let seen: BTreeMap<_, _> = tunnel.peers.iter().map(|peer| (peer.key, peer)).collect();
+        let (generation, passed) = (tunnel.generation, self.encryption.observed_at.elapsed());
+        let observation: BTreeMap<_, _> =
+            tunnel.peers.iter().map(|peer| (peer.key, peer)).collect();
         let peer = |(number, node): (&u32, &netplan::TunnelNode)| {
-            let mut seen = (*seen.get(node.encryption.keys.get(&generation)?)?).clone();
-            seen.handshake_age = seen.handshake_age.map(|age| age.saturating_add(passed));
-            let used = self.encryption.judged.uses.get(number) == Some(&generation);
-            Some(PeerStatus { node: node.node, name: node.name.clone(), used, seen })
+            let mut observation =
+                (*observation.get(node.encryption.keys.get(&generation)?)?).clone();
+            observation.handshake_age =
+                observation.handshake_age.map(|age| age.saturating_add(passed));
+            let used = self.encryption.decision.uses.get(number) == Some(&generation);
+            Some(PeerStatus { node: node.node, name: node.name.clone(), used, observation })
         };
         TunnelStatus {
             generation,
@@ -51,13 +54,18 @@ impl Node {
         &mut self,
         network: NetworkId,
         nodes: Vec<NodeId>,
-    ) -> io::Result<Vec<TunnelTo>> {
-        let numbers = self.look_at_ends(network)?;
+    ) -> io::Result<Vec<TunnelCheckResult>> {
+        let numbers = self.tunnel_peers_of(network)?;
         let tunnel = |id: NodeId| {
             let number = *numbers.get(&id)?;
             let node = self.encryption.nodes.get(&number)?;
             let (name, address) = (node.name.clone(), node.address);
-            Some(TunnelTo { node: id, name, address, check: self.check_tunnel(number, None) })
+            Some(TunnelCheckResult {
+                node: id,
+                name,
+                address,
+                check: self.check_tunnel(number, None),
+            })
         };
         Ok(nodes.into_iter().filter_map(tunnel).collect())
     }

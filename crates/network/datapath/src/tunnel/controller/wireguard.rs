@@ -9,22 +9,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use types::NetworkKey;
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, Socket, attribute, attributes};
-use crate::kernel::route::{Elsewhere, RouteSocket, link_header, octets, parse_ip};
+use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, NetlinkSocket, attribute, attributes};
+use crate::kernel::route::{RouteSocket, TargetDevice, link_header, octets, parse_ip};
 use crate::namespace::persistent::in_new;
 
 /// A generic netlink socket for one family, in the namespace in which it was opened.
 #[derive(Debug)]
-pub(crate) struct Generic {
-    socket: Socket,
+pub(crate) struct GenericNetlink {
+    socket: NetlinkSocket,
     family: u16,
 }
 
-impl Generic {
+impl GenericNetlink {
     pub(crate) fn open(family: &str) -> io::Result<Self> {
-        let mut socket = Socket::open(libc::NETLINK_GENERIC)?;
+        let mut socket = NetlinkSocket::open(libc::NETLINK_GENERIC)?;
         let message = Message::new(CONTROLLER, 0, &[GET_FAMILY, 1, 0, 0]).text(FAMILY_NAME, family);
-        let answer = socket.ask(message)?;
+        let answer = socket.query(message)?;
         let id = answer.get(4..).and_then(|rest| attribute(rest, FAMILY_ID));
         let id = id.and_then(|bytes| bytes.first_chunk().copied()).map(u16::from_ne_bytes);
         let family = id.ok_or_else(|| io::Error::other(format!("{family} has no number")))?;
@@ -35,8 +35,8 @@ impl Generic {
         Message::new(self.family, 0, &[command, 1, 0, 0])
     }
 
-    pub(crate) fn ask(&mut self, message: Message) -> io::Result<Vec<u8>> {
-        self.socket.ask(message)
+    pub(crate) fn query(&mut self, message: Message) -> io::Result<Vec<u8>> {
+        self.socket.query(message)
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Device {
 
 /// A change to a WireGuard peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Set {
+pub(crate) enum PeerChange {
     Remove,
     /// Settings to apply; those that are `None` stay as they are.
     Put {
@@ -85,11 +85,11 @@ pub(crate) enum Set {
 
 /// WireGuard in one namespace.
 #[derive(Debug)]
-pub(crate) struct WireGuard(Generic);
+pub(crate) struct WireGuard(GenericNetlink);
 
 impl WireGuard {
     pub(crate) fn open() -> io::Result<Self> {
-        Ok(Self(Generic::open(KIND)?))
+        Ok(Self(GenericNetlink::open(KIND)?))
     }
 
     pub(crate) fn device(&mut self, name: &str) -> io::Result<Device> {
@@ -114,7 +114,11 @@ impl WireGuard {
     }
 
     /// Changes these peers, and leaves the others alone.
-    pub(crate) fn set_peers(&mut self, name: &str, all: &[(NetworkKey, Set)]) -> io::Result<()> {
+    pub(crate) fn set_peers(
+        &mut self,
+        name: &str,
+        all: &[(NetworkKey, PeerChange)],
+    ) -> io::Result<()> {
         for part in all.chunks(PEERS_PER_MESSAGE) {
             let message = self.0.message(SET_DEVICE).text(DEVICE_NAME, name);
             let message = message.nested(DEVICE_PEERS, |list| {
@@ -128,8 +132,8 @@ impl WireGuard {
     }
 }
 
-fn peer_attributes(peer: Message, set: &Set) -> Message {
-    let Set::Put { address, endpoint, keepalive } = set else {
+fn peer_attributes(peer: Message, set: &PeerChange) -> Message {
+    let PeerChange::Put { address, endpoint, keepalive } = set else {
         return peer.number(PEER_FLAGS, REMOVE);
     };
     let flags = if address.is_some() { REPLACE_ADDRESSES } else { 0 };
@@ -142,8 +146,8 @@ fn peer_attributes(peer: Message, set: &Set) -> Message {
     }
     let Some(address) = address else { return peer };
     peer.nested(PEER_ADDRESSES, |list| {
-        list.nested(0, |one| {
-            one.bytes(ADDRESS_FAMILY, &(libc::AF_INET as u16).to_ne_bytes())
+        list.nested(0, |item| {
+            item.bytes(ADDRESS_FAMILY, &(libc::AF_INET as u16).to_ne_bytes())
                 .bytes(ADDRESS_ADDRESS, &octets((*address).into()))
                 .bytes(ADDRESS_PREFIX, &[32])
         })
@@ -218,9 +222,9 @@ fn parse_peer(bytes: &[u8], device: &mut Device) {
             PEER_RECEIVED => peer.received_bytes = long(value),
             PEER_SENT => peer.sent_bytes = long(value),
             PEER_ADDRESSES => {
-                peer.allowed.extend(attributes(value).into_iter().filter_map(|(_, one)| {
-                    let address = parse_ip(attribute(one, ADDRESS_ADDRESS)?)?;
-                    Some((address, *attribute(one, ADDRESS_PREFIX)?.first()?))
+                peer.allowed.extend(attributes(value).into_iter().filter_map(|(_, item)| {
+                    let address = parse_ip(attribute(item, ADDRESS_ADDRESS)?)?;
+                    Some((address, *attribute(item, ADDRESS_PREFIX)?.first()?))
                 }));
             }
             _ => {}
@@ -229,7 +233,7 @@ fn parse_peer(bytes: &[u8], device: &mut Device) {
 }
 
 /// Creates a device that sends and receives in the namespace of the request.
-pub(crate) fn add_device(device: &Elsewhere<'_>) -> Message {
+pub(crate) fn add_device(device: &TargetDevice<'_>) -> Message {
     of_kind(device.message())
 }
 
@@ -254,10 +258,10 @@ pub(crate) fn probe() -> io::Result<bool> {
 /// Returns `true` if a link in the calling thread's namespace has UDP segmentation offload. Older
 /// kernels do not report it.
 pub(crate) fn segments_udp(link: u32) -> io::Result<bool> {
-    let mut socket = Generic::open("ethtool")?;
+    let mut socket = GenericNetlink::open("ethtool")?;
     let message = socket.message(ETHTOOL_FEATURES);
     let message = message.nested(FEATURES_HEADER, |header| header.number(HEADER_LINK, link));
-    let answer = socket.ask(message)?;
+    let answer = socket.query(message)?;
     let active = answer.get(4..).and_then(|rest| attribute(rest, FEATURES_ACTIVE));
     let bits = active.and_then(|set| attribute(set, SET_BITS)).unwrap_or_default();
     let name = |bit| attribute(bit, BIT_NAME);
@@ -310,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_comes_back_as_it_was() {
+    fn an_endpoint_survives_a_round_trip() {
         for text in ["192.0.2.7:4793", "[fd00::7]:4794"] {
             let at: SocketAddr = text.parse().unwrap();
             let bytes = socket_address(at);
@@ -324,7 +328,7 @@ mod tests {
     fn a_device_is_read_from_several_messages() {
         let key = NetworkKey([7; 32]);
         let endpoint: SocketAddr = "192.0.2.7:4793".parse().unwrap();
-        let set = Set::Put {
+        let set = PeerChange::Put {
             address: Some([10, 0, 0, 7].into()),
             endpoint: Some(endpoint),
             keepalive: Some(25),

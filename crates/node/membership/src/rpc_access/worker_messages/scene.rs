@@ -7,13 +7,13 @@ use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt};
 use interfaces::store::Store as _;
 use pki::{ExpectedPeer, NodeTls, wall_now};
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::transport::Channel;
 use types::{
     ImageOrigin, Mount, NetworkId, NetworkSpec, NodeId, NodeRole, ServiceId, ServiceMode,
     ServiceSpec, Task, TaskId, TaskState, limits,
 };
-use wire::bytes_of;
+use wire::id_bytes;
 use wire::v1::dispatcher_client::DispatcherClient;
 use wire::v1::image_report::Report;
 use wire::v1::manager_message::Message as FromManager;
@@ -38,7 +38,7 @@ pub(super) fn image(name: &str, digit: char, origin: ImageOrigin) -> v1::SharedI
         id: format!("sha256:{}", digit.to_string().repeat(64)),
         built: origin == ImageOrigin::Built,
         architecture: "amd64".into(),
-        node: bytes_of(VICTIM.0),
+        node: id_bytes(VICTIM.0),
         current: true,
         named_by: NodeRole::Manager as i32,
         ..v1::SharedImage::default()
@@ -57,7 +57,7 @@ pub(super) struct TestNode {
 impl TestNode {
     async fn connect(manager: &TestManager, id: NodeId, hostname: &str) -> Self {
         let cluster = manager.plan.cluster.id.0;
-        let tls = issue(&manager.root, id.0, cluster, pki::Role::Worker, wall_now());
+        let tls = issue(&manager.root, id.0, cluster, pki::CertificateRole::Worker, wall_now());
         let address = manager.address.to_string();
         let channel = pki::channel(&address, manager.shown(&tls, false).unwrap()).unwrap();
         let (outbox, messages) = mpsc::channel(16);
@@ -97,7 +97,7 @@ impl TestNode {
         let connector = pki::connector_for(&self.tls, ExpectedPeer::default(), protocol).unwrap();
         let mut stream: interfaces::peers::PeerStream =
             Box::new(connector.open(&self.address).await.unwrap());
-        peers::protocol::ask(&mut stream, request).await.unwrap()
+        peers::protocol::send_request(&mut stream, request).await.unwrap()
     }
 }
 
@@ -117,7 +117,7 @@ pub(super) struct Scene {
 }
 
 impl Scene {
-    pub(super) async fn start(restored: Option<types::Restoration>) -> Self {
+    pub(super) async fn start(restored: Option<types::RestoreInfo>) -> Self {
         let manager = TestManager::start_with(restored).await;
         let victim = TestNode::connect(&manager, VICTIM, "victim").await;
         let attacker = TestNode::connect(&manager, WORKER, "attacker").await;
@@ -139,13 +139,15 @@ impl Scene {
                 view.tasks().all(|task| task.status.state == TaskState::Running)
             })
             .await;
-        scene.until("a volume", |view| view.volumes().any(|one| one.home == Some(VICTIM))).await;
+        scene
+            .until("a volume", |view| view.volumes().any(|item| item.primary == Some(VICTIM)))
+            .await;
         let volumes = scene.volume_report(0);
         scene.victim.send(FromNode::Volumes(volumes)).await;
-        let attachment = v1::Attachment { network: bytes_of(NETWORK.0), ..Default::default() };
+        let attachment = v1::Attachment { network: id_bytes(NETWORK.0), ..Default::default() };
         let guest = v1::Guest {
-            id: bytes_of(GUEST.0),
-            node: bytes_of(VICTIM.0),
+            id: id_bytes(GUEST.0),
+            node: id_bytes(VICTIM.0),
             connections: vec![v1::Connection { attachment: Some(attachment), aliases: Vec::new() }],
             ..v1::Guest::default()
         };
@@ -169,14 +171,15 @@ impl Scene {
         service.task.container.mounts =
             vec![Mount { source: "data".into(), target: "/data".into(), ..Mount::default() }];
         service.task.placement.constraints = vec![format!("node.id=={VICTIM}")];
-        let node = bytes_of(self.manager.plan.node.0);
+        let node = id_bytes(self.manager.plan.node.0);
         let image = v1::SharedImage { node, ..image(MANAGERS_IMAGE, 'b', ImageOrigin::Loaded) };
         let changes = vec![
             Change::CreateNetwork { id: NETWORK, spec: Arc::new(network) },
             Change::CreateService { id: SERVICE, spec: Arc::new(service) },
             Change::SetImage(Box::new(image.try_into().unwrap())),
         ];
-        let proposal = Proposal::new(wall_now(), vec![ChangeSet { author: Author::Api, changes }]);
+        let proposal =
+            Proposal::new(wall_now(), vec![ChangeSet { author: ChangeAuthor::Api, changes }]);
         assert_eq!(self.manager.part.store().propose(proposal).await.unwrap().results, [Ok(())]);
     }
 
@@ -202,14 +205,16 @@ impl Scene {
         let mut lines = vec![
             format!("{:?}", (&cluster.spec, cluster.format_level, cluster.epoch, tokens)),
             format!("{:?}", (&victim.spec, &victim.description, &victim.status)),
-            format!("{:?}", view.guest(GUEST)),
+            format!("{:?}", view.external_endpoint(GUEST)),
         ];
         lines.extend(view.nodes().map(|node| format!("{:?}", (node.id, node.role, &node.spec))));
-        lines.extend(view.services().map(|one| format!("{:?}", (&one.spec, one.revision))));
+        lines.extend(view.services().map(|item| format!("{:?}", (&item.spec, item.revision))));
         lines.extend(view.tasks().map(|task| format!("{task:?}")));
         lines.extend(view.volumes().map(|volume| format!("{volume:?}")));
         let images = view.images().filter(|image| image.node != WORKER);
-        lines.extend(images.map(|one| format!("{:?}", (one.key(), one.is_current, one.named_by))));
+        lines.extend(
+            images.map(|item| format!("{:?}", (item.key(), item.is_current, item.named_by))),
+        );
         lines
     }
 
@@ -243,14 +248,14 @@ impl Scene {
         self.manager.part.store().snapshot()
     }
 
-    pub(super) fn turn(&self) -> manager::Turn {
+    pub(super) fn turn(&self) -> manager::ClusterRequest {
         let caller = types::Caller {
             name: "root".into(),
             groups: Vec::new(),
-            via: types::Via::Socket,
-            role: types::Role::ADMIN,
+            via: types::CallerTransport::Socket,
+            role: types::AccessRole::ADMIN,
         };
-        self.manager.part.cluster.turn(self.view(), caller)
+        self.manager.part.cluster.request(self.view(), caller)
     }
 
     pub(super) fn task(&self) -> Task {
@@ -259,14 +264,14 @@ impl Scene {
 
     pub(super) fn task_report(&self, state: TaskState) -> v1::TaskReport {
         let status = v1::TaskStatus { state: state as i32, at: wall_now().0, ..Default::default() };
-        v1::TaskReport { task: bytes_of(self.task().id.0), status: Some(status) }
+        v1::TaskReport { task: id_bytes(self.task().id.0), status: Some(status) }
     }
 
     /// A report that has the volume open, so many generations ahead of its record.
     pub(super) fn volume_report(&self, ahead: u64) -> v1::NodeVolumes {
         let volume = self.view().volume("data").cloned().unwrap();
         let replica = v1::ReplicaReport {
-            id: bytes_of(volume.id.0),
+            id: id_bytes(volume.id.0),
             name: "data".into(),
             generation: volume.generation + ahead,
             state: 1,

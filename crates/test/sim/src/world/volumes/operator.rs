@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use interfaces::Store as _;
-use state::{Author, Change, ChangeSet, Proposal};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use types::{ServiceMode, ServiceSpec, Volume, VolumeAction, VolumeJob, VolumePhase};
 
 use super::World;
@@ -12,7 +12,7 @@ impl World {
     /// Proposes without waiting for the result, so that the checks go on meanwhile.
     fn propose_later(&self, changes: Vec<Change>) {
         let store = self.group.store(self.group.leader().unwrap_or(0));
-        let atoms = vec![ChangeSet { author: Author::Api, changes }];
+        let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
         let proposal = Proposal::new(interfaces::Clock::now(&self.clock), atoms);
         tokio::spawn(async move { store.propose(proposal).await });
     }
@@ -33,10 +33,10 @@ impl World {
 
     /// Prunes every node that runs no task, and then scales the service to 0 or 1.
     pub(super) fn operate(&mut self) -> Result<(), String> {
-        for host in self.hosts.iter().filter(|one| one.host.running().is_empty()) {
+        for host in self.hosts.iter().filter(|item| item.host.running().is_empty()) {
             self.disks.prune(host.node)?;
         }
-        let replicas = self.random.below(4).min(1);
+        let replicas = self.random.random_below(4).min(1);
         self.scale(replicas);
         Ok(())
     }
@@ -44,27 +44,28 @@ impl World {
     /// Starts a lost database empty, or restores it. Backups fall due in between.
     pub(super) fn recover(&mut self) {
         let view = self.group.committed();
-        let mut volumes: Vec<Volume> = view.volumes().map(|one| Volume::clone(one)).collect();
-        let Some(primary) = volumes.first().and_then(|volume| volume.home) else { return };
+        let mut volumes: Vec<Volume> = view.volumes().map(|item| Volume::clone(item)).collect();
+        let Some(primary) = volumes.first().and_then(|volume| volume.primary) else { return };
         let is_lost = view.node(primary).is_some_and(|node| node.is_lost());
-        let is_idle = |one: &Volume| one.job.is_none() && one.target.is_none();
-        if !volumes.iter().all(|one| is_idle(one) && one.backup_done.is_some()) {
+        let is_idle = |item: &Volume| item.job.is_none() && item.target.is_none();
+        if !volumes.iter().all(|item| is_idle(item) && item.backup_done.is_some()) {
             return;
         }
-        let is_stranded = is_lost || volumes.iter().all(|one| one.phase == VolumePhase::Missing);
-        if is_stranded && self.random.below(3) > 0 {
+        let is_stranded = is_lost || volumes.iter().all(|item| item.phase == VolumePhase::Missing);
+        if is_stranded && self.random.random_below(3) > 0 {
             return self.edit_volume(Volume { accepts_loss: true, ..volumes.remove(0) });
         }
         let other = view.nodes().find(|node| node.id != primary && !node.is_lost());
         let node = match other.filter(|_| is_stranded) {
             Some(other) => other.id,
-            None if volumes.iter().all(|one| one.phase == VolumePhase::Open) => primary,
+            None if volumes.iter().all(|item| item.phase == VolumePhase::Open) => primary,
             None => return,
         };
         let action = VolumeAction::Restore { at: None, name: None };
         let group = volumes.iter().map(|volume| volume.id).collect();
         let job = VolumeJob { group, ..VolumeJob::new(view.index() + 1, node, action) };
-        let with_job = |one| Change::SetVolume(Box::new(Volume { job: Some(job.clone()), ..one }));
+        let with_job =
+            |item| Change::SetVolume(Box::new(Volume { job: Some(job.clone()), ..item }));
         self.propose_later(volumes.into_iter().map(with_job).collect());
     }
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use builder::Pace;
+use builder::StepOrder;
 use buildkit::proto::Exporter;
-use buildkit::{Event, Job};
-use docker_api::{Answer, ApiRequest, Query};
+use buildkit::{BuildJob, ProgressEvent};
+use docker_api::{ApiRequest, ApiResult, Query};
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use serde::Deserialize;
@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use types::{Fault, ImageName, Ulimit};
 
-use super::refusal;
-use crate::server::Server;
+use super::build_fault;
+use crate::server::ApiServer;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -28,26 +28,27 @@ struct Output {
     attrs: Option<BTreeMap<String, String>>,
 }
 
-pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
     let (builds, query) = (server.builds(), &request.query);
-    let pace = if query.get("version") == "2" { Pace::SideBySide } else { Pace::InOrder };
+    let pace =
+        if query.get("version") == "2" { StepOrder::Concurrent } else { StepOrder::Sequential };
     let is_quiet = query.flag("q");
-    let job = Job {
+    let job = BuildJob {
         id: buildkit::random_id(),
         attrs: attributes(query)?,
         entitlements: Vec::from_iter(
             (query.get("networkmode") == "host").then(|| "network.host".into()),
         ),
         exporters: exporters(query)?,
-        logins: logins(&request).unwrap_or_default(),
-        client: builds.protocol.back_channel(query.get("session")).await.map_err(refusal)?,
+        logins: registry_credentials(&request).unwrap_or_default(),
+        client: builds.protocol.session(query.get("session")).await.map_err(build_fault)?,
         placement: Some(super::placement::for_request(server.clone(), &request)),
-        ..Job::default()
+        ..BuildJob::default()
     };
     let mut context = None;
     if query.get("remote").is_empty() {
         let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
-        context = Some(builds.builder.upload(&job, body.boxed()).await.map_err(refusal)?);
+        context = Some(builds.builder.upload(&job, body.boxed()).await.map_err(build_fault)?);
     }
     let progress = job
         .progress
@@ -63,7 +64,7 @@ pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
         }
     });
     let end = stream::once(async move { task.join_all().await.concat() });
-    Ok(docker_api::lines(progress.chain(end).flat_map(stream::iter)))
+    Ok(docker_api::json_lines(progress.chain(end).flat_map(stream::iter)))
 }
 
 /// Converts the query to BuildKit's frontend attributes.
@@ -110,7 +111,7 @@ fn exporters(query: &Query) -> Result<Vec<Exporter>, Fault> {
     tags.iter().try_for_each(|tag| ImageName::parse(tag).map(drop))?;
     let outputs = document::<Vec<Output>>(query, "outputs")?.into_iter();
     let mut all = Vec::from_iter(
-        outputs.map(|one| Exporter { kind: one.r#type, attrs: one.attrs.unwrap_or_default() }),
+        outputs.map(|item| Exporter { kind: item.r#type, attrs: item.attrs.unwrap_or_default() }),
     );
     all.extend(all.is_empty().then(|| Exporter { kind: "moby".into(), attrs: BTreeMap::new() }));
     all.retain(|exporter| exporter.kind != "cacheonly");
@@ -129,7 +130,7 @@ fn document<T: DeserializeOwned + Default>(query: &Query, name: &'static str) ->
 }
 
 /// A header that cannot be read counts as none, as with dockerd.
-fn logins(request: &ApiRequest) -> Option<BTreeMap<String, String>> {
+fn registry_credentials(request: &ApiRequest) -> Option<BTreeMap<String, String>> {
     let header = request.headers().get("x-registry-config")?.to_str().ok()?;
     let json = URL_SAFE_NO_PAD
         .decode(header.replace('+', "-").replace('/', "_").trim_end_matches('='))
@@ -142,42 +143,42 @@ fn logins(request: &ApiRequest) -> Option<BTreeMap<String, String>> {
     all.iter().map(|(address, login)| Some((registry(address)?, login.to_string()))).collect()
 }
 
-fn progress_lines(events: Vec<Event>, pace: Pace) -> Vec<Value> {
-    if pace == Pace::SideBySide {
+fn progress_lines(events: Vec<ProgressEvent>, pace: StepOrder) -> Vec<Value> {
+    if pace == StepOrder::Concurrent {
         let trace = |bytes| json!({ "id": "moby.buildkit.trace", "aux": STANDARD.encode(bytes) });
         return buildkit::encode_events(events).map(trace).collect();
     }
     let line = |event| match event {
         // Standard error is red.
-        Event::Log(log) if log.stream == 2 => {
+        ProgressEvent::Log(log) if log.stream == 2 => {
             Some(text(&format!("\x1b[91m{}\x1b[0m", String::from_utf8_lossy(&log.msg))))
         }
-        Event::Log(log) => Some(text(&String::from_utf8_lossy(&log.msg))),
-        Event::Vertex(vertex) if vertex.cached => Some(text(" ---> Using cache\n")),
+        ProgressEvent::Log(log) => Some(text(&String::from_utf8_lossy(&log.msg))),
+        ProgressEvent::Vertex(vertex) if vertex.cached => Some(text(" ---> Using cache\n")),
         _ => None,
     };
     events.into_iter().filter_map(line).collect()
 }
 
-fn last_lines(response: &BTreeMap<String, String>, pace: Pace, is_quiet: bool) -> Vec<Value> {
+fn last_lines(response: &BTreeMap<String, String>, pace: StepOrder, is_quiet: bool) -> Vec<Value> {
     let Some(id) = response.get("containerimage.digest") else { return Vec::new() };
     let mut lines = vec![json!({ "aux": { "ID": id } })];
-    if pace == Pace::SideBySide {
+    if pace == StepOrder::Concurrent {
         lines[0]["id"] = "moby.image.id".into();
     } else if !is_quiet {
         // docker-py finds the image ID by this message.
         lines.push(text(&format!("Successfully built {:.12}\n", id.trim_start_matches("sha256:"))));
         let names = response.get("image.name").into_iter().flat_map(|names| names.split(','));
         lines.extend(names.map(|name| {
-            text(&format!("Successfully tagged {}\n", docker_api::object::familiar(name)))
+            text(&format!("Successfully tagged {}\n", docker_api::object::familiar_name(name)))
         }));
     }
     lines.extend(is_quiet.then(|| text(&format!("{id}\n"))));
     lines
 }
 
-fn error_line(failure: buildkit::Failure, pace: Pace) -> Value {
-    let Some((command, code)) = failure.exit.filter(|_| pace == Pace::InOrder) else {
+fn error_line(failure: buildkit::BuildError, pace: StepOrder) -> Value {
+    let Some((command, code)) = failure.exit.filter(|_| pace == StepOrder::Sequential) else {
         return json!({ "errorDetail": { "message": failure.message }, "error": failure.message });
     };
     let message = format!("The command '{command}' returned a non-zero code: {code}");

@@ -6,36 +6,39 @@
 
 use std::sync::Arc;
 
-use buildkit::{Failure, Placement, RemoteBuilder};
-use docker_api::{Answer, ApiRequest, Body, Line};
+use buildkit::{BuildError, Placement, RemoteBuilder};
+use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{FutureExt, StreamExt};
 use http::{Request, Uri};
 use interfaces::membership::MembershipView as _;
-use manager::Turn;
-use membership::Standing;
-use types::wishes::BUILDER;
+use manager::ClusterRequest;
+use membership::MembershipStatus;
+use types::labels::BUILDER;
 use types::{Caller, ErrorCode, Fault, Node};
 
 use crate::caller::caller_of;
-use crate::routes::survey::{ANSWER_BYTES_MAX, ask_nodes};
-use crate::server::Server;
+use crate::routes::node_queries::{ANSWER_BYTES_MAX, ask_nodes};
+use crate::server::ApiServer;
 
 /// Load, host name and id of a node.
 type Candidate = (f64, String, String);
 
-pub(super) fn for_request(server: Server, request: &ApiRequest) -> Placement {
+pub(super) fn for_request(server: ApiServer, request: &ApiRequest) -> Placement {
     let caller = Arc::new(caller_of(request.extensions()));
     Arc::new(move || {
         let placed = place(server.clone(), caller.clone());
         let failed = |error| {
-            Failure::new(error).during(&format!("no node with the label {BUILDER} takes the build"))
+            BuildError::new(error)
+                .with_step(&format!("no node with the label {BUILDER} takes the build"))
         };
         placed.map(move |placed| placed.map_err(failed)).boxed()
     })
 }
 
-async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<RemoteBuilder>> {
-    let Standing::Manager(cluster) = server.node().status.standing_now() else { return Ok(None) };
+async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<RemoteBuilder>> {
+    let MembershipStatus::Manager(cluster) = server.node().status.get_now() else {
+        return Ok(None);
+    };
     let view = cluster.snapshot();
     let own = server.node().status.info().await.node.and_then(|id| view.node(id));
     let Some(own) = own.filter(|own| view.nodes().any(|node| builds_for(node, own))) else {
@@ -45,12 +48,12 @@ async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<Rem
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(docker_api::serve(far, move |request| {
         let (server, caller) = (server.clone(), Arc::clone(&caller));
-        async move { server.answer(caller, request).await }
+        async move { server.handle(caller, request).await }
     }));
-    let mut line = Line::open(near).await?;
+    let mut line = HttpConnection::open(near).await?;
     let list = Request::get(format!("/shoal/builders?for={}", own.id)).body(Body::default())?;
     let candidates = body_of(line.send(list).await.map_err(|unsent| unsent.error)?).await?;
-    let Some((_, name, id)) = freest(serde_json::from_slice(&candidates)?) else {
+    let Some((_, name, id)) = least_loaded(serde_json::from_slice(&candidates)?) else {
         anyhow::bail!("none answers")
     };
     if id == own.id.to_string() {
@@ -58,35 +61,40 @@ async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<Rem
     }
     let open = Request::post(format!("/shoal/builders/{id}")).body(Body::default())?;
     line.ready().await;
-    match line.take_over(open).await.map_err(|unsent| unsent.error)? {
+    match line.hijack(open).await.map_err(|unsent| unsent.error)? {
         Ok((_, stream)) => Ok(Some(RemoteBuilder { name, id, connection: Box::new(stream) })),
-        Err(refusal) => body_of(refusal).await.and(Err(anyhow::anyhow!("{name} does not upgrade"))),
+        Err(rejection) => {
+            body_of(rejection).await.and(Err(anyhow::anyhow!("{name} does not upgrade")))
+        }
     }
 }
 
-async fn body_of(answer: http::Response<Body>) -> anyhow::Result<bytes::Bytes> {
-    let (head, body) = answer.into_parts();
-    let bytes = docker_api::whole_up_to(body, ANSWER_BYTES_MAX).await?;
-    anyhow::ensure!(head.status.is_success(), docker_api::fault_of(head.status, &bytes));
+async fn body_of(response: http::Response<Body>) -> anyhow::Result<bytes::Bytes> {
+    let (head, body) = response.into_parts();
+    let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
+    anyhow::ensure!(
+        head.status.is_success(),
+        docker_api::parse_error_response(head.status, &bytes)
+    );
     Ok(bytes)
 }
 
-fn builds_for(node: &Node, asked: &Node) -> bool {
+fn builds_for(node: &Node, requested: &Node) -> bool {
     node.spec.is_builder()
-        && node.takes_tasks()
-        && node.description.platform == asked.description.platform
+        && node.is_schedulable()
+        && node.description.platform == requested.description.platform
 }
 
 /// Among nodes with similar load, always picks the same one, which has the cache.
-fn freest(candidates: Vec<Candidate>) -> Option<Candidate> {
+fn least_loaded(candidates: Vec<Candidate>) -> Option<Candidate> {
     candidates.into_iter().min_by_key(|(load, name, _)| ((load / LOAD_STEP) as u64, name.clone()))
 }
 
 /// On the leader: the nodes that would build for the node `for`.
-pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
-    let asked = manager::api::find::node(&turn.view, request.query.get("for"))?;
+pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let requested = manager::api::find::node(&turn.view, request.query.get("for"))?;
     let mut surveys = futures::stream::SelectAll::new();
-    for node in turn.view.nodes().filter(|node| builds_for(node, asked)) {
+    for node in turn.view.nodes().filter(|node| builds_for(node, requested)) {
         surveys.push(ask_nodes::<f64>(&turn, &node.id.to_string(), NODE_PATH.into())?);
     }
     let loads = surveys.collect::<Vec<_>>().await.into_iter().flatten();
@@ -96,24 +104,25 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 /// On the leader: joins the caller to the builder of a node.
-pub(crate) async fn connect(turn: Turn, request: ApiRequest) -> Answer {
+pub(crate) async fn connect(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = manager::api::find::node(&turn.view, &request.parameter)?;
-    let away = |why: String| {
-        Fault::new(ErrorCode::Unavailable, format!("node {}: {why}", node.hostname()))
+    let away = |reason: String| {
+        Fault::new(ErrorCode::Unavailable, format!("node {}: {reason}", node.hostname()))
     };
-    let connection = turn.api.call_node(node.id).await.map_err(|why| away(why.into()))?;
-    let mut line = Line::open(connection).await.map_err(|error| away(error.to_string()))?;
+    let connection = turn.api.call_node(node.id).await.map_err(|reason| away(reason.into()))?;
+    let mut line =
+        HttpConnection::open(connection).await.map_err(|error| away(error.to_string()))?;
     let mut request = request.into_request();
     *request.uri_mut() = Uri::from_static(NODE_PATH);
     line.send(request).await.map_err(|unsent| away(unsent.error.to_string()))
 }
 
-pub(crate) async fn load(server: Server, _: ApiRequest) -> Answer {
+pub(crate) async fn load(server: ApiServer, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&server.builds().builder.load()))
 }
 
 /// As `/grpc`, but its builds stay on this node.
-pub(crate) async fn serve(server: Server, request: ApiRequest) -> Answer {
+pub(crate) async fn serve(server: ApiServer, request: ApiRequest) -> ApiResult {
     let protocol = server.builds().protocol.clone();
     super::upgrade(request, |stream| protocol.serve(Box::new(stream), None).boxed())
 }
@@ -130,7 +139,7 @@ mod tests {
     #[test]
     fn the_same_node_builds_until_it_is_busy() {
         let chosen = |first| {
-            freest(vec![(0.0, "b".into(), String::new()), (first, "a".into(), String::new())])
+            least_loaded(vec![(0.0, "b".into(), String::new()), (first, "a".into(), String::new())])
                 .unwrap()
                 .1
         };

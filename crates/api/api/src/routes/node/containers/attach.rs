@@ -6,33 +6,33 @@ use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use docker_api::{Answer, ApiRequest, Stream};
+use docker_api::{ApiRequest, ApiResult, StdStream};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use interfaces::runtime::{LogOptions, LogStream, Runtime};
+use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
 use node::Node;
-use runtime::{Attach, ContainerFacts, Reader, Writer};
+use runtime::{AttachOptions, ContainerInfo, InputWriter, OutputReader};
 use tokio::io::AsyncWriteExt;
 use types::Fault;
 
 use super::find;
 use super::{find_running, refuse_paused};
-use crate::attached::{self, Keys, OnDisconnect};
+use crate::attach::{self, DetachKeys, OnDisconnect};
 use crate::routes::node::system::is_running;
-use crate::routes::{fault, finish};
+use crate::routes::{fault, run_to_completion};
 
-type Streams = BoxFuture<'static, Option<(Reader, Writer)>>;
+type Streams = BoxFuture<'static, Option<(OutputReader, InputWriter)>>;
 
-pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     refuse_paused(&facts, "attach")?;
-    let keys = Keys::parse(request.query.get("detachKeys"))?;
+    let keys = DetachKeys::parse(request.query.get("detachKeys"))?;
     let flag = |name: &str| request.query.flag(name);
     let (follows, tty) = (flag("stream"), facts.tty);
     // Only the shim can join past and coming output without a gap.
     let recent = flag("logs") && follows && is_running(&facts.state);
-    let wanted = Attach {
+    let wanted = AttachOptions {
         stdin: follows && flag("stdin"),
         stdout: flag("stdout"),
         stderr: flag("stderr"),
@@ -46,30 +46,30 @@ pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> Answer 
     }
     node.events.container(&facts, "attach", &[]);
     let live = match follows {
-        true => finish(live(node, facts.id, wanted)).await?,
+        true => run_to_completion(live(node, facts.id, wanted)).await?,
         false => ready(None).boxed(),
     };
-    let kind = docker_api::output_kind(tty);
+    let kind = docker_api::output_content_type(tty);
     let Some(hijack) = request.hijack() else {
         let live = live.into_stream().filter_map(ready);
-        let live = live.flat_map(move |streams| attached::output(streams, tty));
+        let live = live.flat_map(move |streams| attach::output(streams, tty));
         return Ok(docker_api::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
     };
-    let (response, taken) = hijack.grant(kind);
+    let (response, taken) = hijack.accept(kind);
     tokio::spawn(async move {
         let mut client = taken.await?;
         while let Some(bytes) = past.next().await {
             client.write_all(&bytes).await.ok()?;
         }
         let Some(streams) = live.await else { return client.shutdown().await.ok() };
-        let keys = if tty { keys } else { Keys::none() };
-        attached::join(client, streams, tty, keys, OnDisconnect::GoesOn).await;
+        let keys = if tty { keys } else { DetachKeys::none() };
+        attach::attach_client(client, streams, tty, keys, OnDisconnect::KeepRunning).await;
         Some(())
     });
     Ok(response)
 }
 
-async fn live(node: Arc<Node>, id: String, wanted: Attach) -> Result<Streams, Fault> {
+async fn live(node: Arc<Node>, id: String, wanted: AttachOptions) -> Result<Streams, Fault> {
     if let Some(container) = node.containers.get(&id) {
         return Ok(node.containers.attach(&container, wanted).await?.map(Result::ok).boxed());
     }
@@ -79,14 +79,14 @@ async fn live(node: Arc<Node>, id: String, wanted: Attach) -> Result<Streams, Fa
 }
 
 /// The logs until now.
-fn replay(node: &Node, facts: &ContainerFacts, wanted: Attach) -> BoxStream<'static, Bytes> {
+fn replay(node: &Node, facts: &ContainerInfo, wanted: AttachOptions) -> BoxStream<'static, Bytes> {
     let tty = facts.tty;
     let options = LogOptions { until: Some(node.now() + base::Millis(1)), ..LogOptions::default() };
     let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| async move {
         let line = line.ok()?;
         let (stream, is_wanted) = match line.stream {
-            LogStream::Stdout => (Stream::Stdout, wanted.stdout),
-            LogStream::Stderr => (Stream::Stderr, wanted.stderr),
+            LogStream::Stdout => (StdStream::Stdout, wanted.stdout),
+            LogStream::Stderr => (StdStream::Stderr, wanted.stderr),
         };
         is_wanted.then(|| docker_api::output(tty, stream, &[&line.data]))
     });

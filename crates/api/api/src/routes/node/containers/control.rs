@@ -7,13 +7,15 @@ use std::sync::Arc;
 
 use base::Millis;
 use docker_api::object::create::CreateRequest;
-use docker_api::{Answer, ApiRequest, Body};
+use docker_api::{ApiRequest, ApiResult, Body};
 use http::{Response, StatusCode};
-use interfaces::runtime::{ContainerState, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
 use node::Node;
 use serde_json::json;
-use standalone::request::{grace_of, parse_signal};
-use standalone::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during};
+use standalone::request::{parse_signal, stop_grace_period};
+use standalone::{
+    ContainerGoal, StandaloneContainer, StopOptions, Supervisor, WaitCondition, with_step,
+};
 use types::{ErrorCode, Fault, Platform, limits};
 
 use super::find;
@@ -21,11 +23,11 @@ use super::{find_running, long_id};
 use crate::routes::cluster::networks::prune_filter;
 use crate::routes::node::images;
 use crate::routes::node::system::is_running;
-use crate::routes::{fault, finish};
-use crate::server::about;
+use crate::routes::{fault, run_to_completion};
+use crate::server::set_object_name;
 
 /// Resolves the name for a command that only applies to standalone containers.
-fn standalone(node: &Node, name: &str) -> Result<Arc<Standalone>, Fault> {
+fn standalone(node: &Node, name: &str) -> Result<Arc<StandaloneContainer>, Fault> {
     let facts = find(node, name)?;
     node.containers.get(&facts.id).ok_or_else(|| match facts.standalone {
         // The container is being created or removed.
@@ -38,17 +40,17 @@ fn standalone(node: &Node, name: &str) -> Result<Arc<Standalone>, Fault> {
     })
 }
 
-pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let name = request.query.get("name").to_owned();
-    about(&request, &name);
+    set_object_name(&request, &name);
     let wanted = CreateRequest::parse(request.document().await?)?;
     node.image_sharing.provide_image(&wanted.config.image).await?;
     check_platform(&node, &wanted.config.image, request.query.get("platform")).await?;
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let (id, mut warnings) =
-        finish(async move { node.containers.create(&name, wanted).await }).await?;
+        run_to_completion(async move { node.containers.create(&name, wanted).await }).await?;
     warnings.extend(source);
-    about(&request, &id);
+    set_object_name(&request, &id);
     Ok(docker_api::created(&json!({ "Id": id, "Warnings": warnings })))
 }
 
@@ -57,14 +59,14 @@ async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), 
         return Ok(());
     }
     let found = images::find(node, image).await?;
-    if images::is_platform(platform, Platform::normal_architecture(&found.architecture)) {
+    if images::is_platform(platform, Platform::normalize_architecture(&found.architecture)) {
         return Ok(());
     }
-    let name = images::read_name(image)?.to_string();
+    let name = images::parse_name(image)?.to_string();
     let message = format!(
         "image with reference {} was found but does not provide the specified platform \
          ({platform})",
-        docker_api::object::familiar(&name)
+        docker_api::object::familiar_name(&name)
     );
     Err(Fault::new(ErrorCode::NotFound, message))
 }
@@ -78,12 +80,12 @@ fn status_of(changed: bool) -> Response<Body> {
     response
 }
 
-pub(crate) async fn start(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn start(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     if !request.query.get("checkpoint").is_empty() {
         return Err(Fault::invalid("checkpoint", "checkpoints are not supported"));
     }
     let container = standalone(&node, &request.parameter)?;
-    finish(async move { node.containers.start(&container).await }).await.map(status_of)
+    run_to_completion(async move { node.containers.start(&container).await }).await.map(status_of)
 }
 
 fn signal_of(request: &ApiRequest) -> Result<Option<i32>, Fault> {
@@ -92,13 +94,16 @@ fn signal_of(request: &ApiRequest) -> Result<Option<i32>, Fault> {
 }
 
 fn stop_options(request: &ApiRequest) -> Result<StopOptions, Fault> {
-    Ok(StopOptions { signal: signal_of(request)?, grace: request.query.number("t")?.map(grace_of) })
+    Ok(StopOptions {
+        signal: signal_of(request)?,
+        grace: request.query.number("t")?.map(stop_grace_period),
+    })
 }
 
-pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let step = format!("cannot stop container: {}", request.parameter);
-    let stopped = finish(async move {
+    let stopped = run_to_completion(async move {
         let options = stop_options(&request)?;
         if let Some(container) = node.containers.get(&facts.id) {
             return node.containers.stop(&container, options).await;
@@ -109,7 +114,7 @@ pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
         Ok(is_running(&facts.state))
     });
-    stopped.await.map(status_of).map_err(during(&step))
+    stopped.await.map(status_of).map_err(with_step(&step))
 }
 
 /// The service then starts a replacement, as in Docker.
@@ -123,19 +128,19 @@ async fn stop_task(node: &Node, id: &str, options: StopOptions) -> Result<(), Ru
     }
 }
 
-pub(crate) async fn restart(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn restart(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let container = standalone(&node, &request.parameter)?;
     let step = format!("Cannot restart container {}", request.parameter);
-    let options = stop_options(&request).map_err(during(&step))?;
-    finish(async move { node.containers.restart(&container, options).await })
+    let options = stop_options(&request).map_err(with_step(&step))?;
+    run_to_completion(async move { node.containers.restart(&container, options).await })
         .await
-        .map_err(during(&step))?;
+        .map_err(with_step(&step))?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let step = format!("cannot kill container: {}", request.parameter);
-    let killed = finish(async move {
+    let killed = run_to_completion(async move {
         let signal = signal_of(&request)?.unwrap_or(nix::libc::SIGKILL);
         if let Some(container) = node.containers.get(&find(&node, &request.parameter)?.id) {
             return node.containers.kill(&container, signal).await;
@@ -144,36 +149,37 @@ pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> Answer {
         node.events.container(&facts, "kill", &[("signal", &signal.to_string())]);
         node.runtime.signal(&facts.id, signal).await.map_err(|error| fault(&error))
     });
-    killed.await.map(|()| docker_api::no_content()).map_err(during(&step))
+    killed.await.map(|()| docker_api::no_content()).map_err(with_step(&step))
 }
 
-pub(crate) async fn pause(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn pause(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let container = standalone(&node, &request.parameter)?;
-    finish(async move { node.containers.pause(&container).await }).await?;
+    run_to_completion(async move { node.containers.pause(&container).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn unpause(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn unpause(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let container = standalone(&node, &request.parameter)?;
-    finish(async move { node.containers.unpause(&container).await }).await?;
+    run_to_completion(async move { node.containers.unpause(&container).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let container = standalone(&node, &request.parameter)?;
     let name = request.query.get("name").to_owned();
-    finish(async move { node.containers.rename(&container, &name).await }).await?;
+    run_to_completion(async move { node.containers.rename(&container, &name).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let change = request.json().await?;
     let container = standalone(&node, &request.parameter)?;
-    let warnings = finish(async move { node.containers.update(&container, change).await }).await?;
+    let warnings =
+        run_to_completion(async move { node.containers.update(&container, change).await }).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
 
-pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let condition = match request.query.get("condition") {
         "" | "not-running" => WaitCondition::NotRunning,
@@ -183,7 +189,8 @@ pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> Answer {
             return Err(Fault::new(ErrorCode::Invalid, format!("invalid condition: \"{other}\"")));
         }
     };
-    let end = node.containers.get(&facts.id).map(|container| Keeper::wait(container, condition));
+    let end =
+        node.containers.get(&facts.id).map(|container| Supervisor::wait(container, condition));
     // The head is sent at once: Docker's command starts a container only after that.
     let ended = futures::stream::once(async move {
         let (code, fault) = match (end, facts.state) {
@@ -199,19 +206,23 @@ pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> Answer {
             None => json!({ "StatusCode": code }),
         }
     });
-    Ok(docker_api::lines(ended))
+    Ok(docker_api::json_lines(ended))
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let (name, query) = (request.parameter, request.query);
-    let removed = finish(async move {
+    let removed = run_to_completion(async move {
         if query.flag("link") {
             let link = name.trim_start_matches('/').split_once('/');
             let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "write /NAME/ALIAS"))?;
             return node.containers.unlink(&*standalone(&node, owner)?, alias).await;
         }
         let container = standalone(&node, &name)?;
-        let goal = if query.flag("v") { Goal::RemovedWithVolumes } else { Goal::Removed };
+        let goal = if query.flag("v") {
+            ContainerGoal::RemovedWithVolumes
+        } else {
+            ContainerGoal::Removed
+        };
         match query.flag("force") {
             true => node.containers.kill_and_remove(&container, goal).await,
             false => node.containers.remove(&container, goal).await,
@@ -220,18 +231,18 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
     removed.await.map(|()| docker_api::no_content())
 }
 
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filter = prune_filter(&request.query, node.now())?;
-    let pruned = finish(async move {
+    let pruned = run_to_completion(async move {
         let (runtime, mut ids, mut bytes) = (&node.runtime, Vec::new(), 0);
         for facts in runtime.containers() {
             let Some(container) = node.containers.get(&facts.id) else { continue };
-            if is_running(&facts.state) || !filter.takes(&facts.labels, facts.created) {
+            if is_running(&facts.state) || !filter.matches(&facts.labels, facts.created) {
                 continue;
             }
             let size = runtime.layer_size(&facts.id).await;
             // A container that is restarting, or was started meanwhile, is kept.
-            if node.containers.remove(&container, Goal::Removed).await.is_ok() {
+            if node.containers.remove(&container, ContainerGoal::Removed).await.is_ok() {
                 ids.push(long_id(&facts));
                 bytes += size;
             }
@@ -245,8 +256,8 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::pruned(&request, &ids, &report))
 }
 
-pub(crate) async fn halt_all(node: Arc<Node>, _: ApiRequest) -> Answer {
-    finish(async move { node.containers.halt_all().await }).await?;
+pub(crate) async fn halt_all(node: Arc<Node>, _: ApiRequest) -> ApiResult {
+    run_to_completion(async move { node.containers.halt_all().await }).await?;
     Ok(docker_api::no_content())
 }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use base::Timestamp;
 use docker_api::object::add_settings;
 use docker_api::object::create::EndpointSettings;
-use docker_api::{Answer, ApiRequest};
+use docker_api::{ApiRequest, ApiResult};
 use node::Node;
-use runtime::{ContainerFacts, HealthReport, MountFacts};
+use runtime::{ContainerInfo, HealthReport, MountInfo};
 use serde_json::{Map, Value, json};
-use standalone::{Link, Settings, Status};
+use standalone::{ContainerLink, ContainerSettings, ContainerStatus};
 use types::{Fault, TaskId};
 
 use super::find;
@@ -19,7 +19,7 @@ use super::view::{ContainerView, NEVER, endpoint};
 use crate::routes::fault;
 use crate::server::cluster_of;
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let view = ContainerView::new(&node, find(&node, &request.parameter)?);
     let facts = &view.facts;
     let mut shown = json!({
@@ -110,7 +110,8 @@ fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
     if settings.is_some_and(|settings| settings.record.run == 0) {
         return;
     }
-    let other = settings.and_then(Settings::network_of).and_then(|name| find(node, name).ok());
+    let other =
+        settings.and_then(ContainerSettings::network_of).and_then(|name| find(node, name).ok());
     let dir = &other.as_ref().unwrap_or(facts).dir;
     for (field, name) in
         [("ResolvConfPath", "resolv.conf"), ("HostnamePath", "hostname"), ("HostsPath", "hosts")]
@@ -122,11 +123,11 @@ fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
     }
 }
 
-fn add_request(node: &Node, settings: &Settings, shown: &mut Value) {
+fn add_request(node: &Node, settings: &ContainerSettings, shown: &mut Value) {
     shown["RestartCount"] = json!(settings.record.restarts);
     (shown["Config"], shown["HostConfig"]) = (json!(settings.config), json!(settings.host));
-    let link = |link: &Link| {
-        let other = node.runtime.facts(&link.container)?;
+    let link = |link: &ContainerLink| {
+        let other = node.runtime.inspect(&link.container)?;
         Some(format!("/{}:/{}/{}", other.name, settings.name, link.alias))
     };
     let links: Vec<String> = settings.links.iter().filter_map(link).collect();
@@ -140,7 +141,7 @@ async fn add_configuration(
     shown: &mut Value,
 ) -> Result<(), Fault> {
     let facts = &view.facts;
-    let spec = node.runtime.configuration(&facts.id).await.map_err(|error| fault(&error))?;
+    let spec = node.runtime.oci_config(&facts.id).await.map_err(|error| fault(&error))?;
     let (process, resources) = (&spec["process"], &spec["linux"]["resources"]);
     if let Some([path, args @ ..]) = process["args"].as_array().map(Vec::as_slice) {
         (shown["Path"], shown["Args"]) = (path.clone(), json!(args));
@@ -148,7 +149,7 @@ async fn add_configuration(
     let facts_of_mounts = node.runtime.mounts(&facts.id).await.map_err(|error| fault(&error))?;
     shown["HostConfig"] = json!({
         "NetworkMode": "default",
-        "Mounts": facts_of_mounts.iter().map(wanted_mount).collect::<Vec<_>>(),
+        "Mounts": facts_of_mounts.iter().map(requested_mount).collect::<Vec<_>>(),
         "ReadonlyRootfs": spec["root"]["readonly"].as_bool().unwrap_or(false),
         "RestartPolicy": { "Name": "", "MaximumRetryCount": 0 },
         "LogConfig": { "Type": "json-file", "Config": {} },
@@ -173,7 +174,7 @@ async fn add_configuration(
 }
 
 /// Adds the data that managers have on the container's task: its settings, and when it began.
-async fn add_task(node: &Node, facts: &ContainerFacts, shown: &mut Value) {
+async fn add_task(node: &Node, facts: &ContainerInfo, shown: &mut Value) {
     let (Ok(cluster), Ok(id)) = (cluster_of(node).await, facts.id.parse::<TaskId>()) else {
         return;
     };
@@ -188,7 +189,7 @@ async fn add_task(node: &Node, facts: &ContainerFacts, shown: &mut Value) {
     }
 }
 
-fn wanted_mount(mount: &MountFacts) -> Value {
+fn requested_mount(mount: &MountInfo) -> Value {
     let source = if mount.kind == "volume" { &mount.name } else { &mount.source };
     json!({
         "Type": mount.kind, "Source": source, "Target": mount.target, "ReadOnly": !mount.writable,
@@ -206,9 +207,10 @@ fn health(view: &ContainerView) -> Option<Value> {
             "Output": check.output,
         })
     };
-    let asked = view.settings.as_ref().and_then(|settings| settings.config.healthcheck.as_ref());
-    let was_checked =
-        view.status == Status::Exited && asked.is_some_and(|check| check.test.len() > 1);
+    let requested =
+        view.settings.as_ref().and_then(|settings| settings.config.healthcheck.as_ref());
+    let was_checked = view.status == ContainerStatus::Exited
+        && requested.is_some_and(|check| check.test.len() > 1);
     (status != "none" || was_checked || !facts.checks.is_empty()).then(|| {
         json!({
             "Status": if status == "none" { "unhealthy" } else { status },

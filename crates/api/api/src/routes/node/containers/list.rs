@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::{ContainerSummary, HostSummary};
-use docker_api::{Answer, ApiRequest, Filters, Query, human_duration};
-use interfaces::runtime::Runtime as _;
+use docker_api::{ApiRequest, ApiResult, Filters, Query, human_duration};
+use interfaces::runtime::ContainerBackend as _;
 use node::Node;
 use regex_lite::Regex;
 use serde_json::{Value, json};
-use standalone::Status;
+use standalone::ContainerStatus;
 use standalone::request::ports::parse_range;
 use types::{ErrorCode, Fault, Labels, PortProtocol};
 
@@ -39,9 +39,9 @@ const FILTERS: &[&str] = &[
     "volume",
 ];
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let query = &request.query;
-    let selection = Selection::parse(&node, query).await?;
+    let selection = ContainerFilter::parse(&node, query).await?;
     // Docker's clients write -1 for none.
     let limit = query.number::<i64>("limit")?.and_then(|n| usize::try_from(n).ok());
     let limit = limit.filter(|limit| *limit > 0);
@@ -49,10 +49,11 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     let all = query.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let views = views(&node);
     let (mut links, mut shown) = (link_names(&views), Vec::new());
-    for view in views.iter().filter(|view| (all || view.status.is_active()) && selection.has(view))
+    for view in
+        views.iter().filter(|view| (all || view.status.is_active()) && selection.matches(view))
     {
         let mut row = summary(&node, view).await;
-        if !selection.has_row(&row) {
+        if !selection.matches_row(&row) {
             continue;
         }
         row.names.extend(links.remove(view.facts.id.as_str()).unwrap_or_default());
@@ -135,20 +136,20 @@ fn status_text(view: &ContainerView, now: Timestamp) -> String {
     let (up, exit) = (human_duration(now.since(view.facts.started_at.unwrap_or(now))), view.exit());
     let ended = format!("({}) {} ago", exit.code, human_duration(now.since(exit.at)));
     match (view.status, view.health()) {
-        (Status::Created, _) => "Created".into(),
-        (Status::Running, "none") => format!("Up {up}"),
-        (Status::Running, "starting") => format!("Up {up} (health: starting)"),
-        (Status::Running, health) => format!("Up {up} ({health})"),
-        (Status::Paused, _) => format!("Up {up} (Paused)"),
-        (Status::Restarting, _) => format!("Restarting {ended}"),
-        (Status::Exited, _) => format!("Exited {ended}"),
-        (Status::Removing, _) => "Removal In Progress".into(),
-        (Status::Dead, _) => "Dead".into(),
+        (ContainerStatus::Created, _) => "Created".into(),
+        (ContainerStatus::Running, "none") => format!("Up {up}"),
+        (ContainerStatus::Running, "starting") => format!("Up {up} (health: starting)"),
+        (ContainerStatus::Running, health) => format!("Up {up} ({health})"),
+        (ContainerStatus::Paused, _) => format!("Up {up} (Paused)"),
+        (ContainerStatus::Restarting, _) => format!("Restarting {ended}"),
+        (ContainerStatus::Exited, _) => format!("Exited {ended}"),
+        (ContainerStatus::Removing, _) => "Removal In Progress".into(),
+        (ContainerStatus::Dead, _) => "Dead".into(),
     }
 }
 
 /// Filters, with the containers and images that they name looked up.
-struct Selection {
+struct ContainerFilter {
     filters: Filters,
     is_task: Option<bool>,
     names: Vec<Regex>,
@@ -157,7 +158,7 @@ struct Selection {
     since: Option<Timestamp>,
 }
 
-impl Selection {
+impl ContainerFilter {
     async fn parse(node: &Node, query: &Query) -> Result<Self, Fault> {
         let filters = query.filters(FILTERS)?;
         check_values(&filters)?;
@@ -173,7 +174,7 @@ impl Selection {
         Ok(Self { is_task: filters.flag("is-task")?, filters, names, image_ids, before, since })
     }
 
-    fn has(&self, view: &ContainerView) -> bool {
+    fn matches(&self, view: &ContainerView) -> bool {
         let (filters, facts, no_labels) = (&self.filters, &view.facts, Labels::new());
         let is_name =
             |name: &Regex| name.is_match(&facts.name) || name.is_match(&format!("/{}", facts.name));
@@ -182,8 +183,9 @@ impl Selection {
                 || view.image() == wanted
                 || (!facts.standalone && view.image().split([':', '@']).next() == Some(wanted))
         };
-        let is_code =
-            |code: &str| view.status == Status::Exited && code.parse() == Ok(view.exit().code);
+        let is_code = |code: &str| {
+            view.status == ContainerStatus::Exited && code.parse() == Ok(view.exit().code)
+        };
         let annotations = view.settings.as_ref().map_or(&no_labels, |all| &all.host.annotations);
         self.is_task != Some(facts.standalone)
             && self.before.is_none_or(|before| facts.created < before)
@@ -200,7 +202,7 @@ impl Selection {
     }
 
     /// The filters that look at ports, mounts and networks.
-    fn has_row(&self, row: &ContainerSummary) -> bool {
+    fn matches_row(&self, row: &ContainerSummary) -> bool {
         let has_port = |field: &str, range: &str| {
             let (first, last, protocol) = parse_range(range).unwrap_or((1, 0, PortProtocol::Tcp));
             let ports = row.ports.iter().filter(|port| port["Type"] == protocol.name());
@@ -213,8 +215,8 @@ impl Selection {
         };
         let has_network = |text: &str| {
             let mut all = row.network_settings["Networks"].as_object().into_iter().flatten();
-            all.any(|(name, one)| {
-                name == text || one["NetworkID"].as_str().is_some_and(|id| id.starts_with(text))
+            all.any(|(name, item)| {
+                name == text || item["NetworkID"].as_str().is_some_and(|id| id.starts_with(text))
             })
         };
         self.filters.any("publish", |range| has_port("PublicPort", range))
@@ -253,7 +255,7 @@ fn check_values(filters: &Filters) -> Result<(), Fault> {
     for key in ["status", "health", "exited", "publish", "expose"] {
         for value in filters.values(key) {
             let problem = match key {
-                "status" => one_of("state", value, &Status::NAMES),
+                "status" => one_of("state", value, &ContainerStatus::NAMES),
                 "health" => one_of(key, value, &["none", "starting", "healthy", "unhealthy"]),
                 "exited" => value.parse::<i32>().is_err().then(|| "write an exit code".to_owned()),
                 _ => parse_range(value).is_none().then(|| "write 80 or 80-90/udp".to_owned()),

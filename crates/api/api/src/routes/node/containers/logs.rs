@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::{log_attributes, log_details};
-use docker_api::{Answer, ApiRequest, Stream};
+use docker_api::{ApiRequest, ApiResult, StdStream};
 use futures::StreamExt;
-use interfaces::runtime::{LogOptions, LogStream, Runtime};
+use interfaces::runtime::{ContainerBackend, LogOptions, LogStream};
 use node::Node;
-use runtime::ContainerFacts;
-use standalone::Settings;
+use runtime::ContainerInfo;
+use standalone::ContainerSettings;
 use types::{ErrorCode, Fault, LogDriver, TaskSpec};
 
 use super::find;
 use crate::server::cluster_of;
 
-pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let query = &request.query;
     let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
     if !stdout && !stderr {
@@ -30,7 +30,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         return Err(Fault::new(ErrorCode::Unimplemented, message));
     }
     let moment = |name: &str| {
-        let at = docker_api::moment(query, name, node.now())?;
+        let at = docker_api::time_param(query, name, node.now())?;
         Ok::<_, Fault>((at != 0).then_some(Timestamp(at)))
     };
     let options = LogOptions {
@@ -42,7 +42,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         since: moment("since")?,
         until: moment("until")?,
     };
-    let (timestamps, tty) = (query.flag("timestamps"), facts.tty && request.reads_terminals());
+    let (timestamps, tty) = (query.flag("timestamps"), facts.tty && request.accepts_raw_tty());
     let details = match query.flag("details") {
         true => details(&node, &facts, settings.as_deref()).await,
         false => String::new(),
@@ -55,13 +55,13 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
             Err(error) => return ready(Some(Err(error))),
         };
         let (stream, wanted) = match line.stream {
-            LogStream::Stdout => (Stream::Stdout, stdout),
-            LogStream::Stderr => (Stream::Stderr, stderr),
+            LogStream::Stdout => (StdStream::Stdout, stdout),
+            LogStream::Stderr => (StdStream::Stderr, stderr),
         };
-        let begin = &mut begins[usize::from(stream == Stream::Stderr)];
+        let begin = &mut begins[usize::from(stream == StdStream::Stderr)];
         let mut head = String::new();
         if timestamps && *begin {
-            head = base::time::rfc3339_ns(line.at_ns) + " ";
+            head = base::time::format_rfc3339_ns(line.at_ns) + " ";
         }
         if *begin {
             head += &details;
@@ -70,13 +70,17 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         let written = docker_api::output(tty, stream, &[head.as_bytes(), &line.data]);
         ready(wanted.then_some(Ok(written)))
     });
-    Ok(docker_api::stream(docker_api::output_kind(tty), lines))
+    Ok(docker_api::stream(docker_api::output_content_type(tty), lines))
 }
 
 /// The details that the log options select for each line. Only managers know a task's.
-async fn details(node: &Node, facts: &ContainerFacts, settings: Option<&Settings>) -> String {
+async fn details(
+    node: &Node,
+    facts: &ContainerInfo,
+    settings: Option<&ContainerSettings>,
+) -> String {
     let chosen = async {
-        if let Some(Settings { config, host, .. }) = settings {
+        if let Some(ContainerSettings { config, host, .. }) = settings {
             let options = host.log_config.config.clone();
             let log_driver = Some(LogDriver { options, ..LogDriver::default() });
             let mut spec = TaskSpec { log_driver, ..TaskSpec::default() };

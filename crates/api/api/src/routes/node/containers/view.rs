@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::create::EndpointSettings;
-use docker_api::object::{ContainerState as StateView, familiar};
-use interfaces::runtime::{ContainerState, Exit, Health};
+use docker_api::object::{ContainerState as StateView, familiar_name};
+use interfaces::runtime::{ContainerExit, ContainerState, Health};
 use node::Node;
-use node_network::{EndpointFacts, NetworkFacts};
-use runtime::{ContainerFacts, MountFacts};
+use node_network::{ContainerNetworkInfo, EndpointInfo};
+use runtime::{ContainerInfo, MountInfo};
 use serde_json::{Map, Value, json};
-use standalone::{MountPoint, Settings, Status};
+use standalone::{ContainerSettings, ContainerStatus, MountPoint};
 use types::{MountKind, NetworkId, PortProtocol};
 
 use super::long_id;
@@ -27,25 +27,25 @@ pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 type Ports = BTreeMap<(u16, PortProtocol), Vec<(String, u16)>>;
 
 pub(super) struct ContainerView {
-    pub(super) facts: ContainerFacts,
+    pub(super) facts: ContainerInfo,
     /// `None`: it is a task's.
-    pub(super) settings: Option<Arc<Settings>>,
-    pub(super) status: Status,
-    pub(super) network: Option<NetworkFacts>,
+    pub(super) settings: Option<Arc<ContainerSettings>>,
+    pub(super) status: ContainerStatus,
+    pub(super) network: Option<ContainerNetworkInfo>,
 }
 
 impl ContainerView {
-    pub(super) fn new(node: &Node, facts: ContainerFacts) -> Self {
+    pub(super) fn new(node: &Node, facts: ContainerInfo) -> Self {
         let snapshot = node.containers.get(&facts.id).map(|container| container.snapshot());
         let status = match (&snapshot, &facts.state) {
-            _ if facts.paused => Status::Paused,
+            _ if facts.paused => ContainerStatus::Paused,
             (Some(snapshot), _) => snapshot.status(),
-            (None, ContainerState::Created) => Status::Created,
-            (None, ContainerState::Running { .. }) => Status::Running,
-            (None, ContainerState::Exited(_)) => Status::Exited,
-            (None, ContainerState::Lost) => Status::Dead,
+            (None, ContainerState::Created) => ContainerStatus::Created,
+            (None, ContainerState::Running { .. }) => ContainerStatus::Running,
+            (None, ContainerState::Exited(_)) => ContainerStatus::Exited,
+            (None, ContainerState::Lost) => ContainerStatus::Dead,
         };
-        let network = node.attacher.network_facts(&facts.id).filter(|_| status.is_active());
+        let network = node.attacher.inspect_container(&facts.id).filter(|_| status.is_active());
         Self { facts, settings: snapshot.map(|now| now.settings), status, network }
     }
 
@@ -54,18 +54,20 @@ impl ContainerView {
         match self.facts.image.as_str() {
             "" => &self.facts.image_id,
             image if self.facts.standalone => image,
-            image => familiar(image),
+            image => familiar_name(image),
         }
     }
 
     /// The last exit, or zeros before the first.
-    pub(super) fn exit(&self) -> Exit {
+    pub(super) fn exit(&self) -> ContainerExit {
         match (self.settings.as_ref().map(|settings| &settings.record.exit), &self.facts.state) {
-            (Some(exit), _) => {
-                Exit { code: exit.code, oom: exit.oom, at: exit.span.unwrap_or_default().1 }
-            }
+            (Some(exit), _) => ContainerExit {
+                code: exit.code,
+                oom: exit.oom,
+                at: exit.span.unwrap_or_default().1,
+            },
             (None, ContainerState::Exited(exit)) => exit.clone(),
-            (None, _) => Exit { code: 0, oom: false, at: Timestamp::ZERO },
+            (None, _) => ContainerExit { code: 0, oom: false, at: Timestamp::ZERO },
         }
     }
 
@@ -76,7 +78,7 @@ impl ContainerView {
         };
         match counts.health() {
             Health::Unhealthy => "unhealthy",
-            Health::Good => "healthy",
+            Health::Healthy => "healthy",
             Health::Starting => "starting",
         }
     }
@@ -93,14 +95,14 @@ impl ContainerView {
         let mut shown = StateView {
             status: self.status.name().to_owned(),
             running: self.status.is_active(),
-            paused: self.status == Status::Paused,
-            restarting: self.status == Status::Restarting,
-            dead: self.status == Status::Dead,
+            paused: self.status == ContainerStatus::Paused,
+            restarting: self.status == ContainerStatus::Restarting,
+            dead: self.status == ContainerStatus::Dead,
             started_at: time(started.unwrap_or_default()),
             finished_at: time(exit.at),
             ..StateView::default()
         };
-        if !matches!(self.status, Status::Running | Status::Paused) {
+        if !matches!(self.status, ContainerStatus::Running | ContainerStatus::Paused) {
             (shown.exit_code, shown.oom_killed) = (exit.code, exit.oom);
             shown.error = stored.map(|exit| exit.error.clone()).unwrap_or_default();
         } else if let ContainerState::Running { pid, .. } = self.facts.state {
@@ -112,7 +114,7 @@ impl ContainerView {
     /// Exposed and published ports, while it runs in a network of its own.
     pub(super) fn ports(&self) -> Ports {
         let is_own =
-            |one: &EndpointFacts| ![NetworkId::HOST, NetworkId::NONE].contains(&one.network);
+            |item: &EndpointInfo| ![NetworkId::HOST, NetworkId::NONE].contains(&item.network);
         let network = self.network.as_ref().filter(|all| all.endpoints.iter().all(is_own));
         let Some(network) = network else { return Ports::new() };
         let exposed =
@@ -131,14 +133,15 @@ impl ContainerView {
     pub(super) fn networks(&self) -> Map<String, Value> {
         let live = self.network.as_ref().map_or(&[][..], |network| &network.endpoints);
         let Some(settings) = &self.settings else {
-            let shown = |one| endpoint(&EndpointSettings::default(), Some(one));
-            return live.iter().map(|one| (one.network_name.clone(), shown(one))).collect();
+            let shown = |item| endpoint(&EndpointSettings::default(), Some(item));
+            return live.iter().map(|item| (item.network_name.clone(), shown(item))).collect();
         };
         let short_id = long_id(&self.facts)[..12].to_owned();
-        let one = |(name, asked): &(String, EndpointSettings)| {
-            let mut shown = endpoint(asked, live.iter().find(|one| one.network_name == *name));
+        let item = |(name, requested): &(String, EndpointSettings)| {
+            let mut shown =
+                endpoint(requested, live.iter().find(|item| item.network_name == *name));
             if shown["NetworkID"] != "" && NetworkId::from_predefined_name(name).is_none() {
-                let all = [&settings.name].into_iter().chain(asked.aliases.iter());
+                let all = [&settings.name].into_iter().chain(requested.aliases.iter());
                 let mut names = Vec::new();
                 for name in all.chain([&short_id, &settings.config.hostname]) {
                     names.extend((!names.contains(&name)).then_some(name));
@@ -147,7 +150,7 @@ impl ContainerView {
             }
             (name.clone(), shown)
         };
-        settings.endpoints.iter().map(one).collect()
+        settings.endpoints.iter().map(item).collect()
     }
 
     pub(super) async fn mounts(&self, node: &Node) -> Vec<Value> {
@@ -157,42 +160,43 @@ impl ContainerView {
         }
         // A container that is gone meanwhile has none.
         let all = node.runtime.mounts(&self.facts.id).await.unwrap_or_default();
-        all.iter().map(|one| mount(one, if one.kind == "volume" { "z" } else { "" })).collect()
+        all.iter().map(|item| mount(item, if item.kind == "volume" { "z" } else { "" })).collect()
     }
 
     /// Adds the bytes of its own layer, and those with its image.
     pub(super) async fn add_sizes(&self, node: &Node, shown: &mut Value) {
         let own = node.runtime.layer_size(&self.facts.id).await;
         let image =
-            interfaces::runtime::Runtime::find_image(&node.runtime, &self.facts.image_id).await;
+            interfaces::runtime::ContainerBackend::find_image(&node.runtime, &self.facts.image_id)
+                .await;
         let image = image.ok().flatten().map_or(0, |image| image.size_bytes);
         (shown["SizeRw"], shown["SizeRootFs"]) = (json!(own), json!(own + image));
     }
 }
 
-pub(super) fn endpoint(asked: &EndpointSettings, live: Option<&EndpointFacts>) -> Value {
+pub(super) fn endpoint(requested: &EndpointSettings, live: Option<&EndpointInfo>) -> Value {
     let text = |address: Option<IpAddr>| json!(address.map_or_else(String::new, |a| a.to_string()));
-    let (v4, v6) = (live.and_then(|one| one.v4), live.and_then(|one| one.v6));
-    let mut shown = json!(asked);
+    let (v4, v6) = (live.and_then(|item| item.v4), live.and_then(|item| item.v6));
+    let mut shown = json!(requested);
     if let Some(live) = live {
         shown["NetworkID"] = json!(live.network.to_string());
     }
-    shown["EndpointID"] = json!(live.map_or("", |one| &one.endpoint_id));
+    shown["EndpointID"] = json!(live.map_or("", |item| &item.endpoint_id));
     // Before the first start, show the requested network.
-    if live.is_some() || !asked.network_id.is_empty() {
-        shown["MacAddress"] = json!(live.map_or("", |one| &one.mac));
+    if live.is_some() || !requested.network_id.is_empty() {
+        shown["MacAddress"] = json!(live.map_or("", |item| &item.mac));
     }
-    shown["Gateway"] = text(live.and_then(|one| one.gateway4));
+    shown["Gateway"] = text(live.and_then(|item| item.gateway4));
     shown["IPAddress"] = text(v4.map(|(address, _)| address));
     shown["IPPrefixLen"] = json!(v4.map_or(0, |(_, length)| length));
-    shown["IPv6Gateway"] = text(live.and_then(|one| one.gateway6));
+    shown["IPv6Gateway"] = text(live.and_then(|item| item.gateway6));
     shown["GlobalIPv6Address"] = text(v6.map(|(address, _)| address));
     shown["GlobalIPv6PrefixLen"] = json!(v6.map_or(0, |(_, length)| length));
     shown["DNSNames"] = Value::Null;
     shown
 }
 
-fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountFacts {
+fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountInfo {
     let (name, source) = match mount.kind {
         MountKind::Volume => {
             (mount.source.clone(), node.runtime.volumes().path(&mount.source).display().to_string())
@@ -204,7 +208,7 @@ fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountFacts
         "" if mount.kind != MountKind::Tmpfs => "rprivate",
         given => given,
     };
-    MountFacts {
+    MountInfo {
         kind: mount.kind.name(),
         name,
         source,
@@ -214,7 +218,7 @@ fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountFacts
     }
 }
 
-fn mount(mount: &MountFacts, mode: &str) -> Value {
+fn mount(mount: &MountInfo, mode: &str) -> Value {
     let is_volume = mount.kind == "volume";
     let mut shown = json!({
         "Type": mount.kind,

@@ -6,22 +6,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use allocator::{Allocator, Connecting, Key, connect};
-use base::{Id, IdSource, Millis, Timestamp};
+use allocator::{Allocator, AllocatorKey, ConnectOutcome, connect};
+use base::{Id, IdGenerator, Millis, Timestamp};
 use proptest::prelude::*;
-use state::{Author, Change, ChangeSet, Ctx, Decider, Event, Refusal, Snapshot, Stamp, verify};
+use state::{
+    ApplyError, Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot,
+    StateEvent, verify,
+};
 use testkit::{fixture, node_id};
 use types::{
-    Condition, ConditionCode, Connection, EndpointSpec, IpamPool, NetworkAttachment, NetworkId,
-    NetworkSpec, PortProtocol, PortSpec, PublishMode, ServiceId, ServiceMode, ServiceSpec, TaskId,
-    TaskState, TaskStatus, limits,
+    ConditionCode, EndpointSpec, IpamPool, NetworkAttachment, NetworkConnection, NetworkId,
+    NetworkSpec, NodeCondition, PortProtocol, PortSpec, PublishMode, ServiceId, ServiceMode,
+    ServiceSpec, TaskId, TaskState, TaskStatus, limits,
 };
 
 /// A state that the allocator follows, as the reconcile loop lets it.
 struct World {
     view: Snapshot,
     now: Timestamp,
-    ids: IdSource,
+    ids: IdGenerator,
 }
 
 fn id<T: From<Id>>(number: u128) -> T {
@@ -38,40 +41,44 @@ fn spec(number: u128, subnet: &str) -> NetworkSpec {
 impl World {
     fn new() -> Self {
         let fixture = fixture("now 12:00:00\nnode a ready\nnode b ready\nservice base replicas=1");
-        Self { view: fixture.view, now: fixture.now, ids: IdSource::new(7) }
+        Self { view: fixture.view, now: fixture.now, ids: IdGenerator::new(7) }
     }
 
-    fn try_apply(&mut self, author: Author, change: Change) -> Result<(), Refusal> {
+    fn try_apply(&mut self, author: ChangeAuthor, change: Change) -> Result<(), ApplyError> {
         let mut dirty = BTreeSet::new();
         self.take(&ChangeSet { author, changes: vec![change] }, &mut dirty)?;
         self.settle(dirty);
         Ok(())
     }
 
-    fn apply(&mut self, author: Author, change: Change) {
+    fn apply(&mut self, author: ChangeAuthor, change: Change) {
         self.try_apply(author, change).unwrap();
     }
 
-    fn take(&mut self, atom: &ChangeSet, dirty: &mut BTreeSet<Key>) -> Result<(), Refusal> {
-        let stamp = Stamp { index: self.view.index() + 1, time: self.now };
-        let mut events: Vec<Event> = Vec::new();
+    fn take(
+        &mut self,
+        atom: &ChangeSet,
+        dirty: &mut BTreeSet<AllocatorKey>,
+    ) -> Result<(), ApplyError> {
+        let stamp = EntryStamp { index: self.view.index() + 1, time: self.now };
+        let mut events: Vec<StateEvent> = Vec::new();
         self.view.apply(stamp, atom, &mut events)?;
         events.iter().for_each(|event| Allocator::mark(&self.view, event, dirty));
         Ok(())
     }
 
     /// Decides until nothing is left to do; nothing that the allocator wants may be refused.
-    fn settle(&mut self, mut dirty: BTreeSet<Key>) {
+    fn settle(&mut self, mut dirty: BTreeSet<AllocatorKey>) {
         for _ in 0..1_000 {
             let Some(key) = dirty.pop_first() else { return };
-            let mut ctx = Ctx {
+            let mut ctx = DecisionContext {
                 view: &self.view,
                 now: self.now,
                 silent: &Default::default(),
                 ids: &mut self.ids,
             };
             let plan = Allocator::decide(&mut ctx, key);
-            for atom in &plan.atoms {
+            for atom in &plan.change_sets {
                 self.take(atom, &mut dirty).unwrap();
             }
             if plan.more {
@@ -81,7 +88,7 @@ impl World {
         panic!("the allocator does not come to rest");
     }
 
-    fn pass(&mut self, time: Millis) {
+    fn advance_time(&mut self, time: Millis) {
         self.now = self.now + time;
         let mut dirty = BTreeSet::new();
         Allocator::mark_all(&self.view, &mut dirty);
@@ -92,10 +99,10 @@ impl World {
         self.try_network(number, spec(number, subnet)).unwrap()
     }
 
-    fn try_network(&mut self, number: u128, spec: NetworkSpec) -> Result<NetworkId, Refusal> {
+    fn try_network(&mut self, number: u128, spec: NetworkSpec) -> Result<NetworkId, ApplyError> {
         let network = id(1_000 + number);
         let change = Change::CreateNetwork { id: network, spec: Arc::new(spec) };
-        self.try_apply(Author::Api, change).map(|()| network)
+        self.try_apply(ChangeAuthor::Api, change).map(|()| network)
     }
 
     fn service(&mut self, number: u128, networks: &[NetworkId], ports: Vec<PortSpec>) -> ServiceId {
@@ -121,18 +128,18 @@ impl World {
             spec.endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });
         }
         let service = id(2_000 + number);
-        self.apply(Author::Api, Change::CreateService { id: service, spec: Arc::new(spec) });
+        self.apply(ChangeAuthor::Api, Change::CreateService { id: service, spec: Arc::new(spec) });
         service
     }
 
     fn start(&mut self, service: ServiceId, slot: u32) -> TaskId {
         let revision = self.view.service(service).unwrap().revision;
         let before: BTreeSet<TaskId> = self.view.tasks().map(|task| task.id).collect();
-        let seed = self.ids.mint().as_u128();
+        let seed = self.ids.generate().as_u128();
         let (desired, slots) = (TaskState::Running, vec![(slot, slot)]);
         let change =
             Change::CreateTasks { service, revision, seed, desired, slots, nodes: Vec::new() };
-        self.apply(Author::Orchestrator, change);
+        self.apply(ChangeAuthor::Orchestrator, change);
         self.view.tasks().find(|task| !before.contains(&task.id)).unwrap().id
     }
 
@@ -140,17 +147,20 @@ impl World {
         if self.view.task(task).unwrap().node.is_none() {
             let given = self.view.task(task).unwrap().status.state == TaskState::Pending;
             if given {
-                self.apply(Author::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
+                self.apply(
+                    ChangeAuthor::Scheduler,
+                    Change::AssignTasks(vec![(task, node_id("a"))]),
+                );
             }
         }
         let status = TaskStatus { state: TaskState::Failed, ..TaskStatus::default() };
-        self.apply(Author::Dispatch, Change::ReportTasks(vec![(task, status)]));
+        self.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
     }
 
     fn address(&self, task: TaskId, network: NetworkId) -> Option<IpAddr> {
         let task = self.view.task(task).unwrap();
-        let mut held = task.held().filter(|one| one.network == network);
-        held.next().and_then(|one| one.addresses().next())
+        let mut held = task.held_network().filter(|item| item.network == network);
+        held.next().and_then(|item| item.addresses().next())
     }
 
     fn reason(&self, service: ServiceId) -> Option<String> {
@@ -160,8 +170,8 @@ impl World {
     fn set_behind(&mut self, behind: bool) {
         let mut status = self.view.node(node_id("a")).unwrap().status.clone();
         let code = ConditionCode::DataPathBehind;
-        status.conditions = behind.then(|| Condition::new(code, "")).into_iter().collect();
-        self.apply(Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+        status.conditions = behind.then(|| NodeCondition::new(code, "")).into_iter().collect();
+        self.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
     }
 
     /// Nobody shares an address or a port, and every address is one that may be held.
@@ -169,17 +179,20 @@ impl World {
         verify(&self.view).unwrap();
         let mut holders: BTreeMap<(NetworkId, IpAddr), String> = BTreeMap::new();
         let services = self.view.services().flat_map(|service| {
-            service.held().map(|one| (*one, service.spec.name.clone())).collect::<Vec<_>>()
+            service
+                .virtual_addresses()
+                .map(|item| (*item, service.spec.name.clone()))
+                .collect::<Vec<_>>()
         });
         let tasks = self.view.tasks().flat_map(|task| {
-            task.held().map(|one| (*one, task.id.to_string())).collect::<Vec<_>>()
+            task.held_network().map(|item| (*item, task.id.to_string())).collect::<Vec<_>>()
         });
-        for (one, holder) in services.chain(tasks) {
-            let network = self.view.network(one.network).expect("a network that is there");
-            for address in one.addresses() {
+        for (item, holder) in services.chain(tasks) {
+            let network = self.view.network(item.network).expect("a network that is there");
+            for address in item.addresses() {
                 let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address));
-                assert!(subnet.is_some_and(|subnet| subnet.may_hold(address)), "{address}");
-                let other = holders.insert((one.network, address), holder.clone());
+                assert!(subnet.is_some_and(|subnet| subnet.is_assignable(address)), "{address}");
+                let other = holders.insert((item.network, address), holder.clone());
                 assert_eq!(other, None, "{address} is {holder}'s");
             }
         }
@@ -203,7 +216,12 @@ impl World {
 
 impl World {
     /// A network of a subnet that others may have, too, or must not.
-    fn overlapping(&mut self, number: u128, subnet: &str, may: bool) -> Result<NetworkId, Refusal> {
+    fn overlapping(
+        &mut self,
+        number: u128,
+        subnet: &str,
+        may: bool,
+    ) -> Result<NetworkId, ApplyError> {
         let option = (NetworkSpec::OVERLAP.to_owned(), may.to_string());
         self.try_network(number, NetworkSpec { options: [option].into(), ..spec(number, subnet) })
     }
@@ -216,27 +234,28 @@ impl World {
 
     fn running(&mut self, service: ServiceId) -> TaskId {
         let task = self.start(service, 1);
-        self.apply(Author::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
+        self.apply(ChangeAuthor::Scheduler, Change::AssignTasks(vec![(task, node_id("a"))]));
         let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
-        self.apply(Author::Dispatch, Change::ReportTasks(vec![(task, status)]));
+        self.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
         task
     }
 
     fn connect(&mut self, task: TaskId, network: NetworkId, ip: &str) -> Result<IpAddr, String> {
-        let asked: Vec<IpAddr> = ip.parse().into_iter().collect();
+        let requested: Vec<IpAddr> = ip.parse().into_iter().collect();
         for _ in 0..2 {
             let known = self.view.network(network).unwrap();
-            match connect(&self.view, self.now, known, &asked).map_err(|fault| fault.message)? {
-                Connecting::After(atom) => {
+            match connect(&self.view, self.now, known, &requested).map_err(|fault| fault.message)? {
+                ConnectOutcome::GrowFirst(atom) => {
                     let mut dirty = BTreeSet::new();
                     self.take(&atom, &mut dirty).unwrap();
                     self.settle(dirty);
                 }
-                Connecting::With(attachment) => {
-                    let connection = Box::new(Connection { attachment, aliases: Vec::new() });
+                ConnectOutcome::Allocated(attachment) => {
+                    let connection =
+                        Box::new(NetworkConnection { attachment, aliases: Vec::new() });
                     let change = Change::ConnectTask { task, connection };
-                    let applied = self.try_apply(Author::Allocator, change);
-                    applied.map_err(|refusal| refusal.to_fault().message)?;
+                    let applied = self.try_apply(ChangeAuthor::Allocator, change);
+                    applied.map_err(|rejection| rejection.to_fault().message)?;
                     return Ok(attachment.addresses().next().unwrap());
                 }
             }
@@ -246,14 +265,14 @@ impl World {
 }
 
 #[test]
-fn a_packet_of_an_encrypted_network_fits_whichever_family_the_nodes_have() {
+fn the_encrypted_mtu_fits_both_underlay_families() {
     let mut world = World::new();
     let describe = |world: &mut World, address: &str, mtu: u32| {
         let mut description = world.view.node(node_id("a")).unwrap().description.clone();
         description.data_path.address = address.parse().ok();
         description.data_path.mtu = mtu;
         let description = Box::new(description);
-        world.apply(Author::Dispatch, Change::DescribeNode { id: node_id("a"), description });
+        world.apply(ChangeAuthor::Dispatch, Change::DescribeNode { id: node_id("a"), description });
     };
     let mut number = 0;
     let mut mtu = |world: &mut World, options: &[(&str, &str)]| {
@@ -261,7 +280,7 @@ fn a_packet_of_an_encrypted_network_fits_whichever_family_the_nodes_have() {
         let options = options.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
         let (name, network) = (format!("net{number}"), id(1_000 + number));
         let spec = NetworkSpec { name, ipv4: true, options, ..NetworkSpec::default() };
-        world.apply(Author::Api, Change::CreateNetwork { id: network, spec: Arc::new(spec) });
+        world.apply(ChangeAuthor::Api, Change::CreateNetwork { id: network, spec: Arc::new(spec) });
         world.view.network(network).unwrap().mtu
     };
     let encrypted = [("encrypted", "")];
@@ -279,7 +298,7 @@ fn a_packet_of_an_encrypted_network_fits_whichever_family_the_nodes_have() {
 }
 
 #[test]
-fn a_running_task_is_connected_and_what_it_had_rests_when_it_is_not_any_more() {
+fn disconnecting_a_task_quarantines_its_address() {
     let mut world = World::new();
     let network = world.attachable(1, "10.9.0.0/29");
     let other = world.network(2, "10.8.0.0/24");
@@ -294,23 +313,23 @@ fn a_running_task_is_connected_and_what_it_had_rests_when_it_is_not_any_more() {
         (network, "10.9.0.1", "is no address that a container of net1 may have"),
         (other, "", "network net2 not manually attachable"),
     ] {
-        let refused = world.connect(task, wanted, ip).unwrap_err();
-        assert!(refused.contains(part), "{refused}");
+        let rejected = world.connect(task, wanted, ip).unwrap_err();
+        assert!(rejected.contains(part), "{rejected}");
     }
-    let refused = world.try_apply(Author::Api, Change::RemoveNetwork(network)).unwrap_err();
-    let message = refused.to_fault().message;
+    let rejected = world.try_apply(ChangeAuthor::Api, Change::RemoveNetwork(network)).unwrap_err();
+    let message = rejected.to_fault().message;
     assert!(message.starts_with("network net1 is in use by container service"), "{message}");
-    assert!(world.view.nodes_on_network(network).any(|one| one == (node_id("a"), 2)));
+    assert!(world.view.nodes_on_network(network).any(|item| item == (node_id("a"), 2)));
     let gone = Change::DisconnectTask { task, network };
-    world.apply(Author::Allocator, gone.clone());
-    assert!(world.try_apply(Author::Allocator, gone).is_err(), "it is not there any more");
+    world.apply(ChangeAuthor::Allocator, gone.clone());
+    assert!(world.try_apply(ChangeAuthor::Allocator, gone).is_err(), "it is not there any more");
     assert_eq!(world.address(task, network), None);
     assert_eq!(world.connect(task, network, "").unwrap().to_string(), "10.9.0.5", "it rests");
     // Removing the task also removes its connections.
     for task in [task, bare] {
         world.end(task);
     }
-    world.apply(Author::Api, Change::RemoveNetwork(network));
+    world.apply(ChangeAuthor::Api, Change::RemoveNetwork(network));
     world.check();
 }
 
@@ -320,12 +339,12 @@ fn a_task_that_does_not_run_is_not_connected_and_a_full_network_grows() {
     let network = world.attachable(1, "");
     let service = world.service(1, &[], vec![]);
     let fresh = world.start(service, 1);
-    let refused = world.connect(fresh, network, "").unwrap_err();
-    assert!(refused.contains("running"), "{refused}");
+    let rejected = world.connect(fresh, network, "").unwrap_err();
+    assert!(rejected.contains("running"), "{rejected}");
     let task = world.running(service);
     for _ in 0..300 {
         world.connect(task, network, "").unwrap();
-        world.apply(Author::Allocator, Change::DisconnectTask { task, network });
+        world.apply(ChangeAuthor::Allocator, Change::DisconnectTask { task, network });
     }
     assert_eq!(world.view.network(network).unwrap().subnets.len(), 2);
     world.check();
@@ -336,7 +355,7 @@ fn mesh(published: u16) -> PortSpec {
 }
 
 #[test]
-fn a_freed_address_rests_and_the_circle_goes_on_from_the_last_one() {
+fn freed_addresses_are_quarantined_and_allocation_is_round_robin() {
     let mut world = World::new();
     let network = world.network(1, "10.9.0.0/28");
     let service = world.service(1, &[network], Vec::new());
@@ -354,16 +373,16 @@ fn a_freed_address_rests_and_the_circle_goes_on_from_the_last_one() {
     // 16 addresses but the network's, the broadcast one, the gateway, the VIP and the resting one.
     assert_eq!(given.len(), 11);
     assert_eq!(world.reason(service).as_deref(), Some("network-full"), "it is the user's subnet");
-    let waiting = world.view.fresh_tasks(service).next().unwrap();
+    let waiting = world.view.new_tasks(service).next().unwrap();
     // If no other address is left and the network can't grow, the short quarantine applies.
-    world.pass(limits::REST_MIN);
+    world.advance_time(limits::QUARANTINE_MIN);
     assert_eq!(world.address(waiting, network), Some(address));
     assert_eq!(world.reason(service), None);
     world.check();
 }
 
 #[test]
-fn nothing_ends_its_rest_while_a_live_node_is_behind() {
+fn no_quarantine_ends_while_a_live_node_is_behind() {
     let mut world = World::new();
     let network = world.network(1, "10.9.0.0/29");
     let service = world.service(1, &[network], Vec::new());
@@ -373,17 +392,17 @@ fn nothing_ends_its_rest_while_a_live_node_is_behind() {
     world.end(tasks[0]);
     let next = world.start(service, 5);
     assert_eq!(world.address(next, network), None);
-    world.pass(Millis(limits::REST_PERIOD.0 * 3));
+    world.advance_time(Millis(limits::QUARANTINE_PERIOD.0 * 3));
     assert_eq!(world.address(next, network), None, "the node may still lead to who had it");
     world.check();
     world.set_behind(false);
-    world.pass(Millis::from_secs(5));
+    world.advance_time(Millis::from_secs(5));
     assert_eq!(world.address(next, network), Some(freed));
     world.check();
 }
 
 #[test]
-fn a_full_network_takes_a_further_subnet_of_the_pool() {
+fn a_full_network_gets_another_subnet() {
     let mut world = World::new();
     let network = world.network(1, "");
     let other = world.network(2, "");
@@ -400,11 +419,11 @@ fn a_full_network_takes_a_further_subnet_of_the_pool() {
 }
 
 #[test]
-fn who_waits_for_a_subnet_gets_one_of_a_further_pool() {
+fn a_waiting_network_gets_a_subnet_from_a_new_pool() {
     let mut world = World::new();
     let pools = |world: &mut World, pools: &[&str]| {
         let pools = pools.iter().map(|&text| text.to_owned()).collect();
-        world.try_apply(Author::Api, Change::AddAddressPools(pools))
+        world.try_apply(ChangeAuthor::Api, Change::AddAddressPools(pools))
     };
     pools(&mut world, &["10.77.0.0/24"]).unwrap();
     let (first, second) = (world.network(1, ""), world.network(2, ""));
@@ -414,27 +433,27 @@ fn who_waits_for_a_subnet_gets_one_of_a_further_pool() {
     assert_eq!(net(&world, first).as_deref(), Some("10.77.0.0/24"));
     assert_eq!(net(&world, second), None);
     for bad in ["10.77.0.0/23", "10.0.0.0/28", "fd00::/64", "ten"] {
-        assert!(matches!(pools(&mut world, &[bad]), Err(Refusal::Invalid(_))), "{bad}");
+        assert!(matches!(pools(&mut world, &[bad]), Err(ApplyError::Invalid(_))), "{bad}");
     }
     pools(&mut world, &["10.78.0.0/16"]).unwrap();
     assert_eq!(net(&world, second).as_deref(), Some("10.78.0.0/24"));
 }
 
 #[test]
-fn subnets_keep_off_the_routes_of_every_node() {
+fn subnets_avoid_the_routes_of_every_node() {
     let mut world = World::new();
     let mut description = world.view.node(node_id("b")).unwrap().description.clone();
     description.data_path.routes =
         ["0.0.0.0/0", "10.0.0.0/23", "10.0.3.7/32"].map(|net| net.parse().unwrap()).to_vec();
     let (id, description) = (node_id("b"), Box::new(description));
-    world.apply(Author::Dispatch, Change::DescribeNode { id, description });
+    world.apply(ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
     let networks = [world.network(1, ""), world.network(2, "")];
     let nets = networks.map(|id| world.view.network(id).unwrap().subnets[0].net.to_string());
     assert_eq!(nets, ["10.0.2.0/24", "10.0.4.0/24"]);
 }
 
 #[test]
-fn slots_get_their_fixed_addresses_and_others_keep_off_them() {
+fn fixed_addresses_are_reserved_for_their_slots() {
     let mut world = World::new();
     let network = world.network(1, "10.9.0.0/28");
     let fixed: Vec<IpAddr> = ["10.9.0.4", "10.9.0.3"].map(|text| text.parse().unwrap()).to_vec();
@@ -460,10 +479,10 @@ fn slots_get_their_fixed_addresses_and_others_keep_off_them() {
 }
 
 #[test]
-fn a_port_waits_for_who_has_it_and_dynamic_ones_go_round() {
+fn a_taken_port_is_waited_for_and_dynamic_ports_rotate() {
     let mut world = World::new();
     let ingress = NetworkSpec::ingress();
-    world.apply(Author::Api, Change::CreateNetwork { id: id(999), spec: Arc::new(ingress) });
+    world.apply(ChangeAuthor::Api, Change::CreateNetwork { id: id(999), spec: Arc::new(ingress) });
     let dynamic = |world: &World, service| -> u16 {
         let service = world.view.service(service).unwrap();
         service.endpoint.as_ref().unwrap().ports[0].published
@@ -471,7 +490,7 @@ fn a_port_waits_for_who_has_it_and_dynamic_ones_go_round() {
     let first = world.service(1, &[], vec![mesh(0)]);
     let number = dynamic(&world, first);
     assert_eq!(number, limits::MESH_PORT_MIN);
-    world.apply(Author::Api, Change::RemoveService(first));
+    world.apply(ChangeAuthor::Api, Change::RemoveService(first));
     let second = world.service(2, &[], vec![mesh(0)]);
     assert_eq!(dynamic(&world, second), number + 1, "the freed one rests");
     world.check();
@@ -510,7 +529,7 @@ fn step() -> impl Strategy<Value = Step> {
 impl World {
     /// Applies one step. A step that makes no sense now is skipped, and the store may refuse a
     /// change.
-    fn carry_out(&mut self, number: u128, step: Step) {
+    fn run_step(&mut self, number: u128, step: Step) {
         fn nth<T>(mut all: impl Iterator<Item = T>, at: usize) -> Option<T> {
             all.nth(at)
         }
@@ -520,26 +539,26 @@ impl World {
                 self.network(number, if small { &subnet } else { "" });
             }
             Step::Service { networks, ports } => {
-                let known: Vec<NetworkId> = self.view.networks().map(|one| one.id).collect();
+                let known: Vec<NetworkId> = self.view.networks().map(|item| item.id).collect();
                 let wanted: BTreeSet<NetworkId> =
                     networks.into_iter().filter_map(|at| known.get(at).copied()).collect();
-                let base = self.view.services().find(|one| one.spec.name == "base").unwrap();
+                let base = self.view.services().find(|item| item.spec.name == "base").unwrap();
                 let mut spec: ServiceSpec = (*base.spec).clone();
                 spec.name = format!("service{number}");
                 spec.task.networks = wanted
                     .iter()
-                    .map(|one| NetworkAttachment {
-                        target: one.to_string(),
+                    .map(|item| NetworkAttachment {
+                        target: item.to_string(),
                         ..NetworkAttachment::default()
                     })
                     .collect();
                 let ports = ports.into_iter().map(mesh).collect();
                 spec.endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });
                 let change = Change::CreateService { id: id(2_000 + number), spec: Arc::new(spec) };
-                let _ = self.try_apply(Author::Api, change);
+                let _ = self.try_apply(ChangeAuthor::Api, change);
             }
             Step::Start(at) => {
-                if let Some(service) = nth(self.view.services().map(|one| one.id), at) {
+                if let Some(service) = nth(self.view.services().map(|item| item.id), at) {
                     self.start(service, u32::try_from(number).unwrap() + 1);
                 }
             }
@@ -551,22 +570,23 @@ impl World {
             }
             Step::RemoveTask(at) => {
                 if let Some(task) = nth(self.view.tasks().map(|task| task.id), at) {
-                    let _ = self.try_apply(Author::Orchestrator, Change::RemoveTasks(vec![task]));
+                    let _ =
+                        self.try_apply(ChangeAuthor::Orchestrator, Change::RemoveTasks(vec![task]));
                 }
             }
             Step::RemoveService(at) => {
-                let others = self.view.services().filter(|one| one.spec.name != "base");
-                if let Some(service) = nth(others.map(|one| one.id), at) {
-                    let _ = self.try_apply(Author::Api, Change::RemoveService(service));
+                let others = self.view.services().filter(|item| item.spec.name != "base");
+                if let Some(service) = nth(others.map(|item| item.id), at) {
+                    let _ = self.try_apply(ChangeAuthor::Api, Change::RemoveService(service));
                 }
             }
             Step::RemoveNetwork(at) => {
-                if let Some(network) = nth(self.view.networks().map(|one| one.id), at) {
-                    let _ = self.try_apply(Author::Api, Change::RemoveNetwork(network));
+                if let Some(network) = nth(self.view.networks().map(|item| item.id), at) {
+                    let _ = self.try_apply(ChangeAuthor::Api, Change::RemoveNetwork(network));
                 }
             }
             Step::Behind(behind) => self.set_behind(behind),
-            Step::Pass(seconds) => self.pass(Millis::from_secs(seconds)),
+            Step::Pass(seconds) => self.advance_time(Millis::from_secs(seconds)),
         }
     }
 }
@@ -577,23 +597,23 @@ proptest! {
     /// After any history nothing is held twice, nothing is leaked, and a fixpoint is one: deciding
     /// about everything once more changes nothing.
     #[test]
-    fn any_history_leaves_one_holder_each(steps in prop::collection::vec(step(), 1..80)) {
+    fn every_resource_has_one_owner_after_any_history(steps in prop::collection::vec(step(), 1..80)) {
         let mut world = World::new();
         let spec = Arc::new(NetworkSpec::ingress());
-        world.apply(Author::Api, Change::CreateNetwork { id: id(999), spec });
+        world.apply(ChangeAuthor::Api, Change::CreateNetwork { id: id(999), spec });
         for (number, step) in steps.into_iter().enumerate() {
-            world.carry_out(number as u128 + 10, step);
+            world.run_step(number as u128 + 10, step);
             world.check();
         }
-        world.pass(Millis(limits::REST_PERIOD.0 + 1));
+        world.advance_time(Millis(limits::QUARANTINE_PERIOD.0 + 1));
         let before = world.view.clone();
-        world.pass(Millis(0));
+        world.advance_time(Millis(0));
         prop_assert!(world.view == before, "deciding again changed something");
     }
 }
 
 #[test]
-fn networks_have_the_same_subnet_when_both_were_made_so_and_no_task_is_on_both() {
+fn subnets_overlap_only_if_both_allow_it_and_share_no_task() {
     let mut world = World::new();
     let red = world.overlapping(1, "10.77.0.0/24", true).unwrap();
     let blue = world.overlapping(2, "10.77.0.0/16", true).unwrap();
@@ -604,8 +624,8 @@ fn networks_have_the_same_subnet_when_both_were_made_so_and_no_task_is_on_both()
     assert_eq!(nets(red, &world), ["10.77.0.0/24"]);
     assert_eq!(nets(blue, &world), ["10.77.0.0/16"]);
     // Both networks must allow it.
-    let refused = world.overlapping(3, "10.77.1.0/24", false).unwrap_err().to_string();
-    assert!(refused.contains("overlaps with subnet 10.77.0.0/16 of network net2"), "{refused}");
+    let rejected = world.overlapping(3, "10.77.1.0/24", false).unwrap_err().to_string();
+    assert!(rejected.contains("overlaps with subnet 10.77.0.0/16 of network net2"), "{rejected}");
     // An automatically chosen subnet overlaps nothing.
     let free = world.overlapping(4, "", true).unwrap();
     let chosen = nets(free, &world);
@@ -625,28 +645,29 @@ fn networks_have_the_same_subnet_when_both_were_made_so_and_no_task_is_on_both()
     };
     spec.task.networks = vec![on(red), on(blue)];
     let change = Change::CreateService { id: id(3_000), spec: Arc::new(spec.clone()) };
-    let refused = world.try_apply(Author::Api, change).unwrap_err().to_string();
-    assert!(refused.contains("net2 and net1 have overlapping subnets"), "{refused}");
+    let rejected = world.try_apply(ChangeAuthor::Api, change).unwrap_err().to_string();
+    assert!(rejected.contains("net2 and net1 have overlapping subnets"), "{rejected}");
     spec.task.networks = vec![on(red), on(free)];
     let change = Change::CreateService { id: id(3_000), spec: Arc::new(spec) };
-    world.try_apply(Author::Api, change).unwrap();
+    world.try_apply(ChangeAuthor::Api, change).unwrap();
 }
 
 #[test]
-fn a_lost_node_that_cannot_say_that_tasks_have_ended_keeps_no_network() {
+fn a_lost_node_does_not_block_removing_a_network() {
     let mut world = World::new();
     let (network, other) = (world.network(1, ""), world.network(2, ""));
     let service = world.service(1, &[network, other], vec![]);
     let task = world.running(service);
     let mut status = world.view.node(node_id("a")).unwrap().status.clone();
     status.state = types::NodeState::Down;
-    world.apply(Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
-    let remove = |world: &mut World| world.try_apply(Author::Api, Change::RemoveNetwork(network));
+    world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+    let remove =
+        |world: &mut World| world.try_apply(ChangeAuthor::Api, Change::RemoveNetwork(network));
     assert!(remove(&mut world).is_err(), "the service is there");
-    world.apply(Author::Api, Change::RemoveService(service));
+    world.apply(ChangeAuthor::Api, Change::RemoveService(service));
     assert!(remove(&mut world).is_err(), "the task is wanted");
     let (desired, tasks) = (TaskState::Remove, vec![task]);
-    world.apply(Author::Orchestrator, Change::DesireTasks { desired, tasks });
+    world.apply(ChangeAuthor::Orchestrator, Change::SetDesiredState { desired, tasks });
     remove(&mut world).unwrap();
     world.check();
     assert!(world.address(task, other).is_some(), "it still has the other one");

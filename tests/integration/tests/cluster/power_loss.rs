@@ -7,16 +7,16 @@
 use integration::{Bank, Loss, joined};
 
 #[test]
-fn a_database_survives_the_plug() {
+fn a_database_survives_a_power_cut() {
     let lab = joined(3, 0).unwrap();
     // On a busy machine a round may take longer than the default allows.
     let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=5m"]).unwrap();
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let losses = [
         Loss::Plug,
-        Loss::PlugBeforeHolder,
+        Loss::PlugBeforeStandby,
         Loss::Cut,
-        Loss::PlugAfterHolder,
+        Loss::PlugAfterStandby,
         Loss::Both,
         Loss::Disk,
     ];
@@ -24,7 +24,7 @@ fn a_database_survives_the_plug() {
         let took = bank.lose(loss).unwrap_or_else(|error| panic!("{loss:?}: {error:#}"));
         println!("{loss:?}: first answer after {took:.1?}");
         if loss == Loss::Cut {
-            println!("Holder: no answer for {:.2?} at most", bank.lose_holder().unwrap());
+            println!("Holder: no answer for {:.2?} at most", bank.lose_standby().unwrap());
         }
     }
 }
@@ -34,7 +34,7 @@ fn a_database_moves_and_is_restored_under_load() {
     let lab = joined(1, 1).unwrap();
     let target = format!("shoal.backup={}/backups", lab.folder().display());
     let mut bank = Bank::open(&lab, 5_000, &[&target, "shoal.backup-schedule=0 0 29 2 *"]).unwrap();
-    let home = bank.home().unwrap();
+    let home = bank.primary().unwrap();
     let other = lab.hosts().iter().find(|host| host.name() != home.name()).unwrap();
     println!("no answer for {:.2?}", bank.move_to(other).unwrap());
     bank.back_up_and_restore().unwrap();
