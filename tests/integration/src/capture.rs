@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 use nix::sys::time::{TimeVal, TimeValLike};
+use parking_lot::Mutex;
 
 use crate::lab::Lab;
 use crate::traffic::in_namespace;
@@ -179,8 +180,8 @@ fn lost(mut messages: impl Iterator<Item = ControlMessageOwned>) -> u32 {
     messages.find_map(lost).unwrap_or_default()
 }
 
-fn lock(state: &Mutex<State>) -> std::sync::MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<State>) -> parking_lot::MutexGuard<'_, State> {
+    state.lock()
 }
 
 const VXLAN_PORT: u16 = 4789;

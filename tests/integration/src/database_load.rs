@@ -5,12 +5,13 @@
 //! are seen, even behind a cut link.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::postgres::{self, Client};
 use crate::{Host, LONG, Lab, cleanup, containers, in_namespace, wait_for, wait_until};
@@ -334,7 +335,7 @@ impl Drop for Bank<'_> {
 
 impl Shared {
     fn transactions(&self) -> MutexGuard<'_, Vec<Transaction>> {
-        self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transactions.lock()
     }
 
     fn work(&self, host: &str, accounts: usize) -> Result<()> {

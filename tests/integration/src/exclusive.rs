@@ -3,7 +3,8 @@
 //! Once a test waits to run alone, no new lab starts, so it cannot starve.
 
 use std::cell::Cell;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Held by a lab that runs alongside others.
 pub(crate) struct SharedGuard {
@@ -61,14 +62,15 @@ impl Drop for SharedGuard {
 }
 
 fn lock() -> MutexGuard<'static, Turns> {
-    TURNS.lock().unwrap_or_else(PoisonError::into_inner)
+    TURNS.lock()
 }
 
 fn wait(
-    turns: MutexGuard<'static, Turns>,
+    mut turns: MutexGuard<'static, Turns>,
     while_true: impl Fn(&Turns) -> bool,
 ) -> MutexGuard<'static, Turns> {
-    CHANGED.wait_while(turns, |turns| while_true(turns)).unwrap_or_else(PoisonError::into_inner)
+    CHANGED.wait_while(&mut turns, |turns| while_true(turns));
+    turns
 }
 
 static TURNS: Mutex<Turns> = Mutex::new(Turns { labs: 0, alone: 0, is_taken: false });

@@ -10,12 +10,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::command::{CommandOutput, run, tool};
 use crate::lab::program;
@@ -120,10 +120,10 @@ impl Host {
         // `ip netns exec` would remount /sys and hide the cgroups.
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace));
-        command.args(self.prefix.lock().unwrap_or_else(PoisonError::into_inner).iter());
+        command.args(self.prefix.lock().iter());
         command.arg(shoal).args(["daemon", "--hostname", &self.name, "--log-level", LOG_LEVEL]);
         command.arg("--data-dir").arg(self.data_dir()).arg("--run-dir").arg(self.run_dir());
-        command.args(self.options.lock().unwrap_or_else(PoisonError::into_inner).iter());
+        command.args(self.options.lock().iter());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         *daemon = Some(command.spawn().context("cannot start nsenter")?);
         Ok(())
@@ -132,7 +132,7 @@ impl Host {
     /// The next start runs the daemon under this command.
     pub fn set_wrapper_command(&self, words: &[&str]) {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
-        *self.prefix.lock().unwrap_or_else(PoisonError::into_inner) = words;
+        *self.prefix.lock() = words;
     }
 
     /// The next start uses a clock with this offset, such as `+2h`.
@@ -146,16 +146,16 @@ impl Host {
     /// The next start adds these options.
     pub fn set_daemon_options(&self, options: &[&str]) {
         let options = options.iter().map(|word| (*word).to_owned()).collect();
-        *self.options.lock().unwrap_or_else(PoisonError::into_inner) = options;
+        *self.options.lock() = options;
     }
 
     /// The next start, and all commands for this host from then on, use this program.
     pub fn set_program(&self, program: PathBuf) {
-        *self.build.lock().unwrap_or_else(PoisonError::into_inner) = Some(program);
+        *self.build.lock() = Some(program);
     }
 
     fn program(&self) -> Result<PathBuf> {
-        let other = self.build.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let other = self.build.lock().clone();
         other.map_or_else(|| program("shoal", "SHOAL_BIN", false), Ok)
     }
 
@@ -389,7 +389,7 @@ impl Host {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Child>> {
-        self.daemon.lock().unwrap_or_else(PoisonError::into_inner)
+        self.daemon.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use docker_api::{Body, Query, percent_encode};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use nix::unistd::{Group, User, getgrouplist};
+use parking_lot::Mutex;
 use types::{AccessRole, Caller, CallerTransport, NodeId, Permission};
 
 const CALLER_HEADER: HeaderName = HeaderName::from_static("shoal-caller");
@@ -27,7 +28,7 @@ type KnownUsers = BTreeMap<u32, (Instant, Arc<Caller>)>;
 impl UserCache {
     /// The user at the other end of the daemon's socket.
     pub(crate) async fn caller(&self, uid: u32) -> Arc<Caller> {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         if let Some((since, caller)) = lock().get(&uid)
             && since.elapsed() < CACHE_TTL
         {

@@ -4,7 +4,7 @@
 //! This covers clients, requests that followers forward, and the leader's requests about this
 //! node's containers. Nothing is answered before authorization.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use access::AccessTarget;
 use base::IdGenerator;
@@ -17,6 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use manager::{ClusterApi, not_leader};
 use membership::MembershipStatus;
 use node::Node;
+use parking_lot::Mutex;
 use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 
@@ -114,7 +115,7 @@ impl ApiServer {
 
     /// The last digits of a new ID, which is enough to find a request in a day's log.
     fn new_request_id(&self) -> String {
-        let mut numbers = self.0.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut numbers = self.0.numbers.lock();
         let id = numbers.generate().to_string();
         id[id.len() - REQUEST_ID_CHARS..].to_owned()
     }

@@ -4,7 +4,7 @@
 //! Draining is bounded in time, both before and after the response.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::response::Body;
@@ -37,7 +38,7 @@ impl UnreadBody {
 
     /// Reads what is left, once there is a response.
     pub(crate) async fn drain(&self) {
-        let left = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let left = self.0.lock().take();
         let Some(mut body) = left else { return };
         let mut count = 0;
         let started = async {
@@ -88,7 +89,7 @@ impl Drop for LentBody {
     fn drop(&mut self) {
         let left = self.body.take().filter(|body| !body.is_end_stream());
         if let (Some(body), Some(back)) = (left, &self.back) {
-            *back.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(body);
+            *back.0.lock() = Some(body);
         }
     }
 }

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -15,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use types::{ErrorCode, Fault};
 
-use crate::{lock, unavailable};
+use crate::unavailable;
 
 /// The program `shoal`, and the value of its `--host`.
 pub struct CliProgram {
@@ -83,7 +84,7 @@ impl Commands {
         let (child, run) = (command.spawn().map_err(unavailable)?, Arc::default());
         self.running.spawn(supervise(child, requested.input, Arc::clone(&run)));
         let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
-        self.runs.retain(|old, run| old + ENDED_KEPT > number || lock(run).code.is_none());
+        self.runs.retain(|old, run| old + ENDED_KEPT > number || run.lock().code.is_none());
         self.runs.insert(number, run);
         Ok(number)
     }
@@ -115,7 +116,7 @@ async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
             .0
     };
     let ended = tokio::time::timeout(RUN_TIMEOUT, all).await;
-    let mut run = lock(&run);
+    let mut run = run.lock();
     if ended.is_err() {
         run.output.extend(b"\nNot done after 15 minutes. The cluster goes on trying.\n");
     }
@@ -125,7 +126,7 @@ async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
 async fn collect_output(pipe: Option<impl AsyncRead + Unpin>, run: &Mutex<Run>) {
     let (Some(mut pipe), mut buffer) = (pipe, [0; 4_096]) else { return };
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
-        let output = &mut lock(run).output;
+        let output = &mut run.lock().output;
         output.extend(&buffer[..count]);
         output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
     }

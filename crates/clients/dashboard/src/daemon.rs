@@ -3,17 +3,17 @@
 //!
 //! No browser header ever reaches the daemon.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use docker_api::{ApiResult, Body, HijackedStream, HttpConnection};
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 use types::{ErrorCode, Fault};
 
-use crate::{lock, unavailable};
+use crate::unavailable;
 
 /// Opens a connection to the daemon, or says why there is none.
 pub type Dialer = Box<dyn Fn() -> BoxFuture<'static, Result<HttpConnection, String>> + Send + Sync>;
@@ -39,7 +39,7 @@ impl Daemon {
             let mut line = self.connection().await?;
             let response = line.send(request(path, body)?).await;
             let response = read(response.map_err(|unsent| unavailable(unsent.error))?).await;
-            let mut idle = lock(&self.idle);
+            let mut idle = self.idle.lock();
             if idle.len() < IDLE_MAX {
                 idle.push(line);
             }
@@ -74,7 +74,7 @@ impl Daemon {
 
     async fn connection(&self) -> Result<HttpConnection, Fault> {
         loop {
-            let Some(mut line) = lock(&self.idle).pop() else { break };
+            let Some(mut line) = self.idle.lock().pop() else { break };
             if line.ready().await {
                 return Ok(line);
             }

@@ -11,15 +11,11 @@ mod screen;
 mod server;
 mod shells;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 pub use commands::CliProgram;
 pub use daemon::Dialer;
 pub use server::{DashboardOptions, DashboardServer};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn unavailable(error: impl std::error::Error + 'static) -> types::Fault {
     types::Fault::new(types::ErrorCode::Unavailable, base::chain(&error).to_string())

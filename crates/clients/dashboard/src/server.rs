@@ -3,13 +3,14 @@
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::{ApiRequest, ApiResult, Body, ErrorOrigin};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -19,7 +20,7 @@ use crate::auth::{SessionAuth, text};
 use crate::commands::{CliProgram, Commands};
 use crate::daemon::{Daemon, Dialer};
 use crate::shells::Shells;
-use crate::{assets, lock, unavailable};
+use crate::{assets, unavailable};
 
 pub struct DashboardOptions {
     /// Zero: any free one.
@@ -129,10 +130,10 @@ impl Site {
             }
             ("POST", ["commands"]) => {
                 let requested = request.json().await?;
-                Ok(docker_api::json(&lock(&self.commands).start(&self.options.program, requested)?))
+                Ok(docker_api::json(&self.commands.lock().start(&self.options.program, requested)?))
             }
             ("GET", ["commands", number]) => {
-                Ok(docker_api::json(&lock(&self.commands).status(number).ok_or_else(absent)?))
+                Ok(docker_api::json(&self.commands.lock().status(number).ok_or_else(absent)?))
             }
             ("POST", ["shells"]) => {
                 self.shells.open(Arc::clone(&self.daemon), request.json().await?).await

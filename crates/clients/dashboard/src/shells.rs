@@ -4,11 +4,12 @@
 //! connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::object::Created;
 use docker_api::{ApiResult, HijackedStream, percent_encode};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -20,7 +21,7 @@ use types::{ErrorCode, Fault};
 
 use crate::daemon::{Daemon, with_timeout};
 use crate::screen::{Screen, Size};
-use crate::{lock, unavailable};
+use crate::unavailable;
 
 #[derive(Default)]
 pub(crate) struct Shells {
@@ -62,8 +63,8 @@ impl Shells {
         daemon: Arc<Daemon>,
         OpenRequest { task, size }: OpenRequest,
     ) -> ApiResult {
-        lock(&self.inputs).retain(|_, input| !input.is_closed());
-        if lock(&self.inputs).len() >= SHELLS_MAX {
+        self.inputs.lock().retain(|_, input| !input.is_closed());
+        if self.inputs.lock().len() >= SHELLS_MAX {
             let message = format!("{SHELLS_MAX} shells are open: close one");
             return Err(Fault::new(ErrorCode::Unavailable, message));
         }
@@ -80,9 +81,9 @@ impl Shells {
         let mut stream = BufReader::new(daemon.hijack(&format!("/exec/{id}/start"), start).await?);
         let pid = with_timeout(read_pid(&mut stream)).await?;
         let ((input, inputs), (frames, output)) = (mpsc::channel(16), mpsc::channel(1));
-        lock(&self.inputs).insert(id.clone(), input);
+        self.inputs.lock().insert(id.clone(), input);
         let shell = Shell { daemon, task, id, pid, screen: Screen::new(size), inputs, frames };
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         while running.try_join_next().is_some() {}
         running.spawn(shell.run(stream));
         Ok(docker_api::json_lines(ReceiverStream::new(output)))
@@ -90,14 +91,14 @@ impl Shells {
 
     pub(crate) async fn send(&self, id: &str, input: Input) -> ApiResult {
         let ended = || Fault::new(ErrorCode::NotFound, "the shell has ended");
-        let shell = lock(&self.inputs).get(id).cloned().ok_or_else(ended)?;
+        let shell = self.inputs.lock().get(id).cloned().ok_or_else(ended)?;
         with_timeout(async { shell.send(input).await.map_err(|_| ended()) }).await?;
         Ok(docker_api::no_content())
     }
 
     /// Waits until the shells whose pages have left are hung up.
     pub(crate) async fn join(&self) {
-        let mut running = std::mem::take(&mut *lock(&self.running));
+        let mut running = std::mem::take(&mut *self.running.lock());
         while running.join_next().await.is_some() {}
     }
 }

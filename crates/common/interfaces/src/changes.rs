@@ -3,8 +3,9 @@
 //! A watcher either sees every event after its cursor, or is told to rescan the whole state.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use state::StateEvent;
 use tokio::sync::watch;
 
@@ -76,7 +77,7 @@ impl ChangeLog {
         if events.is_empty() {
             return;
         }
-        let mut ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = self.shared.ring.lock();
         ring.batches.push_back(EntryEvents { caller: caller.into(), events: events.into() });
         if ring.batches.len() > BATCHES_MAX {
             ring.batches.pop_front();
@@ -89,7 +90,7 @@ impl ChangeLog {
 
     /// Makes every watcher rescan, because a snapshot has replaced the state.
     pub fn reset(&self) {
-        let mut ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = self.shared.ring.lock();
         // Skip one number, so that no cursor appears to be up to date across the gap.
         ring.first += ring.batches.len() as u64 + 1;
         ring.batches.clear();
@@ -123,7 +124,7 @@ impl ChangeCursor {
     /// Returns the pending events without waiting, or `None` if there are none.
     pub fn try_next(&mut self) -> Option<ChangeBatch> {
         self.published.borrow_and_update();
-        let ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let ring = self.shared.ring.lock();
         let end = ring.first + ring.batches.len() as u64;
         if self.next == end {
             return None;

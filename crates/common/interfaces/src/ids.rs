@@ -1,8 +1,9 @@
 //! A source of IDs that several tasks can share.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::{Id, IdGenerator};
+use parking_lot::Mutex;
 
 /// Clones draw from the same source.
 #[derive(Clone)]
@@ -16,7 +17,7 @@ impl SharedIds {
 
     #[must_use]
     pub fn generate(&self) -> Id {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).generate()
+        self.0.lock().generate()
     }
 
     /// Returns an independent source, for a caller that needs many IDs.

@@ -2,8 +2,9 @@
 //!
 //! The manager's root is checked against the token's digest before any byte of the secret is sent.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::CertificateDer;
@@ -50,7 +51,7 @@ impl PinnedConnector {
     /// # Errors
     /// When there was none yet, or why the last one was refused.
     pub fn root_pem(&self) -> Result<String, PinError> {
-        let outcome = self.pin.outcome.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = self.pin.outcome.lock();
         match outcome.as_ref() {
             None => Err(PinError::NoHandshake),
             Some(Err(mismatch)) => Err(PinError::Refused(mismatch.clone())),
@@ -83,6 +84,6 @@ impl RootPin {
     }
 
     pub(crate) fn record(&self, outcome: Result<CertificateDer<'static>, PeerMismatch>) {
-        *self.outcome.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+        *self.outcome.lock() = Some(outcome);
     }
 }

@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
@@ -20,6 +20,7 @@ use interfaces::runtime::{
     ContainerExit, ContainerState, HealthCounts, MountedSecretOrConfig, RuntimeError,
 };
 use interfaces::runtime_errors::{blocking, io_failed, refused};
+use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
 use shim::proto::{
@@ -181,11 +182,11 @@ impl Container {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.phase.lock().clone()
     }
 
     pub(crate) fn name(&self) -> String {
-        self.shared.name.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.name.lock().clone()
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -297,8 +298,7 @@ impl Container {
         })
         .await?;
         self.advance(Phase::Starting);
-        let given =
-            std::mem::take(&mut *self.pending_files.lock().unwrap_or_else(PoisonError::into_inner));
+        let given = std::mem::take(&mut *self.pending_files.lock());
         let mut ours = ours;
         if !given.is_empty() {
             let bytes: Vec<u8> = file_requests(&given).flat_map(|piece| piece.encode()).collect();
@@ -365,7 +365,7 @@ impl Container {
     pub(crate) async fn request(&self, request: ShimRequest) {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         while self.phase().is_alive() && tokio::time::Instant::now() < deadline {
-            let sender = self.control.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let sender = self.control.lock().clone();
             if let Some(sender) = sender
                 && sender.send(request.clone()).await.is_ok()
             {
@@ -415,7 +415,7 @@ impl Container {
     /// Handles reports and forwards requests until the connection closes.
     async fn serve_connection(&self, stream: UnixStream) {
         let (sender, mut requests) = mpsc::channel(REQUESTS_MAX);
-        *self.control.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.control.lock() = Some(sender);
         let (mut reader, mut writer) = stream.into_split();
         let mut decoder = FrameDecoder::default();
         let mut buffer = vec![0; 4096];
@@ -438,7 +438,7 @@ impl Container {
                 }
             }
         }
-        *self.control.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.control.lock() = None;
     }
 
     /// Returns `false` if the peer does not speak the protocol.

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use clock::now_ms;
 use images::StoredImage;
@@ -255,7 +255,7 @@ pub(crate) fn default_seccomp_filter(
     inner: &Inner,
     capabilities: u64,
 ) -> Result<PathBuf, RuntimeError> {
-    let mut filters = inner.seccomp_filters.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut filters = inner.seccomp_filters.lock();
     if let Some(path) = filters.get(&capabilities) {
         return Ok(path.clone());
     }

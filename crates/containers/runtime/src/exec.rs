@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::now_ms;
@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerState, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use local_volumes::random_name;
+use parking_lot::{Mutex, MutexGuard};
 use shim::files::{self, StateRecord};
 use shim::launch::{LaunchExtras, LaunchRecord};
 use shim::oci::{ConsoleSize, OciConfig};
@@ -73,7 +74,7 @@ pub(crate) struct ExecTable(Mutex<BTreeMap<String, Exec>>);
 
 impl ExecTable {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the exec instances of this run that have not exited.

@@ -1,7 +1,7 @@
 //! Implements [`ContainerBackend`], the interface through which the agent runs tasks.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
@@ -64,7 +64,7 @@ impl ContainerBackend for ContainerRuntime {
     ) -> Result<(), RuntimeError> {
         let container = self.container(id)?;
         if container.phase() == Phase::Created {
-            *container.pending_files.lock().unwrap_or_else(PoisonError::into_inner) = files;
+            *container.pending_files.lock() = files;
         } else {
             container.replace_files(&files).await;
         }

@@ -47,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -57,6 +57,7 @@ use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::VolumeStore;
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
+use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
 pub use registry::{RemoteImage, SearchResult, http_client};
 use shim::cgroup::Cgroups;
@@ -148,7 +149,7 @@ struct ContainerTable(RwLock<BTreeMap<String, Arc<Container>>>);
 
 impl ContainerTable {
     fn all(&self) -> Vec<Arc<Container>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.read().values().cloned().collect()
     }
 }
 
@@ -354,7 +355,7 @@ impl Inner {
     }
 
     fn insert(&self, container: Container) -> Arc<Container> {
-        let mut containers = self.containers.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut containers = self.containers.0.write();
         Arc::clone(
             containers.entry(container.record.id.clone()).or_insert_with(|| Arc::new(container)),
         )
@@ -367,7 +368,7 @@ impl Inner {
     }
 
     fn replace(&self, next_run: Container) {
-        let mut containers = self.containers.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut containers = self.containers.0.write();
         containers.insert(next_run.record.id.clone(), Arc::new(next_run));
     }
 
@@ -408,7 +409,7 @@ impl Inner {
     }
 
     fn container(&self, id: &str) -> Option<Arc<Container>> {
-        self.containers.0.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
+        self.containers.0.read().get(id).cloned()
     }
 
     fn all_containers(&self) -> Vec<Arc<Container>> {
@@ -416,12 +417,12 @@ impl Inner {
     }
 
     fn has_containers(&self) -> bool {
-        !self.containers.0.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.containers.0.read().is_empty()
     }
 
     fn forget(&self, id: &str) {
         self.execs.forget(id);
-        self.containers.0.write().unwrap_or_else(PoisonError::into_inner).remove(id);
+        self.containers.0.write().remove(id);
     }
 
     fn container_dir(&self, id: &str) -> PathBuf {

@@ -10,7 +10,7 @@ mod prepare_run;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
@@ -86,7 +86,7 @@ impl ContainerRuntime {
         Box::pin(async move {
             let container = self.container(id)?;
             blocking("save the container's settings", move || {
-                let _alone = container.shared.saving.lock().unwrap_or_else(PoisonError::into_inner);
+                let _alone = container.shared.saving.lock();
                 container.record.save_file(&container.dir.join(SETTINGS_FILE), &settings)
             })
             .await

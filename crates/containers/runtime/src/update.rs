@@ -5,7 +5,7 @@
 //! next run is the caller's job.
 
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
@@ -68,7 +68,7 @@ impl ContainerRuntime {
             self.with_container_locked("rename the container", id, move |_, container| {
                 let record = ContainerRecord { name, ..container.record.clone() };
                 record.save(&container.dir)?;
-                *container.shared.name.lock().unwrap_or_else(PoisonError::into_inner) = record.name;
+                *container.shared.name.lock() = record.name;
                 Ok(())
             })
             .await

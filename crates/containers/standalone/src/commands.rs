@@ -18,7 +18,7 @@ use types::{Fault, container_id_for_name};
 use crate::container::{ContainerSnapshot, PendingRequests, StandaloneContainer, StopRequest};
 use crate::errors::{self, conflict, failed, invalid, not_running, with_step};
 use crate::request::resources;
-use crate::{ContainerSettings, ContainerStatus, Supervisor, locked};
+use crate::{ContainerSettings, ContainerStatus, Supervisor};
 
 /// Signal and grace of one stop; `None`: the container's own.
 #[derive(Clone, Copy, Debug, Default)]
@@ -334,7 +334,7 @@ impl Supervisor {
             Ok(()) => self.runtime().rename(&container.id, &name).await,
             Err(_) => Ok(()),
         };
-        locked(&self.0.names).remove(if changed.is_ok() { &old.name } else { &name });
+        self.0.names.lock().remove(if changed.is_ok() { &old.name } else { &name });
         changed.and(renamed.map_err(errors::from_runtime))?;
         self.emit(container, "rename", &[("oldName", &format!("/{}", old.name))]);
         Ok(())

@@ -15,7 +15,7 @@ use types::{ErrorCode, Fault, ImageName, MountKind, container_id_for_name};
 use crate::errors::{self, conflict, invalid};
 use crate::request::{self, endpoints, mounts};
 use crate::settings::container_in;
-use crate::{ContainerLink, ContainerSettings, MountPoint, Supervisor, find, locked, spec};
+use crate::{ContainerLink, ContainerSettings, MountPoint, Supervisor, find, spec};
 
 impl Supervisor {
     /// Creates a container, with a random name if `name` is empty. Returns its long ID and any
@@ -42,7 +42,7 @@ impl Supervisor {
         };
         if let Err(fault) = self.create_in_runtime(&id, &mut settings).await {
             self.remove_anonymous_volumes(&settings).await;
-            locked(&self.0.names).remove(&settings.name);
+            self.0.names.lock().remove(&settings.name);
             return Err(fault);
         }
         let container = self.insert(&id, settings);
@@ -194,7 +194,7 @@ impl Supervisor {
         // The name of a task's container ends with its id.
         let task = name.rsplit_once('.').and_then(|(_, id)| self.runtime().inspect(id));
         let task = task.filter(|facts| facts.name == name).map(|facts| facts.id);
-        let mut names = locked(&self.0.names);
+        let mut names = self.0.names.lock();
         if let Some(other) = names.get(name).or(task.as_ref()) {
             return Err(conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{}\". \

@@ -17,11 +17,12 @@ mod settings;
 mod spec;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use events::{Attributes, EventLog};
 use interfaces::SharedIds;
 use node_network::NetworkAttacher;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::ContainerRuntime;
 use tokio::task::JoinSet;
 use types::Fault;
@@ -97,14 +98,14 @@ impl Supervisor {
         {
             tracing::warn!(container.id = id, %error, "rename not finished");
         }
-        locked(&self.0.names).insert(settings.name.clone(), id.to_owned());
+        self.0.names.lock().insert(settings.name.clone(), id.to_owned());
         let running = self.has_process(id);
         self.insert(id, settings).publish(|now| (now.running, now.attached) = (running, attached));
     }
 
     /// Ends the loops. Containers go on.
     pub async fn close(&self) {
-        let mut loops = std::mem::take(&mut *locked(&self.0.loops));
+        let mut loops = std::mem::take(&mut *self.0.loops.lock());
         loops.shutdown().await;
     }
 
@@ -138,22 +139,22 @@ impl Supervisor {
     /// By the runtime's id. `None` for a task's container.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<Arc<StandaloneContainer>> {
-        locked(&self.0.containers).get(id).cloned()
+        self.0.containers.lock().get(id).cloned()
     }
 
     #[must_use]
     pub fn all(&self) -> Vec<Arc<StandaloneContainer>> {
-        locked(&self.0.containers).values().cloned().collect()
+        self.0.containers.lock().values().cloned().collect()
     }
 
     fn insert(&self, id: &str, settings: ContainerSettings) -> Arc<StandaloneContainer> {
         let container = Arc::new(StandaloneContainer::new(id, settings));
-        locked(&self.0.containers).insert(id.to_owned(), Arc::clone(&container));
+        self.0.containers.lock().insert(id.to_owned(), Arc::clone(&container));
         container
     }
 
     fn spawn_loop(&self, container: Arc<StandaloneContainer>) {
-        let mut loops = locked(&self.0.loops);
+        let mut loops = self.0.loops.lock();
         while loops.try_join_next().is_some() {}
         loops.spawn(self.clone().reconcile(container));
     }
@@ -183,8 +184,4 @@ pub fn find(runtime: &ContainerRuntime, text: &str) -> Result<runtime::Container
         (None, _) => Err(errors::no_container(text)),
         _ => Err(errors::invalid(format!("multiple IDs found with provided prefix: {text}"))),
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

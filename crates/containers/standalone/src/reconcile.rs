@@ -18,7 +18,7 @@ use types::Fault;
 use types::last_copy::DeletionPermit;
 
 use crate::container::{PendingRequests, StandaloneContainer};
-use crate::{ContainerSettings, StopOptions, Supervisor, errors, locked};
+use crate::{ContainerSettings, StopOptions, Supervisor, errors};
 
 impl Supervisor {
     pub(crate) async fn reconcile(self, container: Arc<StandaloneContainer>) {
@@ -193,8 +193,8 @@ impl Supervisor {
         if settings.host.auto_remove || settings.record.goal == ContainerGoal::RemovedWithVolumes {
             self.remove_anonymous_volumes(&settings).await;
         }
-        locked(&self.0.containers).remove(&container.id);
-        locked(&self.0.names).remove(&settings.name);
+        self.0.containers.lock().remove(&container.id);
+        self.0.names.lock().remove(&settings.name);
         self.emit(container, "destroy", &[]);
         Ok(())
     }

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::Id;
+use parking_lot::{Mutex, MutexGuard};
 use pki::TlsConn;
 use tokio::io::AsyncReadExt;
 use tokio::sync::oneshot;
@@ -40,7 +41,7 @@ pub(crate) struct PendingCall {
 
 impl PendingCalls {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Registers a call to a node. Fails with a message if too many are pending.

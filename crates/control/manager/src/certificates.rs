@@ -5,11 +5,12 @@
 //! read from the store for each signature.
 
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::{Id, IdGenerator, Timestamp};
 use interfaces::Clock;
 use interfaces::store::Store;
+use parking_lot::Mutex;
 use pki::{AllowedRoles, CertificateSubject, JoinToken};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
@@ -47,7 +48,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
     }
 
     fn new_id(&self) -> Id {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner).generate()
+        self.ids.lock().generate()
     }
 
     fn check_leads(&self) -> Result<(), Fault> {

@@ -2,14 +2,15 @@
 //!
 //! A caller that reaches a follower is told the leader's address, or that there is none.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use docker_api::{Body, HttpConnection};
 use http::{Request, Response, StatusCode};
 use interfaces::AnyStore;
 use interfaces::store::{Leadership, ProposeError, Store};
+use parking_lot::Mutex;
 use pki::{ExpectedPeer, NodeTls, TlsDialer};
 use tonic::transport::Channel;
 use types::{ErrorCode, Fault};
@@ -192,7 +193,7 @@ impl LeaderClient {
     /// # Errors
     /// Only when the address is none.
     pub fn channel(&self, address: &str) -> Result<Channel, Fault> {
-        let mut kept = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.channel.lock();
         if let Some((known, channel)) = kept.as_ref()
             && known == address
         {
@@ -259,7 +260,7 @@ impl ConnectionPool {
         line: HttpConnection,
         response: Response<Body>,
     ) -> ForwardOutcome {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|(known, line)| known == address && !line.is_closed());
         if idle.len() < IDLE_MAX && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             idle.push((address.to_owned(), line));
@@ -269,7 +270,7 @@ impl ConnectionPool {
 
     /// Takes a connection whose last response is complete.
     fn take(&self, address: &str) -> Option<HttpConnection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let at = idle.iter().position(|(known, line)| known == address && line.is_ready())?;
         Some(idle.swap_remove(at).1)
     }

@@ -6,9 +6,10 @@
 //! last [`AppliedIndex::sync`].
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::codec;
 use crate::disk::{Disk, DiskFile};
@@ -95,7 +96,7 @@ impl AppliedIndex {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

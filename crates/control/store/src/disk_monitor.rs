@@ -6,11 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, Raft, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::applied_index::AppliedIndex;
@@ -104,7 +105,7 @@ impl<M: Machine> DiskMonitor<M> {
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             return before;
         }
-        let received = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let received = *self.last_leader_contact.lock();
         received.unwrap_or(started).elapsed() >= self.tuning.leaderless_timeout.as_duration()
     }
 

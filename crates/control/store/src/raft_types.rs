@@ -2,9 +2,9 @@
 
 use std::any::Any;
 use std::fmt::{self, Debug, Display, Formatter};
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Proposed entry as bytes; only the machine knows what they mean.
 #[derive(Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl ErasedReply {
     }
 
     pub(crate) fn take<R: 'static>(self) -> Option<R> {
-        let inner = self.0.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let inner = self.0.into_inner();
         inner?.downcast().ok().map(|reply| *reply)
     }
 }

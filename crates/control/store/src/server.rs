@@ -4,14 +4,15 @@
 //! Raft ID, and comes from the node that the membership names.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use pki::{AllowedRoles, NodeIdentity};
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_v1::{self as pb, raft_server};
@@ -56,8 +57,7 @@ impl<M: Machine> RaftService<M> {
         let metrics = metrics.borrow_watched();
         match metrics.membership_config.membership().get_node(&route.from) {
             Some(peer) if peer.node == caller.node.as_u128() => {
-                *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Some(Instant::now());
+                *self.last_leader_contact.lock() = Some(Instant::now());
                 Ok(())
             }
             None if !self.has_leader(&metrics) => Ok(()),
@@ -69,7 +69,7 @@ impl<M: Machine> RaftService<M> {
     }
 
     fn has_leader(&self, metrics: &RaftMetrics<Types>) -> bool {
-        let received = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let received = *self.last_leader_contact.lock();
         let alone = metrics.membership_config.voter_ids().count() == 1;
         received.is_some_and(|at| at.elapsed() < self.lease)
             || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < self.lease)

@@ -3,12 +3,13 @@
 //! Each entry is applied once and in order, and a snapshot covers exactly what its metadata says.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, TryStreamExt};
 use openraft::EntryPayload as Kind;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 
 use crate::apply::Applier;
 use crate::disk::is_full;
@@ -80,7 +81,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     fn set_current(&self, snapshot: SnapshotFile) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(snapshot);
+        *self.current.lock() = Some(snapshot);
     }
 }
 
@@ -156,7 +157,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = self.current.lock().clone();
         Ok(current.map(|file| Snapshot { meta: file.meta.clone(), snapshot: file }))
     }
 }
@@ -189,8 +190,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
                         bytes = file.bytes,
                         "snapshot written"
                     );
-                    *self.current.lock().unwrap_or_else(PoisonError::into_inner) =
-                        Some(file.clone());
+                    *self.current.lock() = Some(file.clone());
                     return Ok(Snapshot { meta: self.meta.clone(), snapshot: file });
                 }
                 Err(error) if is_full(&error) => {

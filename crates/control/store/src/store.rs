@@ -8,8 +8,8 @@ mod crash;
 #[cfg(test)]
 mod recorded;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, ReadPolicy};
+use parking_lot::Mutex;
 use pki::{DivertedConnection, ProtocolDivert};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -84,7 +85,7 @@ impl<M: Machine> Inner<M> {
     /// `true` if disk or memory hold anything of a cluster. Metrics would not do: openraft
     /// publishes the first ones after it has started.
     pub(crate) fn has_history(&self) -> bool {
-        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let snapshot = self.snapshot.lock();
         let (_, end) = self.wal.range();
         end > 0 || self.wal.vote().is_some() || snapshot.is_some()
     }
@@ -298,7 +299,7 @@ impl<M: Machine> RaftStore<M> {
         let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
         let (first, end) = self.inner.wal.range();
         let snapshot = self.inner.snapshot.lock();
-        let snapshot = snapshot.unwrap_or_else(PoisonError::into_inner);
+        let snapshot = snapshot;
         StoreMetrics {
             term: raft.current_term,
             last_index: raft.last_log_index.unwrap_or(0),
@@ -558,7 +559,7 @@ async fn wait_until_caught_up<M: Machine>(
 /// gone.
 fn check_no_gap(wal: &Wal, snapshot: &Mutex<Option<SnapshotFile>>) -> Result<(), OpenError> {
     let Some((purged, _)) = wal.purged() else { return Ok(()) };
-    let snapshot = snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    let snapshot = snapshot.lock();
     let covered = snapshot.as_ref().and_then(|file| file.meta.last_log_id).map(|id| id.index);
     if covered.is_some_and(|covered| covered >= purged) {
         return Ok(());

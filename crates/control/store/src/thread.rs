@@ -4,9 +4,9 @@
 //! are answered even when every core is busy.
 
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -44,7 +44,7 @@ impl RaftThread {
     /// Ends the thread and waits for it. Calling it again does nothing.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()

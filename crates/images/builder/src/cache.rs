@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use buildkit::BuildError;
+use parking_lot::Mutex;
 use runtime::ContainerRuntime;
 use runtime::build::{BuildLayer, LayerStack};
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::database::Row;
 use self::directories::CacheDir;
-use crate::{BuilderConfig, Result, blocking, locked};
+use crate::{BuilderConfig, Result, blocking};
 
 pub struct BuildCache {
     runtime: ContainerRuntime,
@@ -197,19 +198,19 @@ impl BuildCache {
     pub(crate) fn begin_build(&self) -> Arc<RunningBuild> {
         let build =
             Arc::new(RunningBuild { begun_ns: buildkit::now().ns(), due: Arc::clone(&self.due) });
-        let builds = &mut locked(&self.index).builds;
+        let builds = &mut self.index.lock().builds;
         builds.retain(|build| build.strong_count() > 0);
         builds.push(Arc::downgrade(&build));
         build
     }
 
     pub(crate) fn running_builds(&self) -> usize {
-        locked(&self.index).builds.iter().filter(|build| build.strong_count() > 0).count()
+        self.index.lock().builds.iter().filter(|build| build.strong_count() > 0).count()
     }
 
     /// With the time at which it was stored.
     pub(crate) fn find(&self, key: &str) -> Option<(StepResult, u64)> {
-        let index = &mut *locked(&self.index);
+        let index = &mut *self.index.lock();
         let record = index.records.get_mut(key)?;
         record.usage.touch();
         index.unsaved.insert(key.to_owned());
@@ -217,7 +218,7 @@ impl BuildCache {
     }
 
     pub(crate) fn store(&self, key: &str, stack: &StepResult, description: &str) {
-        let mut index = locked(&self.index);
+        let mut index = self.index.lock();
         let mut usage = Usage::new(description);
         // The solver orders results by this time, so it must not go back with the clock.
         usage.stored_ns = usage.stored_ns.max(index.stored_ns.saturating_add(1));
@@ -230,7 +231,7 @@ impl BuildCache {
     /// Waits for another build that performs the step with this key.
     pub(crate) async fn lock_step(&self, key: &str) -> StepGuard {
         let queue: Arc<StepQueue> = {
-            let turns = &mut locked(&self.index).turns;
+            let turns = &mut self.index.lock().turns;
             turns.retain(|_, turn| turn.strong_count() > 0);
             let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
             turns.insert(key.to_owned(), Arc::downgrade(&turn));
@@ -243,16 +244,16 @@ impl BuildCache {
     }
 
     pub(crate) fn pruned_ns(&self) -> u64 {
-        locked(&self.index).pruned_ns
+        self.index.lock().pruned_ns
     }
 
     /// Deletes first: on a full disk nothing can be written before there is room. Blocks.
     fn save(&self) -> Result<()> {
-        let _alone = locked(&self.saving);
+        let _alone = self.saving.lock();
         self.runtime.images().collect_garbage();
         self.remove_unknown_dirs()?;
         let (rows, has_new_layers) = {
-            let mut index = locked(&self.index);
+            let mut index = self.index.lock();
             let keys = std::mem::take(&mut index.unsaved).into_iter();
             (
                 Vec::from_iter(keys.map(|key| (index.row(&key), key))),
@@ -265,7 +266,7 @@ impl BuildCache {
             Ok(())
         };
         synced.and_then(|()| database::write(&self.dir, &rows)).inspect_err(|_| {
-            let mut index = locked(&self.index);
+            let mut index = self.index.lock();
             index.unsaved.extend(rows.into_iter().map(|(_, key)| key));
             index.has_new_layers = true;
         })

@@ -21,7 +21,7 @@ mod solver;
 mod tree;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use buildkit::proto::{PruneRequest, UsageRecord};
 use buildkit::{Artifact, BuildBackend, BuildError, BuildJob};
@@ -33,6 +33,7 @@ use futures::stream::BoxStream;
 use image_sharing::ImageSharing;
 use interfaces::SharedIds;
 use node_network::NetworkAttacher;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
@@ -204,10 +205,6 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     interfaces::run_blocking(work).await.map_err(BuildError::new)?
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Steps mostly wait for downloads, and one of them must not hold up all builds of a small node.

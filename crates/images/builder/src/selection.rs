@@ -16,8 +16,8 @@ use dockerfile::plan::Selection;
 use dockerfile::{Glob, IgnorePatterns, has_wildcard};
 use ring::digest::{Context, Digest, SHA256};
 
+use crate::Result;
 use crate::tree::{Tree, attributes, is_missing};
-use crate::{Result, locked};
 
 /// One file or directory that a selection's path matches.
 pub(crate) struct Match {
@@ -157,15 +157,13 @@ pub(crate) fn digest(tree: &Tree, selection: &Selection) -> Result<String> {
                 meta.ctime(),
                 meta.ctime_nsec(),
             ];
-            let known = locked(&tree.digests)
-                .get(path.as_os_str())
-                .copied()
-                .filter(|(old, _)| *old == stamp);
+            let known =
+                tree.digests.lock().get(path.as_os_str()).copied().filter(|(old, _)| *old == stamp);
             let own = known.map_or_else(
                 || digest_entry(&path, &meta, &mut buffer),
                 |(_, digest)| Ok(digest),
             )?;
-            let mut digests = locked(&tree.digests);
+            let mut digests = tree.digests.lock();
             if known.is_none() && digests.len() < DIGESTS_MAX {
                 digests.insert(path.into(), (stamp, own));
             }

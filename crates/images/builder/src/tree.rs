@@ -6,9 +6,10 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use buildkit::BuildError;
+use parking_lot::Mutex;
 use runtime::ContainerRuntime;
 
 use crate::Result;

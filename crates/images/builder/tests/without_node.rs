@@ -74,7 +74,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
         run_dir: run_dir.into(),
         instance_id: instance.clone(),
         binary: std::env::current_exe().unwrap(),
-        cgroup_parent: Some("/shoal-test".into()),
+        cgroup_parent: "/shoal-test".into(),
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         cdi_dirs: Vec::new(),

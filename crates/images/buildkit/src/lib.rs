@@ -25,7 +25,7 @@ pub use progress::{BuildProgress, ProgressEvent, Vertex, encode_events, now};
 pub use server::BuildkitServer;
 pub use session::{ClientSession, FileFilter};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// `sha256:…` of the bytes.
 #[must_use]
@@ -43,8 +43,4 @@ pub fn hex(bytes: &[u8]) -> String {
 pub fn random_id() -> String {
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     hex(&random.expect("the kernel has random numbers once it has started").expose()[..12])
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,18 +3,19 @@
 //! A step never waits for a slow reader. Output that does not fit is dropped, with a note that says
 //! so.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dockerfile::LintWarning;
 use dockerfile::report::DockerfileSource;
 use futures::Stream;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 
+use crate::BuildError;
 use crate::proto::{self, StatusResponse, Timestamp, VertexLog, VertexStatus, VertexWarning};
-use crate::{BuildError, locked};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ProgressEvent {
@@ -73,7 +74,7 @@ impl BuildProgress {
     }
 
     pub fn close(&self) {
-        locked(&self.0.0).is_closed = true;
+        self.0.0.lock().is_closed = true;
         self.0.1.notify_one();
     }
 
@@ -82,7 +83,7 @@ impl BuildProgress {
         futures::stream::unfold(self.clone(), |this| async move {
             loop {
                 let (events, is_closed) = {
-                    let mut queue = locked(&this.0.0);
+                    let mut queue = this.0.0.lock();
                     queue.bytes = 0;
                     (std::mem::take(&mut queue.events), queue.is_closed)
                 };
@@ -96,7 +97,7 @@ impl BuildProgress {
 
     /// Vertexes and warnings are never left out: the Dockerfile bounds their number.
     pub(crate) fn push(&self, mut event: ProgressEvent) {
-        let mut queue = locked(&self.0.0);
+        let mut queue = self.0.0.lock();
         match &mut event {
             ProgressEvent::Log(_) | ProgressEvent::Status(_) if queue.bytes >= QUEUE_BYTES_MAX => {
                 return;
@@ -150,7 +151,7 @@ impl Vertex {
 
     /// Says how many bytes of a part are done, at most ten times a second.
     pub fn count(&self, part: &str, current: u64, total: u64) {
-        let mut counted = locked(&self.counted);
+        let mut counted = self.counted.lock();
         if counted.is_none_or(|last| last.elapsed() >= COUNT_PERIOD) {
             *counted = Some(Instant::now());
             self.push(ProgressEvent::Status(VertexStatus {

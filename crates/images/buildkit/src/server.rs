@@ -6,11 +6,12 @@
 mod bridge;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use http::HeaderMap;
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
 use tonic::Status;
@@ -19,8 +20,7 @@ use crate::grpc::{self, Call, Channel, Connection, Reply, replies, reply, reques
 use crate::progress::to_responses;
 use crate::proto::{self, Exporter, Name, PruneRequest, ReturnRequest, SolveRequest, UsageRecord};
 use crate::{
-    Artifact, BuildBackend, BuildError, BuildJob, BuildProgress, ClientSession, Placement, locked,
-    method,
+    Artifact, BuildBackend, BuildError, BuildJob, BuildProgress, ClientSession, Placement, method,
 };
 
 /// Clones share everything.
@@ -105,7 +105,7 @@ impl BuildkitServer {
     /// Prunes the cache, of which builds that have ended hold nothing then.
     pub async fn prune(&self, choice: PruneRequest) -> Result<Vec<UsageRecord>, BuildError> {
         for build in self.builds().iter().filter(|build| build.ended.initialized()) {
-            locked(&build.artifacts).clear();
+            build.artifacts.lock().clear();
         }
         self.shared.backend.prune(choice).await
     }
@@ -213,11 +213,11 @@ impl BuildkitServer {
     }
 
     fn builds(&self) -> Vec<Arc<Build>> {
-        locked(&self.shared.builds).values().filter_map(Weak::upgrade).collect()
+        self.shared.builds.lock().values().filter_map(Weak::upgrade).collect()
     }
 
     fn build(&self, id: &str) -> Result<Arc<Build>, Status> {
-        let mut builds = locked(&self.shared.builds);
+        let mut builds = self.shared.builds.lock();
         if let Some(known) = builds.get(id).and_then(Weak::upgrade) {
             return Ok(known);
         }
@@ -242,8 +242,7 @@ impl BuildkitServer {
     }
 
     fn artifact(&self, id: &str) -> Result<Arc<dyn Artifact>, BuildError> {
-        let found =
-            self.builds().iter().find_map(|build| locked(&build.artifacts).get(id).cloned());
+        let found = self.builds().iter().find_map(|build| build.artifacts.lock().get(id).cloned());
         found.ok_or_else(|| format!("the result {id} is gone: build it again").into())
     }
 }

@@ -6,12 +6,13 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use parking_lot::Mutex;
 use registry::digest_of;
 use registry::{DOCUMENT_BYTES_MAX, ImageConfig, LAYERS_MAX};
 use safefs::Root;
@@ -64,7 +65,7 @@ impl LayerStack {
 
 impl Pins {
     pub(crate) fn held(&self) -> std::collections::BTreeSet<String> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter().filter_map(Weak::upgrade).flat_map(|layers| LayerStack(layers).names()).collect()
     }
 
@@ -76,8 +77,7 @@ impl Pins {
                 format!("max depth exceeded: an image has at most {LAYERS_MAX} layers"),
             ));
         }
-        let (layers, mut all) =
-            (Arc::new(layers), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (layers, mut all) = (Arc::new(layers), self.0.lock());
         if all.len() == all.capacity() {
             all.retain(|pin| pin.strong_count() > 0);
         }

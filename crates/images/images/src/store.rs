@@ -13,11 +13,12 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
+use parking_lot::{Mutex, MutexGuard};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::ImageName;
 
@@ -275,7 +276,7 @@ impl DiskStore {
         removed: &[String],
         layers: &BTreeMap<String, u64>,
     ) -> Result<(), RuntimeError> {
-        let mut current = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.database.lock();
         let database = match current.take() {
             Some(database) => database,
             None => open_database(&self.data_dir)?,
@@ -331,11 +332,11 @@ impl DiskStore {
     }
 
     fn lock_changes(&self) -> MutexGuard<'_, ()> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock()
     }
 
     fn known(&self) -> MutexGuard<'_, StoreIndex> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

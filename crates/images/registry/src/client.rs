@@ -54,7 +54,7 @@ pub struct RegistrySession {
     pub(crate) display_name: String,
     /// One logs in, the others wait for it.
     pass: tokio::sync::Mutex<Option<Arc<ActiveLogin>>>,
-    redirect_token: std::sync::Mutex<Option<RedirectToken>>,
+    redirect_token: parking_lot::Mutex<Option<RedirectToken>>,
     /// The number of requests whose login was accepted.
     served: AtomicU64,
 }
@@ -93,7 +93,7 @@ impl RegistrySession {
             retries: RETRIES_MAX,
             display_name: text.to_owned(),
             pass: tokio::sync::Mutex::default(),
-            redirect_token: std::sync::Mutex::default(),
+            redirect_token: parking_lot::Mutex::default(),
             served: AtomicU64::new(0),
         }
     }

@@ -32,13 +32,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::chain;
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBinding};
@@ -401,11 +402,11 @@ impl Inner {
     }
 
     fn attached(&self) -> MutexGuard<'_, BTreeMap<String, LocalContainer>> {
-        self.attached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.attached.lock()
     }
 
     fn node(&self) -> MutexGuard<'_, DataPathState> {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner)
+        self.node.lock()
     }
 }
 

@@ -36,7 +36,7 @@ impl PriorityLock {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -50,17 +50,17 @@ mod tests {
             all.push(tokio::spawn(async move {
                 let is_first = name == "first";
                 let turn = if is_first { gate.lock_urgent().await } else { gate.lock().await };
-                order.lock().unwrap().push(name);
+                order.lock().push(name);
                 drop(turn);
             }));
             // It waits when the next one comes.
             tokio::task::yield_now().await;
         }
-        assert!(order.lock().unwrap().is_empty(), "one change at a time");
+        assert!(order.lock().is_empty(), "one change at a time");
         drop(under_way);
         for item in all {
             item.await.unwrap();
         }
-        assert_eq!(*order.lock().unwrap(), ["first", "second", "third"]);
+        assert_eq!(*order.lock(), ["first", "second", "third"]);
     }
 }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::chain;
 use datapath::{AttachedBy, ConnectOptions, LocalContainer};
 use interfaces::runtime::{ContainerBackend, ContainerState, RuntimeError};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
 
@@ -48,7 +49,7 @@ pub(super) struct AttachResults {
 
 impl AttachResults {
     pub(super) fn record(&self, id: &str, error: Option<&RuntimeError>) {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed.lock();
         match error {
             Some(error) => drop(failed.insert(id.to_owned(), chain(error).to_string())),
             None => drop(failed.remove(id)),
@@ -62,7 +63,7 @@ impl AttachResults {
     }
 
     fn last_error(&self, id: &str) -> Option<String> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
+        self.failed.lock().get(id).cloned()
     }
 }
 

@@ -5,12 +5,13 @@
 //! earlier daemon's tunnels keep running until the managers have been heard.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base::chain;
 use datapath::{PeerObservation, TunnelObservation};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use types::NetworkMapUpdate;
@@ -69,7 +70,7 @@ impl EncryptionKeys {
             None if update.full => DesiredKeys::None,
             None => return false,
         };
-        let mut known = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.wanted.lock();
         std::mem::replace(&mut *known, wanted) != wanted
     }
 
@@ -82,7 +83,7 @@ impl EncryptionKeys {
     }
 
     fn wanted(&self) -> DesiredKeys {
-        *self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.wanted.lock()
     }
 }
 

@@ -22,8 +22,8 @@ mod suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use agent::PathLinks;
@@ -33,6 +33,7 @@ use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
 use netd::Forwarding;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use types::{
     ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart,
@@ -318,7 +319,7 @@ impl NodeNetwork {
     }
 
     fn parts(&self) -> MutexGuard<'_, Option<BTreeMap<NetworkId, NetworkPart>>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts.lock()
     }
 
     fn update_cluster_networks(&self, update: &NetworkMapUpdate) {
@@ -355,7 +356,7 @@ impl NodeNetwork {
     /// Reconfigures resolvers that were started before it was known which networks are internal,
     /// which happens after a restart until the managers have been heard.
     async fn serve_changed(&self) {
-        let served = self.served.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let served = self.served.lock().clone();
         for (id, is_closed) in served {
             let container = self.path.container(&id);
             if container.is_some_and(|item| self.is_isolated(&item) != is_closed)
@@ -407,7 +408,7 @@ impl NodeNetwork {
 
     async fn stop_resolver(&self, id: &str) -> Result<(), RuntimeError> {
         let released = self.netd.release(id).await;
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        self.served.lock().remove(id);
         released.map_err(|error| failed("stop serving names", &error))
     }
 
@@ -441,7 +442,7 @@ impl NodeNetwork {
                 .collect(),
         };
         let port = self.netd.serve(served).await.map_err(|error| failed("serve names", &error))?;
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), is_closed);
+        self.served.lock().insert(id.to_owned(), is_closed);
         Ok(port)
     }
 }

@@ -4,12 +4,13 @@
 //! removed there. Every listed network therefore works, whenever the daemon exits.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use agent::NetworkDb;
 use base::{Timestamp, chain};
 use clock::SystemClock;
 use interfaces::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use types::{
     ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
     limits::LOCAL_NETWORKS_MAX, merge_config_network, validate_local_network_spec,
@@ -33,7 +34,7 @@ impl LocalNetworks {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NetworkId, LocalNetwork>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     pub(super) fn get(&self, id: NetworkId) -> Option<LocalNetwork> {

@@ -4,12 +4,13 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::x25519;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::counters::{Counters, DropCause, DropCounters, TrafficCounters};
 use crate::key::{PrivateKey, PublicKey};
@@ -137,7 +138,7 @@ impl TunnelEngine {
             let silence = tracing::subscriber::NoSubscriber::default();
             let ended = tracing::subscriber::with_default(silence, || work(&shared));
             if let Err(error) = ended {
-                let mut failure = shared.failure.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut failure = shared.failure.lock();
                 *failure = Some(error.to_string());
             }
         };
@@ -150,7 +151,7 @@ impl TunnelEngine {
     /// keepalive has changed. A newly configured endpoint is applied, but a learned one is kept
     /// while the configured one stays the same. New peers get a handshake at once.
     pub fn set_peers(&self, wanted: &[PeerConfig]) -> Result<(), TunnelError> {
-        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.changing.lock();
         let shared = &self.shared;
         check_peers(wanted, shared.key.public(), shared.address)?;
         let old = shared.tables.newest();
@@ -211,7 +212,7 @@ impl TunnelEngine {
     /// Returns only the `failure` of the status.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.failure.lock().clone()
     }
 
     /// Returns this node's public key.
@@ -261,7 +262,7 @@ impl Shared {
 
     /// Whoever minds the device has it meanwhile.
     pub(crate) fn outbound(&self) -> MutexGuard<'_, Outbound> {
-        self.outbound.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbound.lock()
     }
 
     /// Writes a frame to the device.

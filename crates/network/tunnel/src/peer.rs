@@ -4,12 +4,13 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Tunn, TunnResult};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::counters::{Counters, DropCounters, TrafficCounters};
 use crate::key::{PrivateKey, PublicKey};
@@ -106,7 +107,7 @@ impl Peer {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, PeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns `true` if `config` changes nothing except the endpoint.

@@ -5,8 +5,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 use crate::TunnelError;
 use crate::key::PublicKey;
@@ -56,11 +58,11 @@ pub(crate) struct SharedPeerTable {
 
 impl SharedPeerTable {
     pub(crate) fn newest(&self) -> Arc<PeerTable> {
-        Arc::clone(&self.newest.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.newest.read())
     }
 
     pub(crate) fn replace(&self, table: PeerTable) {
-        *self.newest.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(table);
+        *self.newest.write() = Arc::new(table);
         self.generation.fetch_add(1, Ordering::Release);
     }
 }

@@ -8,8 +8,9 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::engine::Shared;
 use crate::receive::Inbound;
@@ -43,12 +44,13 @@ impl ThreadMode {
     /// Returns `true` once the directions are split, or `false` on shutdown.
     fn wait_for_split(&self) -> bool {
         let idle = |stopped: &mut bool| !*stopped && !self.is_split();
-        let waited = self.changed.wait_while(self.stopped(), idle);
-        !*waited.unwrap_or_else(PoisonError::into_inner)
+        let mut stopped = self.stopped();
+        self.changed.wait_while(&mut stopped, idle);
+        !*stopped
     }
 
     fn stopped(&self) -> MutexGuard<'_, bool> {
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lock.lock()
     }
 }
 

@@ -3,11 +3,12 @@
 //! Handshakes with new peers are paced, so they do not all start at once.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use boringtun::noise::TunnResult;
 use boringtun::noise::errors::WireGuardError;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::counters::DropCause;
 use crate::engine::Shared;
@@ -39,18 +40,15 @@ impl NewPeers {
 
     /// Returns some peers as soon as there are any, none after `limit`, or `None` once stopped.
     fn wait(&self, limit: Duration) -> Option<Vec<Arc<Peer>>> {
-        let (mut queue, _) = self
-            .changed
-            .wait_timeout_while(self.queue(), limit, |queue| {
-                queue.peers.is_empty() && !queue.stopped
-            })
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue();
+        let is_idle = |queue: &mut Queue| queue.peers.is_empty() && !queue.stopped;
+        self.changed.wait_while_for(&mut queue, is_idle, limit);
         let count = queue.peers.len().min(PACE);
         (!queue.stopped).then(|| queue.peers.drain(..count).collect())
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -6,9 +6,9 @@ pub(crate) mod networks;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::Millis;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::{TaskId, TaskSpec};
@@ -127,7 +127,7 @@ impl TaskDb {
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenFile> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn failed(&self, source: redb::Error) -> DbError {

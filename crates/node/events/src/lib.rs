@@ -4,12 +4,13 @@
 //! reader never misses an event: one that falls too far behind is disconnected instead.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use docker_api::object::{Actor, Event, familiar_name};
 use futures::Stream;
 use interfaces::runtime::Health;
+use parking_lot::Mutex;
 use runtime::{ContainerEvent, ContainerInfo, RuntimeEvent};
 use tokio::sync::broadcast;
 use types::{Labels, container_id_for_name};
@@ -32,7 +33,7 @@ impl Default for EventLog {
 impl EventLog {
     /// The history, and all events after it.
     pub fn follow(&self) -> (Vec<Event>, impl Stream<Item = Event> + use<>) {
-        let history = self.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let history = self.history.lock();
         let coming = futures::stream::unfold(self.readers.subscribe(), |mut events| async {
             Some((Arc::unwrap_or_clone(events.recv().await.ok()?), events))
         });
@@ -43,7 +44,7 @@ impl EventLog {
     pub fn emit(&self, kind: &str, action: &str, id: &str, attributes: Attributes<'_>) {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let actor = Actor { id: id.to_owned(), attributes: attributes.iter().map(owned).collect() };
-        let mut history = self.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut history = self.history.lock();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let time_nano = (now as u64).max(history.back().map_or(0, |last| last.time_nano + 1));
         let event = Arc::new(Event {

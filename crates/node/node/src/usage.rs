@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::usage::{
@@ -14,6 +14,7 @@ use ::usage::{
 };
 use interfaces::Clock as _;
 use interfaces::runtime::ContainerState;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{ContainerInfo, ContainerRuntime};
 use tokio::task::spawn_blocking;
 
@@ -89,7 +90,7 @@ impl UsageSampler {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn record(&self, sample: Option<UsageSample>, host: HostLoad) {

@@ -6,9 +6,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The calls that have timed out and have not returned since.
 static ABANDONED: Mutex<Vec<Abandoned>> = Mutex::new(Vec::new());
@@ -58,7 +59,7 @@ fn check_abandoned(share: &Path) -> io::Result<()> {
 }
 
 fn abandoned() -> MutexGuard<'static, Vec<Abandoned>> {
-    ABANDONED.lock().unwrap_or_else(PoisonError::into_inner)
+    ABANDONED.lock()
 }
 
 fn outage(fix: &str) -> io::Error {

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::crypto::ContentId;
 use crate::index::{Blob, BlobKey, BlobKind, Index, pack_path};
@@ -65,10 +66,10 @@ pub(crate) fn fetch_directories(
     let unread =
         fetch(repository, index, trees.iter().map(|id| (BlobKind::Tree, *id)), &|key, bytes| {
             let nodes = parse_directory(&bytes)?;
-            found.lock().unwrap_or_else(PoisonError::into_inner).insert(key.1, nodes);
+            found.lock().insert(key.1, nodes);
             Ok(())
         })?;
-    Ok((found.into_inner().unwrap_or_else(PoisonError::into_inner), unread))
+    Ok((found.into_inner(), unread))
 }
 
 fn plan_requests(by_pack: BTreeMap<ContentId, Vec<Blob>>) -> Vec<(ContentId, Vec<Blob>)> {

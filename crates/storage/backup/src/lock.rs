@@ -4,11 +4,12 @@
 //! before others may take the lock for stale.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::Repository;
@@ -66,7 +67,7 @@ impl RepositoryLock {
     }
 
     pub(crate) fn check(&self) -> io::Result<()> {
-        match *guard(&self.held) {
+        match *self.held.lock() {
             Some((_, written)) if is_fresh(written) => Ok(()),
             _ => Err(io::Error::other("the lock on the repository has expired")),
         }
@@ -75,7 +76,7 @@ impl RepositoryLock {
 
 impl Drop for RepositoryLock {
     fn drop(&mut self) {
-        let held = guard(&self.held).take();
+        let held = self.held.lock().take();
         held.into_iter().for_each(|(id, _)| remove(&self.repository, id));
     }
 }
@@ -96,10 +97,6 @@ pub(crate) fn retry_while_busy<T>(
         // The pause is random, so that two prunes do not keep colliding.
         std::thread::sleep(Duration::from_millis(500 + 6 * u64::from(random::<1>()?[0])));
     }
-}
-
-fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn age(time: Timestamp) -> SignedDuration {
@@ -124,9 +121,9 @@ fn write(repository: &Repository, exclusive: bool) -> io::Result<(ContentId, Tim
 
 /// An expired lock is not renewed, because others may have ignored it in the meantime.
 fn renew(repository: &Repository, held: &Mutex<Option<(ContentId, Timestamp)>>, exclusive: bool) {
-    let is_due = guard(held).is_some_and(|(_, at)| age(at).abs() > RENEWAL_PERIOD && is_fresh(at));
+    let is_due = held.lock().is_some_and(|(_, at)| age(at).abs() > RENEWAL_PERIOD && is_fresh(at));
     let Some(next) = is_due.then(|| write(repository, exclusive).ok()).flatten() else { return };
-    let obsolete = match guard(held).as_mut() {
+    let obsolete = match held.lock().as_mut() {
         Some(present) if is_fresh(present.1) => std::mem::replace(present, next).0,
         _ => next.0,
     };

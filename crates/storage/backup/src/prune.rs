@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use types::last_copy::{self, Deletion, DeletionPermit};
 use types::volume_policy::BackupRetention;
 
@@ -78,11 +78,11 @@ impl Repository {
         let blobs = Mutex::new(BlobWriter::new(self, Index::default()));
         let unread = fetch(self, &index, moving, &|key, plain| {
             step()?;
-            blobs.lock().unwrap_or_else(PoisonError::into_inner).add(key, &plain)
+            blobs.lock().add(key, &plain)
         })?;
         // An unreadable pack may come back, or be repaired by hand.
         staying.extend(unread.keys().flat_map(|key| index.places(*key)).map(|(pack, _)| pack));
-        let mut blobs = blobs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut blobs = blobs.into_inner();
         for id in &staying {
             blobs.list_pack(Pack { id: *id, blobs: index.packs[id].clone() })?;
         }

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use backup::{BackupSource, BackupTarget, Repository, S3Bucket, S3Credentials};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 
 #[derive(Default)]
 struct Server {
@@ -71,7 +72,7 @@ fn serve(server: &Mutex<Server>, mut stream: TcpStream) {
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     reader.read_exact(&mut body).unwrap();
-    let (status, body) = server.lock().unwrap().respond(&head, body);
+    let (status, body) = server.lock().respond(&head, body);
     let length = body.len();
     write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n")
         .unwrap();
@@ -114,12 +115,12 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
     };
     let saved = backup::save(&[source], dir.path(), &mut replication::NoWriters, &|| Ok(()));
     let saved = saved.unwrap().remove(0).unwrap();
-    assert!(server.lock().unwrap().has_damaged_an_upload && saved.damaged.is_empty());
+    assert!(server.lock().has_damaged_an_upload && saved.damaged.is_empty());
 
-    server.lock().unwrap().pack_reads = 0;
+    server.lock().pack_reads = 0;
     repository.restore(&saved.snapshot, &dir.path().join("restored"), &|| Ok(())).unwrap();
     // One request for each level of directories, and one for all files.
-    assert_eq!(server.lock().unwrap().pack_reads, 4);
+    assert_eq!(server.lock().pack_reads, 4);
     for number in 0..200 {
         assert_eq!(std::fs::read_to_string(file("restored", number)).unwrap(), number.to_string());
     }

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::{fmt, fs, io};
 
 use clock::now_ms;
 use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use types::Labels;
 use types::last_copy::DeletionPermit;
@@ -103,7 +104,7 @@ impl VolumeStore {
     }
 
     pub(crate) fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+        self.turn.lock()
     }
 
     /// Returns the directory that holds the volume's files.
@@ -211,7 +212,7 @@ impl VolumeStore {
         if self.device(name)? != fs::metadata(&self.dir)?.dev() {
             return start()?.watch(&path);
         }
-        let mut shared = self.tracker.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.tracker.lock();
         let tracker = shared.upgrade().map_or_else(start, Ok)?;
         *shared = Arc::downgrade(&tracker);
         tracker.watch(&path)

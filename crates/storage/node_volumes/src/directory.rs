@@ -9,7 +9,7 @@ use types::{ReplicaState, VolumeId};
 use crate::blocking_stream::aborted;
 use crate::shared_state::LocalVolumeData;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, lock};
+use crate::{VolumeHost, };
 
 impl VolumeHost {
     /// Returns the volume's directory or its copy, whichever has the later generation.
@@ -38,7 +38,7 @@ impl VolumeWorker {
 
     /// Makes the directory this generation's, if there is one. Fails if it is not the volume's own.
     pub(crate) fn mark_directory(&self) -> io::Result<()> {
-        let _dir = lock(&self.shared.directory_lock);
+        let _dir = self.shared.directory_lock.lock();
         let runtime = &self.host.runtime;
         let checked = runtime.volumes().check_directory(&self.shared.name);
         let failure = match &checked {
@@ -75,7 +75,7 @@ impl VolumeWorker {
     pub(crate) async fn start_empty(&self) -> io::Result<()> {
         self.create_directory().await?;
         self.blocking(|worker| {
-            let _dir = lock(&worker.shared.directory_lock);
+            let _dir = worker.shared.directory_lock.lock();
             worker.host.runtime.volumes().mark_as_new(&worker.shared.name, worker.own_mark())?;
             let mut status = worker.shared.status();
             status.failure = None;

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex};
 use base::Millis;
 use replication::Replica;
 use replication::frame::SyncHeader;
@@ -15,7 +16,7 @@ use types::{NodeId, VolumeId};
 
 use crate::blocking_stream::aborted;
 use crate::shared_state::{LocalVolumeData, SharedVolume};
-use crate::{VolumeHost, lock};
+use crate::{VolumeHost, };
 
 /// The group syncs in progress, by their primary and their number.
 pub(crate) type GroupCommits = Mutex<BTreeMap<(NodeId, u64), Weak<Members>>>;
@@ -43,7 +44,7 @@ impl<'a> PreparedSync<'a> {
         primary: NodeId,
         head: SyncHeader,
     ) -> Self {
-        let mut commits = lock(&node.commits);
+        let mut commits = node.commits.lock();
         commits.retain(|_, members| members.strong_count() > 0);
         let key = (primary, head.group_sync);
         let members = commits.get(&key).and_then(Weak::upgrade).unwrap_or_default();
@@ -51,13 +52,13 @@ impl<'a> PreparedSync<'a> {
             commits.insert(key, Arc::downgrade(&members));
         }
         drop(commits);
-        lock(&members)
+        members.lock()
             .insert(slot.id, PreparedMember { slot: Arc::clone(slot), head, is_committed: false });
         Self { node, primary, id: slot.id, members }
     }
 
     pub(crate) fn commit(&self, copied_at: Option<Millis>) -> io::Result<()> {
-        let mut members = lock(&self.members);
+        let mut members = self.members.lock();
         let own = members.get(&self.id).ok_or_else(|| aborted("the sync is not prepared"))?;
         if !own.is_committed {
             let is_prepared = |id: &String| id.parse().is_ok_and(|id| members.contains_key(&id));
@@ -85,7 +86,7 @@ impl<'a> PreparedSync<'a> {
 
     fn report(&self, members: &BTreeMap<VolumeId, PreparedMember>, copied_at: Option<Millis>) {
         // Reports are made under this lock, so none shows only a part of the group's commit.
-        let slots = lock(&self.node.volumes);
+        let slots = self.node.volumes.lock();
         for PreparedMember { slot, head, .. } in members.values().filter(|entry| entry.is_committed)
         {
             let mut status = slot.status();
@@ -103,6 +104,6 @@ impl<'a> PreparedSync<'a> {
 
 impl Drop for PreparedSync<'_> {
     fn drop(&mut self) {
-        lock(&self.members).remove(&self.id);
+        self.members.lock().remove(&self.id);
     }
 }

@@ -21,7 +21,7 @@ use types::{NodeId, Volume, VolumePhase};
 use crate::blocking_stream::{BlockingStream, CancellableWriters, aborted};
 use crate::primary::{SyncSource, is_catching_up, sync_remark};
 use crate::worker::VolumeWorker;
-use crate::{TICK, blocking, lock, now};
+use crate::{TICK, blocking,  now};
 
 /// A volume whose primary is this node. It exists for as long as one worker's role does.
 pub(crate) struct GroupMember {
@@ -76,7 +76,7 @@ impl GroupMember {
             stream: Arc::default(),
             results: watch::Sender::default(),
         });
-        *lock(&worker.shared.member) = Arc::downgrade(&member);
+        *worker.shared.member.lock() = Arc::downgrade(&member);
         member
     }
 
@@ -153,7 +153,7 @@ impl GroupMember {
         let group = group.unwrap_or_default();
         let mut members = Vec::new();
         let mut absent = Vec::new();
-        for other in lock(&host.volumes).values() {
+        for other in host.volumes.lock().values() {
             if other.id == shared.id {
                 members.push(Arc::clone(self));
             } else if group.contains(&other.id) {
@@ -163,7 +163,7 @@ impl GroupMember {
                 else {
                     continue;
                 };
-                let member = lock(&other.member).upgrade();
+                let member = other.member.lock().upgrade();
                 match member.filter(|member| member.worker.check_current().is_ok()) {
                     Some(member) => members.push(member),
                     None => absent.push(volume),
@@ -296,7 +296,7 @@ fn send(parts: &mut [SyncParticipant]) -> Result<Vec<SyncStats>, GroupSyncError>
         writers.push(own_writers);
     }
     let _dirs: Vec<_> =
-        members.iter().map(|member| lock(&member.worker.shared.directory_lock)).collect();
+        members.iter().map(|member| member.worker.shared.directory_lock.lock()).collect();
     let cannot_freeze = parts.iter().any(|part| is_catching_up(&part.volume))
         && writers.iter().any(|writers| writers.check_shims().is_err());
     if cannot_freeze {

@@ -12,8 +12,9 @@ mod restore;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex};
 use interfaces::volumes::VolumeOrder;
 use runtime::Volume;
 use types::{JobFindings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
@@ -21,7 +22,7 @@ use types::{JobFindings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 pub use self::repository::{list_backups, open_target};
 use crate::shared_state::SharedVolume;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, blocking, lock};
+use crate::{VolumeHost, blocking, };
 
 struct RunningJob {
     job: VolumeJob,
@@ -90,7 +91,7 @@ fn find_due(
     let slots: Vec<Arc<SharedVolume>> = match job.group.first() {
         None => vec![Arc::clone(slot)],
         Some(first) if *first == slot.id => {
-            let slots = lock(&node.volumes);
+            let slots = node.volumes.lock();
             job.group.iter().map(|id| slots.get(id).cloned()).collect::<Option<_>>()?
         }
         Some(_) => return None,
@@ -134,7 +135,7 @@ impl JobMember {
     }
 
     fn report(&self, job: &VolumeJob, result: Result<String, String>, is_fetched: bool) {
-        let findings = lock(&self.findings).clone();
+        let findings = self.findings.lock().clone();
         let outcome = JobOutcome { number: job.number, result, is_fetched, findings };
         self.worker.shared.status().outcome = Some(outcome);
     }

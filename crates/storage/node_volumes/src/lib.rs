@@ -26,9 +26,10 @@ mod worker;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use base::Millis;
 use interfaces::Clock;
 use interfaces::volumes::{OpenPeer, StandbyAck, VolumeOrder, VolumeWorkerChannels};
@@ -101,7 +102,7 @@ async fn run(runtime: ContainerRuntime, links: VolumeWorkerChannels) {
             biased;
             changed = orders.changed() => if changed.is_err() { return },
             Some(ended) = loops.running.join_next() => match ended {
-                Ok(id) => drop((loops.orders.remove(&id), lock(&node.volumes).remove(&id))),
+                Ok(id) => drop((loops.orders.remove(&id), node.volumes.lock().remove(&id))),
                 Err(error) => tracing::error!(%error, "a volume is no longer looked after"),
             },
             Some(_) = helpers.join_next() => {}
@@ -122,7 +123,7 @@ impl WorkerLoops {
     ) {
         let (sender, orders) = watch::channel(order);
         let (slot, streams) = SharedVolume::new(id, name, found, orders);
-        lock(&self.node.volumes).insert(id, Arc::clone(&slot));
+        self.node.volumes.lock().insert(id, Arc::clone(&slot));
         self.orders.insert(id, sender);
         self.running.spawn(worker::run(Arc::clone(&self.node), slot, streams));
     }
@@ -157,9 +158,6 @@ async fn blocking<T: Send + 'static>(
     interfaces::run_blocking(work).await?
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn now() -> Millis {
     clock::SystemClock.monotonic()

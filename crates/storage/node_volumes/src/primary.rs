@@ -1,9 +1,10 @@
 //! The primary's role: sends syncs to the standby, and the requests that extend its tasks' leases.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use interfaces::peers::PeerStream;
 use interfaces::volumes::StandbyAck;
 use replication::frame::{Frame, SyncHeader};
@@ -14,7 +15,7 @@ use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::blocking_stream::with_timeout;
 use crate::worker::VolumeWorker;
-use crate::{TICK, blocking, lock, now};
+use crate::{TICK, blocking,  now};
 
 /// A volume's block hashes and the writes since the last sync. They outlive a role, because after a
 /// move they prove that the old directory can be deleted.
@@ -22,12 +23,12 @@ use crate::{TICK, blocking, lock, now};
 pub(crate) struct SyncSource(Arc<Mutex<Option<(ReplicationSender, VolumeWriters)>>>);
 
 impl SyncSource {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<(ReplicationSender, VolumeWriters)>> {
-        lock(&self.0)
+    pub(crate) fn self.lock() -> MutexGuard<'_, Option<(ReplicationSender, VolumeWriters)>> {
+        self.0.lock()
     }
 
     pub(crate) fn take(&self) -> Option<ReplicationSender> {
-        lock(&self.0).take().map(|(sender, _)| sender)
+        self.0.lock().take().map(|(sender, _)| sender)
     }
 
     pub(crate) async fn release(&self) {

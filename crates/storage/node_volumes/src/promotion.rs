@@ -22,7 +22,7 @@ use crate::primary::SyncSource;
 use crate::shared_state::LocalVolumeData;
 use crate::standby::CHECK_BYTES;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, lock};
+use crate::{VolumeHost, };
 
 impl VolumeHost {
     fn staged_dir(&self, id: VolumeId) -> PathBuf {
@@ -137,7 +137,7 @@ impl VolumeWorker {
     pub(crate) fn retire_directory(&self, source: &SyncSource) -> io::Result<()> {
         let (runtime, name) = (&self.host.runtime, &self.shared.name);
         runtime.check_volume_idle(name)?;
-        let _dir = lock(&self.shared.directory_lock);
+        let _dir = self.shared.directory_lock.lock();
         let next = self.shared.status().data.as_ref().map(|found| found.generation + 1);
         let is_next = |item: &VolumeHandover| {
             item.from == self.host.id && next == Some(self.volume.generation)
@@ -271,16 +271,16 @@ impl VolumeWorker {
         volume: &SyncHeader,
         work: impl FnOnce(&mut Replica) -> io::Result<T>,
     ) -> io::Result<T> {
-        let sums = std::mem::take(&mut *lock(&self.shared.checksums));
+        let sums = std::mem::take(&mut *self.shared.checksums.lock());
         let mut copy = open(&self.host.copy_dir(self.shared.id), volume, sums)?;
         let result = work(&mut copy);
         self.report_scrub(&copy);
-        *lock(&self.shared.checksums) = copy.close();
+        *self.shared.checksums.lock() = copy.close();
         result
     }
 
     fn forget_copy(&self) {
-        std::mem::take(&mut *lock(&self.shared.checksums));
+        std::mem::take(&mut *self.shared.checksums.lock());
         let mut status = self.shared.status();
         status.synced_at = None;
         status.verified_at = None;

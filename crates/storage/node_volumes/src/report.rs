@@ -18,7 +18,7 @@ use types::{
 pub(crate) use self::health::DirectoryHealth;
 use crate::primary::is_catching_up;
 use crate::shared_state::SharedVolume;
-use crate::{TICK, VolumeHost, blocking, lock, now};
+use crate::{TICK, VolumeHost, blocking,  now};
 
 pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     let mut volumes = node.runtime.volumes().subscribe();
@@ -37,10 +37,10 @@ pub(crate) async fn measure_sizes(node: Arc<VolumeHost>) {
     loop {
         let all = node.report.borrow().as_ref().map(|all| all.local.clone()).unwrap_or_default();
         let began = Instant::now();
-        lock(&node.sizes).retain(|name, _| all.iter().any(|item| item.name == *name));
+        node.sizes.lock().retain(|name, _| all.iter().any(|item| item.name == *name));
         for LocalVolume { name, .. } in all.into_iter().filter(|item| !item.is_external) {
             let size = node.runtime.volumes().size(&name).await;
-            lock(&node.sizes).insert(name, size);
+            node.sizes.lock().insert(name, size);
         }
         tokio::time::sleep((500 * began.elapsed()).clamp(2 * TICK, 3_600 * TICK)).await;
     }
@@ -58,7 +58,7 @@ impl VolumeHost {
     /// Reads the disk and updates the whole report. Blocks.
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
         // Held to the end, so that no earlier list follows a later one.
-        let sizes = lock(&self.sizes);
+        let sizes = self.sizes.lock();
         let mut health = self.check_directories();
         // Before and after the list: a volume may be made anew or removed meanwhile.
         let mut removed = BTreeSet::from_iter(self.runtime.volumes().tombstones());
@@ -73,10 +73,10 @@ impl VolumeHost {
             _ => self.runtime.volumes().list().map_err(std::io::Error::other),
         };
         let is_readable = health.unreadable.is_none();
-        *lock(&self.health) = health;
+        *self.health.lock() = health;
         let mut all = listed?;
         // Managers of earlier releases go by this list alone.
-        let failed: Vec<String> = lock(&self.volumes)
+        let failed: Vec<String> = self.volumes.lock()
             .values()
             .filter(|slot| slot.status().failure.is_some())
             .map(|slot| slot.name.clone())
@@ -104,7 +104,7 @@ impl VolumeHost {
     }
 
     fn replicas(&self) -> Vec<ReplicaReport> {
-        lock(&self.volumes).values().filter_map(|slot| self.replica(slot)).collect()
+        self.volumes.lock().values().filter_map(|slot| self.replica(slot)).collect()
     }
 
     fn replica(&self, slot: &SharedVolume) -> Option<ReplicaReport> {
@@ -118,7 +118,7 @@ impl VolumeHost {
             (_, volume) => volume.is_some_and(|volume| volume.phase == VolumePhase::Sealing),
         };
         status.move_step = status.move_step.filter(is_asked_for);
-        let health = lock(&self.health);
+        let health = self.health.lock();
         let (generation, state) = match &status.data {
             Some(found) if found.state.is_copy() && health.unreadable.is_some() => {
                 (found.generation, ReplicaState::Partial)

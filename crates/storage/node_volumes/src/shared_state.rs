@@ -4,8 +4,9 @@
 //! decided to promote the copy, no further promise can reach the old primary.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use base::{Millis, Timestamp};
 use interfaces::volumes::{LeasePromise, VolumeOrder};
 use replication::frame::SyncHeader;
@@ -16,7 +17,7 @@ use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
 use crate::blocking_stream::aborted;
 use crate::group_sync::GroupMember;
 use crate::standby::IncomingStream;
-use crate::{lock, now};
+use crate::{ now};
 
 pub(crate) struct SharedVolume {
     pub(crate) id: VolumeId,
@@ -141,7 +142,7 @@ impl SharedVolume {
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, VolumeStatus> {
-        lock(&self.status)
+        self.status.lock()
     }
 
     pub(crate) fn set_local_data(&self, generation: u64, state: ReplicaState) {

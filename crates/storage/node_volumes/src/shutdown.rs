@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::shared_state::SharedVolume;
-use crate::{VolumeHost, lock, now};
+use crate::{VolumeHost,  now};
 
 /// Shims of earlier releases cannot pause their container, and never report that they have.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(crate) async fn sync_before_stop(
     mut requests: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let Some(_done) = requests.recv().await else { return };
-    let mut slots: Vec<Arc<SharedVolume>> = lock(&node.volumes).values().cloned().collect();
+    let mut slots: Vec<Arc<SharedVolume>> = node.volumes.lock().values().cloned().collect();
     slots.retain(|slot| node.can_sync(slot));
     for slot in &slots {
         node.runtime.hold_writers(&slot.name).await;

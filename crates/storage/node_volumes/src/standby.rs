@@ -25,7 +25,7 @@ use crate::blocking_stream::{BlockingStream, aborted, with_timeout};
 use crate::group_commit::PreparedSync;
 use crate::shared_state::LocalVolumeData;
 use crate::worker::VolumeWorker;
-use crate::{TICK, VolumeHost, lock, now};
+use crate::{TICK, VolumeHost,  now};
 
 /// A sync stream whose greeting has been read.
 pub(crate) struct IncomingStream {
@@ -54,7 +54,7 @@ async fn serve(node: &VolumeHost, primary: NodeId, mut stream: PeerStream) -> io
     let mut reports = node.report.subscribe();
     let slot = with_timeout(GREETING_TIMEOUT, async {
         loop {
-            let slot = lock(&node.volumes).get(&id).cloned();
+            let slot = node.volumes.lock().get(&id).cloned();
             match slot.filter(|slot| slot.renew_promise(node.id, primary, head.generation).is_ok())
             {
                 Some(slot) => return Ok(slot),

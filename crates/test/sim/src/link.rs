@@ -4,12 +4,13 @@
 //! arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use agent::LogUplink;
 use base::IdGenerator;
 use interfaces::{DialError, SessionDialer, SessionLink};
 use manager::DispatcherHandle;
+use parking_lot::{Mutex, MutexGuard};
 use testkit::fake::SuspendGate;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -47,7 +48,7 @@ impl SimNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub(crate) fn set_cut(&self, host: usize, manager: usize, cut: bool) {

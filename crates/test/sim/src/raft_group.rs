@@ -4,11 +4,12 @@
 //! manager applies the entries in order.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::{IdGenerator, Millis};
 use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
 use interfaces::{ChangeCursor, ChangeLog, Latencies};
+use parking_lot::{Mutex, MutexGuard};
 use state::{Proposal, RaftMember, Snapshot};
 use testkit::fake::SuspendGate;
 use tokio::sync::watch;
@@ -87,7 +88,7 @@ impl RaftGroup {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub(crate) fn store(&self, seat: usize) -> SimStore {

@@ -2,7 +2,6 @@
 //! must stop with the resumed node's first report.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use anyhow::{Result, ensure};
 use integration::{
     Host, IMAGE, LONG, Lab, SHORT, Sample, Task, containers, joined, wait_for, wait_until, watched,
 };
+use parking_lot::Mutex;
 
 /// Longer than every election and than the grace of a node that is silent.
 const HANG: Duration = Duration::from_secs(30);
@@ -91,7 +91,7 @@ fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
     })?;
     let tasks = requested.tasks("web")?.into_iter();
     let slots = tasks.map(|task| (task.id, task.name)).collect();
-    let acknowledged = writers.acknowledged.into_inner().unwrap();
+    let acknowledged = writers.acknowledged.into_inner();
     Ok(Hang { from, to, acknowledged, slots })
 }
 
@@ -110,13 +110,13 @@ impl Writers {
             let args = ["service", "create", "-d", "--name", &name, "--replicas", "0", IMAGE];
             // A refusal says that nothing is promised.
             if host.shoal(&args).is_ok_and(|answer| answer.code == 0) {
-                self.acknowledged.lock().unwrap().insert(name);
+                self.acknowledged.lock().insert(name);
             }
         }
     }
 
     fn count(&self) -> usize {
-        self.acknowledged.lock().unwrap().len()
+        self.acknowledged.lock().len()
     }
 }
 

@@ -3,11 +3,12 @@
 
 use std::convert::Infallible;
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use buildkit::ProgressEvent;
 use console::{Term, truncate_str};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::steps::Steps;
 use crate::output::board::Progress;
@@ -51,7 +52,7 @@ impl BuildDisplay {
     }
 
     fn state(&self) -> MutexGuard<'_, (Steps, usize)> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn draw(&self, height: usize) {

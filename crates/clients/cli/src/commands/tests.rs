@@ -1,12 +1,13 @@
 //! Runs commands against a fake daemon over a real socket. The fake records the requests it gets,
 //! and rejects unexpected ones.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clap::Parser;
 use docker_api::{Body, ErrorOrigin, error_response};
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -36,7 +37,7 @@ impl Fake {
         let path = head.uri.path().to_owned();
         let body = serde_json::from_slice(&bytes).unwrap_or_default();
         let requested = format!("{} {}", head.method, head.uri);
-        let mut seen = self.0.lock().unwrap();
+        let mut seen = self.0.lock();
         let responded = match (head.method.as_str(), path.as_str()) {
             ("POST", "/images/load") => {
                 seen.archive_bytes = bytes.len();
@@ -154,7 +155,7 @@ impl Fixture {
     }
 
     fn requests(&self) -> Vec<String> {
-        std::mem::take(&mut self.fake.0.lock().unwrap().asked)
+        std::mem::take(&mut self.fake.0.lock().asked)
     }
 }
 
@@ -170,7 +171,7 @@ async fn an_archive_arrives_whole() {
     let path = stage.dir.path().join("image.tar");
     std::fs::write(&path, vec![7; 1_000_001]).unwrap();
     stage.run(&format!("image load -i {}", path.display())).await.unwrap();
-    assert_eq!(stage.fake.0.lock().unwrap().archive_bytes, 1_000_001);
+    assert_eq!(stage.fake.0.lock().archive_bytes, 1_000_001);
     let error = stage.run("image load -i /").await.unwrap_err();
     assert!(error.message.starts_with("cannot read the archive: "), "{error}");
 }
@@ -179,9 +180,9 @@ async fn an_archive_arrives_whole() {
 async fn keys_are_waited_for_unless_detached() {
     let stage = Fixture::new();
     stage.run("swarm rotate-network-key --detach").await.unwrap();
-    assert_eq!(stage.fake.0.lock().unwrap().asked_keys, 0);
+    assert_eq!(stage.fake.0.lock().asked_keys, 0);
     stage.run("swarm rotate-network-key -q").await.unwrap();
-    assert_eq!(stage.fake.0.lock().unwrap().asked_keys, 2);
+    assert_eq!(stage.fake.0.lock().asked_keys, 2);
 }
 
 #[tokio::test]
@@ -197,7 +198,7 @@ async fn a_service_is_created_as_asked_and_scaled_again_when_it_changed_meanwhil
     let stage = Fixture::new();
     stage.run("service create -d --name web --replicas 3 nginx:1").await.unwrap();
     stage.run("service scale -d web=5").await.unwrap();
-    let seen = stage.fake.0.lock().unwrap();
+    let seen = stage.fake.0.lock();
     let read = |spec: &Json| docker_api::decode_value::<ServiceSpec>(spec.clone()).unwrap();
     let spec = read(&seen.created);
     assert_eq!((spec.name.as_str(), spec.mode), ("web", ServiceMode::Replicated(3)));
@@ -265,7 +266,7 @@ async fn containers_are_connected_and_disconnected_as_the_flags_say() {
     let endpoint = json!({
         "IPAMConfig": { "IPv4Address": "10.0.0.7" }, "Aliases": ["db", "store"], "Links": ["a:b"],
     });
-    assert_eq!(stage.fake.0.lock().unwrap().updates[0]["EndpointConfig"], endpoint);
+    assert_eq!(stage.fake.0.lock().updates[0]["EndpointConfig"], endpoint);
     assert_eq!(stage.requests(), ["POST /networks/lan/connect", "POST /networks/lan/disconnect"]);
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -164,11 +164,7 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
             .map_err(&failed)?;
     }
     let container = Container::unlisted(inner, record);
-    container
-        .pending_files
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone_from(&step.secrets);
+    container.pending_files.lock().clone_from(&step.secrets);
     Ok(container)
 }
 

@@ -3,7 +3,7 @@
 //! The order is fixed: the container's state changes first, then the event is published, and only
 //! then do waiters wake up.
 
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use shim::proto::HealthReport;
 
@@ -43,7 +43,7 @@ impl Container {
             self.started_at.get_or_init(|| started_at);
         }
         let before = {
-            let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut phase = self.phase.lock();
             if phase.has_ended() || *phase == next {
                 return;
             }

@@ -7,7 +7,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{io_failed, refused};
@@ -74,7 +74,7 @@ pub(super) fn prepare_run(
         record.save_file(&dir.join(name), &bytes.map_err(|error| step(error.into()))?)?;
     }
     record.save(dir)?;
-    last.shared.name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&record.name);
+    last.shared.name.lock().clone_from(&record.name);
     inner.replace(last.next_run(inner, record));
     last.wake_waiters();
     Ok(())

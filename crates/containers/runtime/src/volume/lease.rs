@@ -1,6 +1,6 @@
 //! The deadlines that a container's shim enforces for its replicated volumes.
 
-use std::sync::{MutexGuard, PoisonError};
+use parking_lot::MutexGuard;
 
 use base::Millis;
 use futures::future::BoxFuture;
@@ -49,7 +49,7 @@ impl LeaseState {
 
 impl Container {
     pub(crate) fn volume_lease(&self) -> MutexGuard<'_, LeaseState> {
-        self.volume_lease.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volume_lease.lock()
     }
 
     async fn send_volume_lease(&self) {

@@ -1,10 +1,11 @@
 //! Tests standalone containers: their runs, streams, limits, shared namespaces and events.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base::Nanos;
 use interfaces::runtime::{ContainerBackend, ContainerState, Health, LogOptions};
+use parking_lot::Mutex;
 use runtime::{AttachOptions, ContainerEvent, ResourceLimits, RuntimeEvent, StandaloneConfig};
 use shim::cgroup::Cgroups;
 use types::{Healthcheck, LogDriver};
@@ -273,10 +274,10 @@ async fn events_come_before_waiters() {
     host.runtime.on_event(move |event| {
         if let RuntimeEvent::Container(facts, event) = event {
             let is_running = matches!(facts.state, ContainerState::Running { .. });
-            list.lock().unwrap().push((event, is_running));
+            list.lock().push((event, is_running));
         }
     });
-    let taken = || std::mem::take(&mut *reported.lock().unwrap());
+    let taken = || std::mem::take(&mut *reported.lock());
     let test = vec!["CMD-SHELL".into(), "true".into()];
     let check = Healthcheck { test, interval: Nanos(20_000_000), ..Healthcheck::default() };
     let config = host

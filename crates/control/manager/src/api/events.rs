@@ -3,13 +3,14 @@
 //! Publishing never blocks. A reader that falls behind misses events.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::Timestamp;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use interfaces::store::Store;
 use interfaces::{ChangeBatch, EntryEvents};
+use parking_lot::{Mutex, MutexGuard};
 use state::Snapshot;
 use tokio::sync::{broadcast, watch};
 use types::{NetworkId, Node, NodeId, SecretOrConfigId, Service, ServiceId, Task, TaskId};
@@ -76,7 +77,7 @@ impl ClusterEventLog {
     }
 
     fn kept(&self) -> MutexGuard<'_, VecDeque<ClusterEvent>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Returns the recent events and a stream of later ones, without overlap.

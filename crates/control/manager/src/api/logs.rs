@@ -4,13 +4,14 @@
 //! subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::{Id, Millis};
 use bytes::Bytes;
 use docker_api::LogPosition;
 use futures::stream::BoxStream;
 use interfaces::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -88,7 +89,7 @@ pub(super) struct FollowProgress {
 
 impl FollowProgress {
     pub(super) fn places(&self) -> MutexGuard<'_, BTreeMap<TaskId, LogPosition>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock()
     }
 
     fn is_new(&self, line: &TaskLine) -> bool {
@@ -109,7 +110,7 @@ impl LogBroker {
     pub async fn publish(&self, node: NodeId, published: v1::LogsPublish) -> bool {
         let Ok(id) = wire::id::<Id>(&published.subscription, "subscription") else { return false };
         let (tx, names, progress) = {
-            let readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+            let readers = self.readers.lock();
             let Some(reader) = readers.get(&id) else { return false };
             (reader.tx.clone(), Arc::clone(&reader.names), reader.progress.clone())
         };
@@ -132,7 +133,7 @@ impl LogBroker {
     }
 
     pub(super) fn done(&self, id: Id, node: NodeId) {
-        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.readers.lock();
         let over = readers.get_mut(&id).is_some_and(|reader| {
             reader.waiting.remove(&node);
             reader.waiting.is_empty()
@@ -143,20 +144,20 @@ impl LogBroker {
     }
 
     pub(super) fn close(&self, id: Id) {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.readers.lock().remove(&id);
     }
 
     fn open(&self, id: Id, reader: Reader) {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner).insert(id, reader);
+        self.readers.lock().insert(id, reader);
     }
 
     pub(super) fn is_open(&self, id: Id) -> bool {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&id)
+        self.readers.lock().contains_key(&id)
     }
 
     /// Nodes that a reader still waits for.
     pub(super) fn waiting(&self, id: Id) -> BTreeSet<NodeId> {
-        let readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let readers = self.readers.lock();
         readers.get(&id).map(|reader| reader.waiting.clone()).unwrap_or_default()
     }
 }

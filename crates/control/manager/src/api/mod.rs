@@ -21,12 +21,13 @@ pub mod tasks;
 mod unknown_tasks;
 mod volumes;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis, Timestamp};
 use futures::future::BoxFuture;
 use interfaces::store::Store;
 use interfaces::{AnyClock, AnyStore, Clock, Latencies};
+use parking_lot::Mutex;
 use pki::NodeTls;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
@@ -152,7 +153,7 @@ impl ClusterApi {
     }
 
     pub fn new_id(&self) -> Id {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner).generate()
+        self.ids.lock().generate()
     }
 
     /// Returns the state for a read: confirmed by a quorum on the leader, otherwise the local copy.

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base::IdGenerator;
+use parking_lot::Mutex;
 
 use super::{Disk, DiskFile};
 
@@ -53,20 +54,20 @@ impl FaultyDisk {
 
     /// Every operation after the next `count` fails.
     pub(crate) fn kill_after(&self, count: u64) {
-        self.0.lock().unwrap().operations_left = Some(count);
+        self.0.lock().operations_left = Some(count);
     }
 
     pub(crate) fn fail_syncs(&self) {
-        self.0.lock().unwrap().fail_syncs = true;
+        self.0.lock().fail_syncs = true;
     }
 
     pub(crate) fn set_capacity(&self, bytes: Option<u64>) {
-        self.0.lock().unwrap().capacity = bytes;
+        self.0.lock().capacity = bytes;
     }
 
     /// Flips one bit of a file.
     pub(crate) fn damage(&self, name: &str, offset: usize) {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         let id = inner.names[name];
         let content = inner.contents.get_mut(&id).unwrap();
         content.volatile[offset] ^= 1;
@@ -74,18 +75,18 @@ impl FaultyDisk {
     }
 
     pub(crate) fn used(&self) -> u64 {
-        self.0.lock().unwrap().used()
+        self.0.lock().used()
     }
 
     pub(crate) fn contains(&self, needle: &[u8]) -> bool {
-        let inner = self.0.lock().unwrap();
+        let inner = self.0.lock();
         let contains = |bytes: &Vec<u8>| bytes.windows(needle.len()).any(|part| part == needle);
         inner.contents.values().any(|content| contains(&content.volatile))
     }
 
     /// Returns a new disk with the content that is found after a loss of power.
     pub(crate) fn crash(&self, random: &mut IdGenerator) -> Self {
-        let inner = self.0.lock().unwrap();
+        let inner = self.0.lock();
         let mut names = inner.durable_names.clone();
         let kept = random.random_below(inner.name_changes.len() as u64 + 1) as usize;
         inner.name_changes[..kept].iter().for_each(|change| change.apply(&mut names));
@@ -175,7 +176,7 @@ struct FaultyFile {
 
 impl Disk for FaultyDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         inner.next += 1;
         let id = inner.next;
@@ -185,14 +186,14 @@ impl Disk for FaultyDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         let id = *inner.names.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(FaultyFile { disk: self.clone(), id }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         inner.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         inner.change(NameChange::Move(from.to_owned(), to.to_owned()));
@@ -200,20 +201,20 @@ impl Disk for FaultyDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         inner.change(NameChange::Remove(name.to_owned()));
         Ok(())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         Ok(inner.names.keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         inner.step()?;
         inner.durable_names = inner.names.clone();
         inner.name_changes.clear();
@@ -221,7 +222,7 @@ impl Disk for FaultyDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let inner = self.0.lock().unwrap();
+        let inner = self.0.lock();
         Ok(inner.capacity.map_or(u64::MAX, |bytes| bytes.saturating_sub(inner.used())))
     }
 
@@ -232,7 +233,7 @@ impl Disk for FaultyDisk {
 
 impl DiskFile for FaultyFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut inner = self.disk.0.lock().unwrap();
+        let mut inner = self.disk.0.lock();
         inner.step()?;
         let bytes = &inner.contents[&self.id].volatile;
         let range = offset as usize..offset as usize + buffer.len();
@@ -241,7 +242,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut inner = self.disk.0.lock().unwrap();
+        let mut inner = self.disk.0.lock();
         inner.step()?;
         let (capacity, used) = (inner.capacity, inner.used());
         let content = inner.contents.get_mut(&self.id).unwrap();
@@ -255,7 +256,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut inner = self.disk.0.lock().unwrap();
+        let mut inner = self.disk.0.lock();
         inner.step()?;
         if inner.fail_syncs {
             return Err(io::Error::other("sync failed"));
@@ -267,11 +268,11 @@ impl DiskFile for FaultyFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.0.lock().unwrap().contents[&self.id].volatile.len() as u64)
+        Ok(self.disk.0.lock().contents[&self.id].volatile.len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut inner = self.disk.0.lock().unwrap();
+        let mut inner = self.disk.0.lock();
         inner.step()?;
         let content = inner.contents.get_mut(&self.id).unwrap();
         content.volatile.resize(len as usize, 0);

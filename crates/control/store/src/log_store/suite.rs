@@ -1,10 +1,11 @@
 //! openraft's own suite for storage, run against log and state machine.
 
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use parking_lot::Mutex;
 use pki::DataKey;
 
 use crate::applied_index::AppliedIndex;
@@ -57,7 +58,7 @@ impl StoreBuilder<Types, LogStore, StateMachine<Nothing>, Arc<FaultyDisk>> for B
         &self,
     ) -> Result<(Arc<FaultyDisk>, LogStore, StateMachine<Nothing>), StorageError<Types>> {
         let shared = {
-            let mut last = self.snapshots.lock().unwrap();
+            let mut last = self.snapshots.lock();
             let shared = last.upgrade().unwrap_or_else(|| Arc::new(FaultyDisk::new()));
             *last = Arc::downgrade(&shared);
             shared

@@ -14,20 +14,20 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use format::{Previous, Record};
+use index::Index;
 use interfaces::Latencies;
+use parking_lot::{Mutex, MutexGuard};
 use pki::DataKey;
+use replay::ReplayedLog;
+use writer::{Start, WriteRequest, Writer};
 
 use crate::disk::Disk;
 use crate::limits::{CACHE_BYTES_MAX, SEGMENT_BYTES, SEGMENT_RESERVE_BYTES, WRITER_QUEUE_MAX};
-
-use format::{Previous, Record};
-use index::Index;
-use replay::ReplayedLog;
-use writer::{Start, WriteRequest, Writer};
 
 pub(crate) use writer::Completion;
 
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 }
 

@@ -1,16 +1,16 @@
 //! Tests the log on a disk that crashes, tears writes, gets corrupted and fills up.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::IdGenerator;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pki::DataKey;
 
+use super::{Wal, WalError, WalOptions};
 use crate::disk::Disk;
 use crate::disk::faulty::FaultyDisk;
-
-use super::{Wal, WalError, WalOptions};
 
 const SMALL: WalOptions =
     WalOptions { segment_bytes: 16 * 1024, reserve_bytes: 1_024, cache_bytes_max: 4_096 };
@@ -117,7 +117,7 @@ async fn a_failed_sync_stops_the_log_and_is_never_tried_again() {
     let disk = FaultyDisk::new();
     let reported = Arc::new(Mutex::new(None));
     let hook = Arc::clone(&reported);
-    let on_poison = Box::new(move |reason| *hook.lock().unwrap() = Some(reason));
+    let on_poison = Box::new(move |reason| *hook.lock() = Some(reason));
     let wal = Wal::open(Arc::new(disk.clone()), key(), SMALL, on_poison).unwrap();
     fill(&wal, 0, 3, 10).await;
     disk.fail_syncs();
@@ -128,7 +128,7 @@ async fn a_failed_sync_stops_the_log_and_is_never_tried_again() {
     assert_eq!(first, second);
     assert!(matches!(wal.save_vote(Bytes::new()).await, Err(WalError::Poisoned(_))));
     assert_eq!(wal.commits(), commits);
-    assert_eq!(reported.lock().unwrap().as_deref(), Some(&*first));
+    assert_eq!(reported.lock().as_deref(), Some(&*first));
 }
 
 #[tokio::test]

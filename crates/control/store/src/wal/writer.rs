@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
-use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -105,7 +105,7 @@ impl Writer {
             begin_segment(&*disk, &key, spare, sequence, start.previous, &records)?;
         current.highest = start.entries.last().map(|(index, _)| *index);
         {
-            let mut index = shared.index.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut index = shared.index.lock();
             index.segments.insert(sequence, current.as_segment());
             for ((entry, _), place) in start.entries.iter().zip(places.into_iter().skip(1)) {
                 index.replace_position(*entry, place);
@@ -286,7 +286,7 @@ impl Writer {
     /// state, answers the callers, and reclaims older segments.
     fn finish_commit(&mut self, items: Vec<WriteRequest>, places: &[FramePosition]) {
         let mut purge = None;
-        let mut index = self.shared.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.shared.index.lock();
         for (item, place) in items.iter().zip(places) {
             match &item.record {
                 Record::Entry { index: number, .. } => {
@@ -327,7 +327,7 @@ impl Writer {
             Ok((current, _)) => {
                 let before = std::mem::replace(&mut self.current, current);
                 self.older.push_back((before.sequence, before.highest));
-                let mut index = self.shared.index.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut index = self.shared.index.lock();
                 index.segments.insert(sequence, self.current.as_segment());
             }
             Err(error) => {
@@ -353,7 +353,7 @@ impl Writer {
         }
         for sequence in gone {
             let segment = {
-                let mut index = self.shared.index.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut index = self.shared.index.lock();
                 index.segments.remove(&sequence)
             };
             if let Err(error) = self.reclaim(&segment_name(sequence), segment) {

@@ -1,8 +1,9 @@
 //! One and several managers: elections, failures, members, catching up.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use pki::CertificateRole;
 use store::{ApplyEvent, MembershipError, OpenError, ProposeError, RaftStore, StoreTuning};
 
@@ -300,7 +301,7 @@ async fn changes_are_reported_in_order_and_visible_in_the_view() {
     options.on_apply = Box::new(move |applied| {
         if let ApplyEvent::Entry { index, reply } = applied {
             assert_eq!(index, *reply);
-            hook.lock().unwrap().push(index);
+            hook.lock().push(index);
         }
     });
     let store = RaftStore::open(options).await.unwrap();
@@ -308,7 +309,7 @@ async fn changes_are_reported_in_order_and_visible_in_the_view() {
     let proposals = (0..200).map(|number| store.propose(format!("{number}=x").into_bytes()));
     let replies = futures::future::try_join_all(proposals).await.unwrap();
     assert!(replies.windows(2).all(|pair| pair[0] < pair[1]), "order of first poll");
-    assert_eq!(*reported.lock().unwrap(), replies);
+    assert_eq!(*reported.lock(), replies);
     store.shutdown().await;
     drop(node);
 }

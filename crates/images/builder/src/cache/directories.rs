@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::RwLock;
 
 use super::{BuildCache, Usage};
+use crate::Result;
 use crate::tree::{Digests, Tree, set_mode};
-use crate::{Result, locked};
 
 pub(super) struct CacheDir {
     pub(super) label: Label,
@@ -71,7 +71,7 @@ impl BuildCache {
 
     /// The next step with this mount begins with an empty one.
     pub(crate) fn forget_mount(&self, id: &str) {
-        let index = &mut *locked(&self.index);
+        let index = &mut *self.index.lock();
         for (name, dir) in
             index.dirs.iter_mut().filter(|(_, dir)| dir.label.mount_id.as_deref() == Some(id))
         {
@@ -85,7 +85,7 @@ impl BuildCache {
         label: Label,
         sharing: CacheSharing,
     ) -> Result<(PathBuf, Arc<RwLock<()>>, Digests)> {
-        let index = &mut *locked(&self.index);
+        let index = &mut *self.index.lock();
         let fits = |dir: &CacheDir| {
             dir.label.key == label.key && !(sharing == CacheSharing::Private && dir.is_in_use())
         };
@@ -113,11 +113,11 @@ impl BuildCache {
             (dir.label.bytes.is_none() && !dir.is_in_use())
                 .then(|| (name.clone(), dir.label.usage.uses))
         };
-        let all = Vec::from_iter(locked(&self.index).dirs.iter().filter_map(changed));
+        let all = Vec::from_iter(self.index.lock().dirs.iter().filter_map(changed));
         for (name, uses) in all {
             let bytes = safefs::size(&self.dir.join(DIR).join(&name));
             if let Some(dir) =
-                locked(&self.index).dirs.get_mut(&name).filter(|dir| dir.label.usage.uses == uses)
+                self.index.lock().dirs.get_mut(&name).filter(|dir| dir.label.usage.uses == uses)
             {
                 dir.label.bytes = Some(bytes);
             }
@@ -129,7 +129,7 @@ impl BuildCache {
         for entry in self.dir.join(DIR).read_dir()? {
             let entry = entry?;
             let is_known =
-                locked(&self.index).dirs.contains_key(&*entry.file_name().to_string_lossy());
+                self.index.lock().dirs.contains_key(&*entry.file_name().to_string_lossy());
             if !is_known {
                 safefs::remove(&entry.path())?;
             }

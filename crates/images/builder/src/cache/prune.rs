@@ -11,7 +11,7 @@ use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
 use runtime::build::BuildLayer;
 
 use super::{BuildCache, CacheIndex, PRUNED_KEY, Usage};
-use crate::{Result, locked};
+use crate::Result;
 
 type Filter = Box<dyn Fn(&UsageRecord) -> bool>;
 
@@ -20,14 +20,14 @@ impl BuildCache {
     pub(crate) fn usage(&self, choice: &PruneRequest) -> Result<Vec<UsageRecord>> {
         let is_chosen = parse_filters(choice)?;
         self.measure_dirs();
-        Ok(self.entries(&locked(&self.index)).into_iter().filter(is_chosen).collect())
+        Ok(self.entries(&self.index.lock()).into_iter().filter(is_chosen).collect())
     }
 
     /// Blocks.
     pub(crate) fn prune(&self, choice: &PruneRequest) -> Result<Vec<UsageRecord>> {
         let removed = self.remove(choice, &parse_filters(choice)?);
         {
-            let mut index = locked(&self.index);
+            let mut index = self.index.lock();
             let since_ns = buildkit::now().ns().saturating_sub(choice.keep_duration as u64);
             index.pruned_ns = index.pruned_ns.max(since_ns);
             index.unsaved.insert(PRUNED_KEY.into());
@@ -39,7 +39,7 @@ impl BuildCache {
     pub(super) fn enforce_limits(&self) {
         let max_used_space = self.bytes_max.clamp(1, i64::MAX as u64) as i64;
         self.remove(&PruneRequest { max_used_space, ..<_>::default() }, &|_| true);
-        let index = &mut *locked(&self.index);
+        let index = &mut *self.index.lock();
         let oldest_kept = |mut times: Vec<u64>, count: usize| {
             times.sort_unstable();
             times.len().checked_sub(count).map_or(0, |at| times[at])
@@ -70,7 +70,7 @@ impl BuildCache {
         is_chosen: &dyn Fn(&UsageRecord) -> bool,
     ) -> Vec<UsageRecord> {
         self.measure_dirs();
-        let index = &mut *locked(&self.index);
+        let index = &mut *self.index.lock();
         let mut entries = self.entries(index);
         let own_size = |entry: &UsageRecord| if entry.shared { 0 } else { entry.size };
         let mut used: i64 = entries.iter().map(own_size).sum();

@@ -3,16 +3,17 @@
 //! They are removed when the build ends for any reason. After a crash, the supervisor of standalone
 //! containers removes them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use buildkit::BuildError;
 use dockerfile::plan::Run;
 use interfaces::SharedIds;
 use interfaces::network::NetworkSandbox;
 use node_network::{EndpointConfig, NetworkAttacher, StandaloneNetwork};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::{BuildHost, Result, locked};
+use crate::{BuildHost, Result};
 
 pub(crate) struct NamespacePool {
     attacher: Arc<NetworkAttacher>,
@@ -34,8 +35,7 @@ impl NamespacePool {
 
     pub(super) async fn take(&self, run: &Run, hosts: &[String]) -> Result<Namespace> {
         let network = if run.network.is_empty() { "bridge" } else { &run.network }.to_owned();
-        if let Some(free) = locked(&self.free).extract_if(.., |free| free.network == network).next()
-        {
+        if let Some(free) = self.free.lock().extract_if(.., |free| free.network == network).next() {
             return Ok(free);
         }
         let attacher = Arc::clone(&self.attacher);
@@ -60,13 +60,13 @@ impl NamespacePool {
     }
 
     pub(super) fn put_back(&self, namespace: Namespace) {
-        locked(&self.free).push(namespace);
+        self.free.lock().push(namespace);
     }
 
     /// Returns when the free ones are gone.
     pub(crate) async fn release(&self) {
         let removals =
-            Vec::from_iter(locked(&self.free).drain(..).filter_map(|mut free| free.remove()));
+            Vec::from_iter(self.free.lock().drain(..).filter_map(|mut free| free.remove()));
         futures::future::join_all(removals).await;
     }
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 use super::{Build, BuildkitServer};
 use crate::grpc::{self, Call, Reply, reply, request};
 use crate::proto::{self, BridgeSolveRequest, Definition, Empty, Op, SourceOp, Stat};
-use crate::{Artifact, BuildError, BuildInput, BuildJob, digest, locked, method, random_id};
+use crate::{Artifact, BuildError, BuildInput, BuildJob, digest, method, random_id};
 
 impl BuildkitServer {
     pub(super) async fn dispatch_bridge(&self, call: Call) -> Result<Reply, Status> {
@@ -81,7 +81,7 @@ impl BuildkitServer {
         let metadata =
             artifact.metadata().into_iter().map(|(key, value)| (key, value.into())).collect();
         let id = random_id();
-        locked(&build.artifacts).insert(id.clone(), artifact);
+        build.artifacts.lock().insert(id.clone(), artifact);
         let reference = proto::Reference { definition: Some(definition_of(&id)), id };
         Ok(proto::SolveResult { reference: Some(reference), metadata })
     }

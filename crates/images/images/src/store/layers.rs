@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{io_failed, refused};
@@ -138,7 +138,7 @@ impl DiskStore {
     /// Waits until no other task is fetching this layer.
     pub(crate) async fn lock_layer(&self, position: &LayerPosition) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.layer_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.layer_locks.lock();
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(turns.entry(position.chained_name.clone()).or_default())
         };

@@ -51,7 +51,7 @@ fn record(dir: &Path) {
     let store = DiskStore::open(dir).unwrap();
     let layers = vec![store_layer(&store)];
     store.add_image(StoredImage { layers, ..image_v1() }).unwrap();
-    let mut database = store.database.into_inner().unwrap().unwrap();
+    let mut database = store.database.into_inner().unwrap();
     while database.compact().unwrap() {}
 }
 

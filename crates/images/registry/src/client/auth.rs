@@ -3,8 +3,8 @@
 //! Invariant: the user's credentials go only to the registry and to the token server that the
 //! registry itself names. A server that the registry redirects to gets an anonymous token at most.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use interfaces::runtime::{RegistryAuth, RuntimeError};
@@ -116,7 +116,7 @@ impl RegistrySession {
         purpose: RequestPurpose,
         build: &impl Fn(&Connection, Url) -> RequestBuilder,
     ) -> Result<Response, RequestError> {
-        let foreign = self.redirect_token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let foreign = self.redirect_token.lock().clone();
         let follow = if purpose == RequestPurpose::Blob {
             RedirectPolicy::Anywhere
         } else {
@@ -212,7 +212,7 @@ impl RegistrySession {
         let login = self.retry_login(|| log_in(&registry, scheme.clone(), None)).await;
         let auth = login.map_err(RequestError::Login)?.auth;
         let token = RedirectToken { server: server.clone(), auth };
-        *self.redirect_token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.redirect_token.lock() = Some(token);
         Ok(true)
     }
 }

@@ -51,7 +51,7 @@ async fn pull(server: &Server, credentials: Option<RegistryAuth>) -> Result<(), 
 fn registry_with_image() -> MockRegistry {
     let registry = MockRegistry::default();
     let blobs = BLOBS.map(|blob| (digest_of(blob.as_bytes()), blob.to_owned()));
-    registry.contents.lock().unwrap().extend(blobs.into_iter().chain([("1".into(), "{}".into())]));
+    registry.contents.lock().extend(blobs.into_iter().chain([("1".into(), "{}".into())]));
     registry
 }
 
@@ -115,17 +115,19 @@ async fn quay_gives_no_lifetime_and_rejects_a_token_request_with_one_bad_scope()
 
 #[tokio::test]
 async fn gitlab_has_its_token_server_on_another_host_and_explains_a_refusal() {
-    let registry =
-        Arc::new(std::sync::Mutex::new(MockRegistry { token_uses: 2, ..MockRegistry::default() }));
+    let registry = Arc::new(parking_lot::Mutex::new(MockRegistry {
+        token_uses: 2,
+        ..MockRegistry::default()
+    }));
     let shared = Arc::clone(&registry);
     let gitlab = Server::start(move |request| match request.authorization.as_str() {
-        BASIC => shared.lock().unwrap().respond(request),
+        BASIC => shared.lock().respond(request),
         _ => refusal("401 Unauthorized", "UNAUTHORIZED", "use an access token"),
     });
     let realm = format!(r#"Bearer realm="http://{}/token",service="registry""#, gitlab.address);
-    registry.lock().unwrap().challenge = unauthorized(&realm);
-    registry.lock().unwrap().expired = unauthorized(&format!(r#"{realm},error="invalid_token""#));
-    let server = Server::start(move |request| registry.lock().unwrap().respond(request));
+    registry.lock().challenge = unauthorized(&realm);
+    registry.lock().expired = unauthorized(&format!(r#"{realm},error="invalid_token""#));
+    let server = Server::start(move |request| registry.lock().respond(request));
     push(&server).await.unwrap();
     pull(&server, Some(password())).await.unwrap();
     assert!(server.requests().iter().all(|request| request.authorization != BASIC));
@@ -285,10 +287,10 @@ async fn content_that_differs_from_its_digest_is_refused() {
     let contents = Arc::clone(&registry.contents);
     let server = registry.start();
     for content in ["eno".to_owned(), "x".repeat(4 * DOCUMENT_BYTES_MAX as usize)] {
-        contents.lock().unwrap().insert(wanted.digest.clone(), content);
+        contents.lock().insert(wanted.digest.clone(), content);
         session(&server, None).fetch_document(&wanted).await.unwrap_err();
     }
-    contents.lock().unwrap().insert(wanted.digest.clone(), "{}".into());
+    contents.lock().insert(wanted.digest.clone(), "{}".into());
     let pinned = RegistrySession { reference: wanted.digest, ..session(&server, None) };
     let error = pinned.manifest().await.err().unwrap().to_string();
     assert!(error.contains("has content"), "{error}");

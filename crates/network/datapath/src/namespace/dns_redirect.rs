@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kernel::nft::expression::{Family, PayloadBase, Rule};
 use crate::kernel::nft::table::{Chain, NftSocket, Table, TableState};
@@ -33,7 +35,7 @@ impl ResolverPorts {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, u16>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
 use netplan::probes::{AllPeers, MEASURE_TICK, PathMeasurement, PathMonitor, Probe, TICK};
 use netplan::{NamespaceId, link};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use types::limits::SUSPICION_PERIOD;
@@ -283,7 +284,7 @@ impl MonitorTask {
 }
 
 fn lock(watch: &Mutex<PathMonitor>) -> MutexGuard<'_, PathMonitor> {
-    watch.lock().unwrap_or_else(PoisonError::into_inner)
+    watch.lock()
 }
 
 pub(crate) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, now: T) {

@@ -6,14 +6,15 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use interfaces::network::NodeNetworking;
+use parking_lot::Mutex;
 use tunnel::{
     DeviceLifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun, TunnelEngine, TunnelOptions,
 };
@@ -328,7 +329,7 @@ impl Capture {
                     libc::recv(socket.as_raw_fd(), place, buffer.len(), 0)
                 };
                 if let Some(frame) = usize::try_from(count).ok().and_then(|n| buffer.get(..n)) {
-                    into.lock().unwrap().take(frame);
+                    into.lock().take(frame);
                 }
             }
         });
@@ -337,13 +338,13 @@ impl Capture {
 
     /// Returns the capture so far; waits for frames that are under way.
     pub(super) fn heard(&self) -> CapturedTraffic {
-        let frames = || self.heard.lock().unwrap().frames;
+        let frames = || self.heard.lock().frames;
         let mut before = frames();
         loop {
             std::thread::sleep(Duration::from_millis(60));
             let now = frames();
             if now == before {
-                return self.heard.lock().unwrap().clone();
+                return self.heard.lock().clone();
             }
             before = now;
         }

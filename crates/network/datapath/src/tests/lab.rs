@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use base::Id;
 use interfaces::network::{ContainerNetwork, NetworkSandbox, NodeNetworking};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
+use parking_lot::Mutex;
 use types::{
     Attachment, EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver,
     NetworkId, NetworkMapUpdate, NetworkPart, NodeId, PeerPart, PortPart, PortProtocol,
@@ -518,7 +519,7 @@ impl SourceRecorder {
             while !stopped.load(Ordering::Relaxed) {
                 if let Ok((_, peer)) = socket.recv_from(&mut [0; 8]) {
                     let known: &Mutex<BTreeSet<IpAddr>> = &known;
-                    known.lock().unwrap().insert(plain(peer.ip()));
+                    known.lock().insert(plain(peer.ip()));
                 }
             }
         });
@@ -526,7 +527,7 @@ impl SourceRecorder {
     }
 
     pub(super) fn sources(&self) -> BTreeSet<IpAddr> {
-        self.sources.lock().unwrap().clone()
+        self.sources.lock().clone()
     }
 }
 

@@ -4,7 +4,7 @@
 //! on a cluster network.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use datapath::{AttachedBy, LocalContainer};
 use interfaces::network::NetworkSandbox;
@@ -19,11 +19,11 @@ use crate::{ContainerNetworkInfo, EndpointConfig, PortRequest, StandaloneNetwork
 
 /// One lock for each container that is being changed.
 #[derive(Default)]
-pub(super) struct ContainerLocks(std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
+pub(super) struct ContainerLocks(parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
 
 impl ContainerLocks {
     pub(super) fn get(&self, id: &str) -> Arc<Mutex<()>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(id.to_owned(), Arc::downgrade(&lock));
@@ -31,7 +31,7 @@ impl ContainerLocks {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.values().all(|lock| lock.strong_count() == 0)
     }
 

@@ -1,13 +1,14 @@
 //! Tests the tunnel against replayed, altered and forged packets.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519;
+use parking_lot::Mutex;
 use tunnel::{DeviceLifetime, DropCause, Offload, PeerConfig, PrivateKey, PublicKey};
 
 use crate::namespaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
@@ -39,7 +40,7 @@ impl Relay {
         middle.pass(towards_near.try_clone().unwrap(), towards_far.try_clone().unwrap(), {
             let far = middle.far;
             move |message: &[u8]| {
-                kept.lock().unwrap().push(message.to_vec());
+                kept.lock().push(message.to_vec());
                 far
             }
         });
@@ -69,7 +70,7 @@ impl Relay {
 
     /// Returns the messages of one kind that went to the far node.
     fn kept(&self, kind: u8) -> Vec<Vec<u8>> {
-        self.kept.lock().unwrap().iter().filter(|message| message[0] == kind).cloned().collect()
+        self.kept.lock().iter().filter(|message| message[0] == kind).cloned().collect()
     }
 
     fn inject(&self, message: &[u8]) {

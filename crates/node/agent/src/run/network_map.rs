@@ -4,12 +4,13 @@
 //! merged, so a data path that was slow for a while catches up quickly.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::{Millis, chain};
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use types::NetworkMapUpdate;
 use wire::v1::node_message::Message as Out;
@@ -84,7 +85,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Item>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+        self.items.lock()
     }
 }
 

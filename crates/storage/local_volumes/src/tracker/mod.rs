@@ -18,11 +18,12 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::statfs::statfs;
+use parking_lot::{Mutex, MutexGuard};
 use replication::{MetadataChanges, WrittenRanges};
 
 use self::direct::DirectWrites;
@@ -203,9 +204,9 @@ impl Shared {
 
     /// Drains the kernel's buffers.
     fn collect(&self) -> MutexGuard<'_, BTreeMap<u64, Collected>> {
-        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.readers.lock();
         let mut tell = |event: Event| readers.values_mut().for_each(|item| item.add(&event));
-        let mut direct = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut direct = self.direct.lock();
         self.trace.drain(&mut |event| match event {
             // The last block that stays is zeroed in part.
             Event::Cut(inode, block) => {

@@ -13,7 +13,6 @@ use types::{BackupRetention, PruneResult, RepositoryId};
 use super::repository::{Access, open_for, policy};
 use super::{JobMember, JobResults, RunningJob};
 use crate::blocking_stream::CancellableWriters;
-use crate::lock;
 
 /// A large backup is read back in full this often. Old backups expire only then.
 const READ_BACK_PERIOD: Millis = Millis::from_secs(7 * 86_400);
@@ -70,7 +69,7 @@ impl RunningJob {
         member.check_directory()?;
         if self.job.is_scheduled && member.order.volume.backups.is_other_data(created) {
             // The managers pause the schedule when they see this.
-            lock(&member.findings).data_created = Some(created);
+            member.findings.lock().data_created = Some(created);
             return Err(io::Error::other("the volume was created again since its last backup"));
         }
         if Path::new(&target).starts_with(member.worker.host.runtime.volumes().dir().join(name)) {
@@ -159,7 +158,7 @@ impl PreparedBackup<'_> {
             message += &format!("; old backups are not pruned: {error}");
         }
         message.extend(warning.iter().map(|warning| format!("; {warning}")));
-        let mut findings = lock(&member.findings);
+        let mut findings = member.findings.lock();
         findings.repository = Some(RepositoryId::new(target, &id));
         findings.data_created = Some(self.created);
         findings.backup_time = Some(Timestamp(saved.snapshot.time_ms));
@@ -189,7 +188,7 @@ impl JobMember {
     pub(super) fn prune_again(&self) -> io::Result<String> {
         let opened = open_for(&self.order, Access::Read, false);
         let pruned = opened.and_then(|repository| self.prune(&repository));
-        lock(&self.findings).prune = Some(prune_result(&pruned));
+        self.findings.lock().prune = Some(prune_result(&pruned));
         pruned.map(|()| "old backups are pruned".to_owned())
     }
 }

@@ -14,7 +14,6 @@ use types::{VolumeAction, VolumePhase};
 
 use super::restore::FetchedBackup;
 use super::{JobMember, JobResults, RunningJob};
-use crate::lock;
 
 /// A member that has its new data, and the name under which the old data is retained.
 type Replaced<'a> = (&'a JobMember, Option<String>);
@@ -116,7 +115,7 @@ impl RunningJob {
     /// Replaces the member's data unless this job has done so already.
     fn swap(&self, member: &JobMember, staged: &Path, source: &str) -> io::Result<Option<String>> {
         let worker = &member.worker;
-        let _dir = lock(&worker.shared.directory_lock);
+        let _dir = worker.shared.directory_lock.lock();
         let mut kept = None;
         if !self.is_replaced(member) {
             worker.check_current()?;
@@ -151,7 +150,7 @@ impl RunningJob {
             let runtime = &member.worker.host.runtime;
             let kept = replaced.iter().find(|(item, _)| item.name() == member.name());
             let reason = "was put aside by a restore that failed";
-            let _dir = lock(&member.worker.shared.directory_lock);
+            let _dir = member.worker.shared.directory_lock.lock();
             let undone = match kept.and_then(|(_, kept)| kept.as_ref()) {
                 _ if member.is_rescued() => runtime.retain_volume(member.name(), reason),
                 Some(kept) => member.worker.own_directory().and_then(|volume| {
@@ -210,7 +209,7 @@ impl JobMember {
 
     fn note_created(&self) -> io::Result<()> {
         let created = self.worker.own_directory()?.map(|volume| Timestamp(volume.created_at_ms));
-        lock(&self.findings).data_created = created;
+        self.findings.lock().data_created = created;
         Ok(())
     }
 }

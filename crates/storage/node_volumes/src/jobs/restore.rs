@@ -14,7 +14,6 @@ use types::{RepositoryId, VolumeAction, VolumePhase};
 use super::replace::new_volume;
 use super::repository::{Access, open_for, policy};
 use super::{JobMember, JobResults, RunningJob};
-use crate::lock;
 
 /// A member's backup, in its staging directory.
 pub(super) struct FetchedBackup {
@@ -160,7 +159,7 @@ impl RunningJob {
         let list = repository.snapshots(name)?;
         if !list.all.is_empty() {
             let id = repository.id().map(|id| RepositoryId::new(&target, id));
-            lock(&member.findings).repository = id;
+            member.findings.lock().repository = id;
         }
         Ok((repository, list))
     }
@@ -199,7 +198,7 @@ impl RunningJob {
                 io::Error::other(format!("backup {snapshot} of {}: {error}{hint}", member.name()))
             },
         )?;
-        lock(&member.findings).backup_time = Some(Timestamp(snapshot.time_ms));
+        member.findings.lock().backup_time = Some(Timestamp(snapshot.time_ms));
         Ok(FetchedBackup {
             source: format!("backup {snapshot} ({})", format_size(snapshot.size_bytes)),
             notes: notes.iter().flat_map(|note| ["; ", note]).collect(),

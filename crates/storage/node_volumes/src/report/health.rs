@@ -12,7 +12,7 @@ use runtime::VolumeDirError;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 
 use crate::shared_state::SharedVolume;
-use crate::{VolumeHost, lock, now};
+use crate::{VolumeHost,  now};
 
 /// How long a failed read counts. Nothing is read while it does, so it has to expire.
 const READ_FAILURE_LASTS: Millis = Millis::from_secs(60);
@@ -31,7 +31,7 @@ pub(crate) struct DirectoryHealth {
 impl VolumeHost {
     /// Renews each slot's `failure`. Blocks.
     pub(super) fn check_directories(&self) -> DirectoryHealth {
-        let slots: Vec<Arc<SharedVolume>> = lock(&self.volumes).values().cloned().collect();
+        let slots: Vec<Arc<SharedVolume>> = self.volumes.lock().values().cloned().collect();
         let mut health = DirectoryHealth::default();
         let mut failures = BTreeMap::new();
         for slot in &slots {

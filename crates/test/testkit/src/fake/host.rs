@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::{IdGenerator, Millis, Timestamp};
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use interfaces::runtime::{
     PullItem, RegistryAuth, RuntimeError,
 };
 use interfaces::volumes::VolumeLease;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};
@@ -97,7 +98,7 @@ impl FakeHost {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn touch(&self) {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::auth::tests::http;
 
@@ -35,7 +37,7 @@ impl Server {
             for mut stream in listener.incoming().flatten() {
                 let Some(request) = read_request(&stream) else { continue };
                 let response = answer(&request).replace("ADDRESS", &address);
-                requests.lock().unwrap().push(request);
+                requests.lock().push(request);
                 let _ = stream.write_all(response.as_bytes());
             }
         });
@@ -43,7 +45,7 @@ impl Server {
     }
 
     pub(super) fn requests(&self) -> Vec<Request> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     pub(super) fn count(&self, prefix: &str) -> usize {
@@ -127,7 +129,7 @@ impl MockRegistry {
         let contents = Arc::clone(&self.contents);
         let storage = Server::start(move |request| match request.target.strip_prefix("/signed/") {
             _ if !request.authorization.is_empty() => http("400 Bad Request", "", "<Error/>"),
-            Some(digest) => http("200 OK", "", &contents.lock().unwrap()[digest]),
+            Some(digest) => http("200 OK", "", &contents.lock()[digest]),
             None => redirect(&format!("/signed{}", request.target)),
         });
         Self { storage: Some(storage.address), ..self }
@@ -151,7 +153,7 @@ impl MockRegistry {
             _ => self.uses += 1,
         }
         let name = request.target.rsplit(['/', '=']).next().unwrap().replace("%3A", ":");
-        let mut contents = self.contents.lock().unwrap();
+        let mut contents = self.contents.lock();
         match (request.method.as_str(), contents.get(&name), &self.storage) {
             ("POST", ..) => http("202 Accepted", "Location: /upload/1?_state=a\r\n", ""),
             ("PUT", ..) => {
