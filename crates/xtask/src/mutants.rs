@@ -47,7 +47,8 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
         fs::write(&path, good.replace(&mutant.old, &mutant.new))?;
         let found = failing_check(root, &tree, checks);
         fs::write(&path, good)?;
-        let (file, new) = (mutant.file.display(), &mutant.new);
+        let file = mutant.file.display();
+        let new = &mutant.new;
         match found? {
             Some(check) => println!("found by {check}: {file}: {new}"),
             None => {
@@ -66,7 +67,9 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
 }
 
 fn parse(text: &str) -> Result<Vec<Mutant>> {
-    let (mut mutants, mut file, mut old) = (Vec::new(), PathBuf::new(), None);
+    let mut mutants = Vec::new();
+    let mut file = PathBuf::new();
+    let mut old = None;
     for line in text.lines() {
         match line.split_at_checked(2) {
             Some(("==", name)) => file = PathBuf::from(name.trim()),
@@ -110,7 +113,8 @@ fn copy_sources(root: &Path, tree: &Path) -> Result<()> {
         .context("starting git")?;
     ensure!(listed.status.success(), "git ls-files: {}", String::from_utf8_lossy(&listed.stderr));
     for name in String::from_utf8(listed.stdout)?.lines() {
-        let (from, to) = (root.join(name), tree.join(name));
+        let from = root.join(name);
+        let to = tree.join(name);
         if !from.is_file() || fs::read(&from).ok() == fs::read(&to).ok() {
             continue;
         }

@@ -141,7 +141,8 @@ mod tests {
     fn dpkg_reads_the_control_file() {
         let dir = tempfile::tempdir().unwrap();
         put(dir.path(), "x/DEBIAN/control", 0o644, control("amd64", "2.34").as_bytes()).unwrap();
-        let (tree, package) = (dir.path().join("x"), dir.path().join("x.deb"));
+        let tree = dir.path().join("x");
+        let package = dir.path().join("x.deb");
         output_of(Command::new("dpkg-deb").arg("--build").arg(&tree).arg(&package)).unwrap();
         let field = |name| output_of(Command::new("dpkg-deb").arg("-f").arg(&package).arg(name));
         assert_eq!(field("Depends").unwrap(), "libc6 (>= 2.34), libgcc-s1, passwd\n");

@@ -63,7 +63,9 @@ impl PassMarker {
 fn describe(path: &Path, into: &mut String) -> Result<()> {
     let meta = path.metadata()?;
     if meta.is_file() {
-        let (at, nanos, size) = (meta.mtime(), meta.mtime_nsec(), meta.len());
+        let at = meta.mtime();
+        let nanos = meta.mtime_nsec();
+        let size = meta.len();
         into.push_str(&format!("{} {size} {at}.{nanos:09}\n", path.display()));
         return Ok(());
     }

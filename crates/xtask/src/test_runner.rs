@@ -131,7 +131,8 @@ fn run_program(root: &Path, program: &Program, options: &TestOptions) -> Outcome
     if let Some(mark) = mark.as_ref().filter(|mark| options.changed && mark.is_current()) {
         println!("{:<24} unchanged since it passed", program.name);
         report_skipped(root, &mark.skipped());
-        let (name, counts) = (program.name.clone(), String::new());
+        let name = program.name.clone();
+        let counts = String::new();
         return Outcome { name, passed: true, counts, took: Duration::ZERO };
     }
     let log = crate::target(root).join("test-logs").join(program.name.replace(' ', "-"));
@@ -186,8 +187,10 @@ fn note_failures(root: &Path, name: &str, output: &str) -> Result<()> {
     let path = crate::target(root).join("test-logs/failures");
     let mut file = File::options().append(true).create(true).open(path)?;
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let (load, pressure) = (read("/proc/loadavg"), read("/proc/pressure/cpu"));
-    let (load, pressure) = (load.trim(), pressure.lines().next().unwrap_or_default());
+    let load = read("/proc/loadavg");
+    let pressure = read("/proc/pressure/cpu");
+    let load = load.trim();
+    let pressure = pressure.lines().next().unwrap_or_default();
     writeln!(file, "{name} (load {load}; waiting for a processor: {pressure}):")?;
     write!(file, "{}", reasons(output))?;
     Ok(())

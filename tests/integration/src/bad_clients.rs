@@ -90,7 +90,8 @@ impl BadClients {
     /// When the target takes no connections.
     pub fn silent(target: &ClientTarget, count: usize, words: &[u8]) -> Result<Self> {
         raise_open_files()?;
-        let (of, words) = (target.clone(), words.to_vec());
+        let of = target.clone();
+        let words = words.to_vec();
         let opened = target.spawn(move || {
             let mut lines = Vec::new();
             for number in 0..count {
@@ -114,7 +115,9 @@ impl BadClients {
     /// They send `words` at one byte per second, and reconnect when they are disconnected.
     #[must_use]
     pub fn slow(target: &ClientTarget, count: usize, words: &[u8]) -> Self {
-        let (of, words, ended) = (target.clone(), words.to_vec(), Arc::new(AtomicBool::new(false)));
+        let of = target.clone();
+        let words = words.to_vec();
+        let ended = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&ended);
         let work = target.spawn(move || {
             let mut lines: Vec<Option<(Box<dyn Connection>, usize)>> =
@@ -151,7 +154,8 @@ impl BadClients {
         let uri: http::Uri = format!("http://{address}").parse()?;
         let pinned = pinned(token)?;
         let ended = Arc::new(AtomicBool::new(false));
-        let (end, (tell, reported)) = (Arc::clone(&ended), std::sync::mpsc::sync_channel(1));
+        let end = Arc::clone(&ended);
+        let (tell, reported) = std::sync::mpsc::sync_channel(1);
         let work = target.spawn(move || {
             runtime()?.block_on(async move {
                 let mut lines = Vec::new();
@@ -179,7 +183,9 @@ impl BadClients {
     }
 
     fn noise(target: &ClientTarget, head: &[u8], seed: u64) -> Self {
-        let (of, head, ended) = (target.clone(), head.to_vec(), Arc::new(AtomicBool::new(false)));
+        let of = target.clone();
+        let head = head.to_vec();
+        let ended = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&ended);
         let work = target.spawn(move || {
             let mut state = seed;

@@ -60,7 +60,9 @@ impl Capture {
         let state = Arc::new(Mutex::new(State::default()));
         let stop = Arc::new(AtomicBool::new(false));
         lock(&state).counts.with_word = vec![0; words.len()];
-        let (into, stopped, sought) = (Arc::clone(&state), Arc::clone(&stop), words.clone());
+        let into = Arc::clone(&state);
+        let stopped = Arc::clone(&stop);
+        let sought = words.clone();
         let thread = std::thread::spawn(move || {
             if let Err(error) = listen(&socket, &sought, &into, &stopped) {
                 lock(&into).failure = Some(format!("{error:#}"));
@@ -82,7 +84,8 @@ impl Capture {
             Ok(state.counts.clone())
         };
         // Its own thread may be behind; a wire on which something is always said is never quiet.
-        let (started, mut before) = (Instant::now(), look()?);
+        let started = Instant::now();
+        let mut before = look()?;
         loop {
             std::thread::sleep(POLL * 2);
             let now = look()?;
@@ -156,7 +159,8 @@ fn listen(
     into: &Mutex<State>,
     stop: &AtomicBool,
 ) -> Result<()> {
-    let (mut buffer, mut control) = (vec![0; FRAME_MAX], nix::cmsg_space!(u32));
+    let mut buffer = vec![0; FRAME_MAX];
+    let mut control = nix::cmsg_space!(u32);
     while !stop.load(Ordering::Relaxed) {
         let mut parts = [IoSliceMut::new(&mut buffer)];
         let got =

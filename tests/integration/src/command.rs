@@ -85,7 +85,8 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<CommandOutpu
     let read = |reader: Option<std::thread::JoinHandle<String>>| {
         reader.and_then(|reader| reader.join().ok()).unwrap_or_default()
     };
-    let (out, err) = (read(out), read(err));
+    let out = read(out);
+    let err = read(err);
     match status {
         Some(status) => Ok(CommandOutput { code: status.code().unwrap_or(-1), out, err, line }),
         None => bail!("`{line}` did not end within {} s: {out}{err}", limit.as_secs()),

@@ -127,7 +127,9 @@ impl<'a> Bank<'a> {
         client.query("checkpoint")?;
         let shared = Arc::new(Shared::default());
         let client = |host: &Host| {
-            let (shared, netns, name) = (Arc::clone(&shared), host.netns(), host.name().to_owned());
+            let shared = Arc::clone(&shared);
+            let netns = host.netns();
+            let name = host.name().to_owned();
             std::thread::spawn(move || in_namespace(&netns, move || shared.work(&name, accounts)))
         };
         Ok(Self {
@@ -175,7 +177,8 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn move_to(&mut self, host: &Host) -> Result<Duration> {
-        let (home, since) = (self.primary()?, now());
+        let home = self.primary()?;
+        let since = now();
         self.first_answer(home, since)?;
         self.lab.host(1).shoal(&["volume", "move", "data", host.name()])?.ok()?;
         let first = self.first_answer(host, since)?;
@@ -189,7 +192,8 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn lose(&mut self, loss: Loss) -> Result<Duration> {
-        let (home, holder) = (self.primary()?, self.standby()?);
+        let home = self.primary()?;
+        let holder = self.standby()?;
         let some_time = || sleep(Duration::from_millis(u64::from(now().subsec_micros()) % 4_000));
         if loss == Loss::PlugAfterStandby {
             some_time();
@@ -252,8 +256,10 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// When the database was restarted.
     pub fn lose_standby(&mut self) -> Result<Duration> {
-        let (home, holder) = (self.primary()?, self.standby()?);
-        let (tasks, since) = (containers(home)?, now());
+        let home = self.primary()?;
+        let holder = self.standby()?;
+        let tasks = containers(home)?;
+        let since = now();
         holder.pull_plug()?;
         sleep(TWO_LEASES);
         self.first_answer(home, now())?;
@@ -273,7 +279,8 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// What went wrong.
     pub fn back_up_and_restore(&mut self) -> Result<()> {
-        let (manager, home) = (self.lab.host(1), self.primary()?);
+        let manager = self.lab.host(1);
+        let home = self.primary()?;
         manager.shoal(&["volume", "backup", "data"])?.ok()?;
         let times =
             manager.shoal(&["volume", "backups", "data", "--format", "{{.Time}}"])?.lines()?;
@@ -339,7 +346,8 @@ impl Shared {
     }
 
     fn work(&self, host: &str, accounts: usize) -> Result<()> {
-        let (mut connected, mut started) = (None, now());
+        let mut connected = None;
+        let mut started = now();
         while !self.is_over.load(Ordering::Relaxed) {
             sleep((started + PERIOD).saturating_sub(now()));
             let client = connected.take().or_else(|| Client::connect().ok());

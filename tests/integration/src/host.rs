@@ -290,7 +290,8 @@ impl Host {
     /// # Errors
     /// When the tool fails.
     pub fn cut(&self) -> Result<()> {
-        let (switch, port) = (&self.port.0, &self.port.1);
+        let switch = &self.port.0;
+        let port = &self.port.1;
         tool("ip", &["-n", switch, "link", "set", port, "down"]).map(drop)
     }
 
@@ -299,7 +300,8 @@ impl Host {
     /// # Errors
     /// When the tool fails.
     pub fn reconnect(&self) -> Result<()> {
-        let (switch, port) = (&self.port.0, &self.port.1);
+        let switch = &self.port.0;
+        let port = &self.port.1;
         tool("ip", &["-n", switch, "link", "set", port, "up"]).map(drop)
     }
 
@@ -308,7 +310,8 @@ impl Host {
     /// # Errors
     /// When the tool fails.
     pub fn limit_mtu(&self, mtu: u32) -> Result<()> {
-        let (switch, port) = (&self.port.0, &self.port.1);
+        let switch = &self.port.0;
+        let port = &self.port.1;
         tool("ip", &["-n", switch, "link", "set", port, "mtu", &mtu.to_string()]).map(drop)
     }
 

@@ -21,9 +21,11 @@ pub struct Layer<'a> {
 pub fn create_layout(layout: &Path, layers: &[Layer<'_>]) -> Result<()> {
     let blobs = layout.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;
-    let (mut descriptors, mut diff_ids) = (Vec::new(), Vec::new());
+    let mut descriptors = Vec::new();
+    let mut diff_ids = Vec::new();
     for layer in layers {
-        let (list, tar) = (layout.join("list"), layout.join("layer.tar"));
+        let list = layout.join("list");
+        let tar = layout.join("layer.tar");
         fs::write(&list, layer.files.join("\n"))?;
         let mut command = Command::new("tar");
         command.arg("-C").arg(layer.below).args(["--no-recursion", "-cf"]).arg(&tar);
@@ -59,7 +61,8 @@ fn add_json(blobs: &Path, value: &Value, kind: &str) -> Result<Value> {
 
 /// Moves a file to its place; its descriptor.
 fn add_blob(blobs: &Path, path: &Path, kind: &str) -> Result<Value> {
-    let (digest, size) = (digest(path)?, path.metadata()?.len());
+    let digest = digest(path)?;
+    let size = path.metadata()?.len();
     fs::rename(path, blobs.join(&digest))?;
     Ok(json!({ "mediaType": kind, "digest": format!("sha256:{digest}"), "size": size }))
 }

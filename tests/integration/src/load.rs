@@ -45,7 +45,8 @@ impl DatagramStream {
         mouth.connect(to)?;
         let stop = Arc::new(AtomicBool::new(false));
         let sent = Arc::new(AtomicU64::new(0));
-        let (ended, count) = (Arc::clone(&stop), Arc::clone(&sent));
+        let ended = Arc::clone(&stop);
+        let count = Arc::clone(&sent);
         let sender = std::thread::spawn(move || send(&mouth, rate, bytes, &ended, &count));
         let ended = Arc::clone(&stop);
         let receiver = std::thread::spawn(move || receive(&ear, &ended));
@@ -77,7 +78,9 @@ fn send(
     stop: &AtomicBool,
     sent: &AtomicU64,
 ) -> Result<()> {
-    let (started, mut packet, mut number) = (Instant::now(), vec![0; bytes.max(8)], 0_u64);
+    let started = Instant::now();
+    let mut packet = vec![0; bytes.max(8)];
+    let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         let due = (started.elapsed().as_secs_f64() * f64::from(rate)) as u64;
         while number < due {
@@ -96,8 +99,11 @@ fn send(
 }
 
 fn receive(socket: &UdpSocket, stop: &AtomicBool) -> Result<DeliveryStats> {
-    let (mut seen, mut received): (Vec<u64>, u64) = (Vec::new(), 0);
-    let (mut last, mut gap, mut buffer) = (None::<Instant>, Duration::ZERO, [0; 2_048]);
+    let mut seen: Vec<u64> = Vec::new();
+    let mut received: u64 = 0;
+    let mut last = None::<Instant>;
+    let mut gap = Duration::ZERO;
+    let mut buffer = [0; 2_048];
     loop {
         match socket.recv(&mut buffer) {
             Ok(count) if count >= 8 => {
@@ -120,7 +126,8 @@ fn receive(socket: &UdpSocket, stop: &AtomicBool) -> Result<DeliveryStats> {
 
 /// Marks a number as seen and returns `true` if it is new.
 fn mark(seen: &mut Vec<u64>, number: u64) -> bool {
-    let (word, bit) = ((number / 64) as usize, 1 << (number % 64));
+    let word = (number / 64) as usize;
+    let bit = 1 << (number % 64);
     if seen.len() <= word {
         seen.resize(word + 1, 0);
     }

@@ -78,7 +78,8 @@ impl Client {
     fn request(&mut self, kind: &[u8], text: &[u8]) -> Result<Vec<i64>> {
         let length = u32::try_from(text.len() + 5)?.to_be_bytes();
         self.0.get_mut().write_all(&[kind, &length, text, b"\0"].concat())?;
-        let (mut rows, mut head) = (Vec::new(), [0; 5]);
+        let mut rows = Vec::new();
+        let mut head = [0; 5];
         loop {
             self.0.read_exact(&mut head)?;
             let [kind, length @ ..] = head;

@@ -88,13 +88,15 @@ fn an_earlier_release_refuses_a_standalone_container_and_harms_nothing() {
     let rules = || host.inside("nft", &["--stateless", "list", "ruleset"]).unwrap().ok().unwrap();
     let state_before = state();
     host.stop().unwrap();
-    let (rules_before, logged) = (rules(), host.log().len());
+    let rules_before = rules();
+    let logged = host.log().len();
     assert!(rules_before.contains("8080"), "{rules_before}");
 
     choose("SHOAL_BIN");
     host.spawn().unwrap();
     wait_until("the earlier daemon's end", LONG, || Ok(host.exit_status()?.is_some())).unwrap();
-    let (log, directory) = (host.log().split_off(logged), host.data_dir());
+    let log = host.log().split_off(logged);
+    let directory = host.data_dir();
     assert_eq!(host.exit_status().unwrap().unwrap(), "exit status: 1", "{log}");
     let reason = log.lines().find(|line| line.starts_with("shoal daemon:")).unwrap_or_default();
     assert!(reason.contains("format") && reason.contains(directory.to_str().unwrap()), "{log}");

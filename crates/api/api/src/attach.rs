@@ -73,7 +73,8 @@ pub(crate) async fn attach_client<S>(
     let ends_with_input = tty && abandoned == OnDisconnect::HangUp { typed_into: true };
     let (mut from, mut into) = tokio::io::split(client);
     let typed = async {
-        let (mut keys, mut buffer) = (keys, vec![0; BUFFER_BYTES]);
+        let mut keys = keys;
+        let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             match from.read(&mut buffer).await {
                 Ok(0) if ends_with_input => return AttachEnd::Disconnected,

@@ -63,7 +63,8 @@ pub(crate) fn administrator(name: String, groups: Vec<String>, via: CallerTransp
 
 /// Records the caller and the request ID on a request.
 pub(crate) fn set_caller(request: &mut Request<Body>, caller: &Arc<Caller>, number: &str) {
-    let (headers, text) = (request.headers_mut(), encode(caller));
+    let headers = request.headers_mut();
+    let text = encode(caller);
     for (name, text) in [(CALLER_HEADER, text.as_str()), (REQUEST_ID_HEADER, number)] {
         // An empty one is read as a caller without rights.
         let value = HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
@@ -123,9 +124,10 @@ fn decode(text: &str) -> Caller {
     let permission =
         Permission::ALL.into_iter().find(|permission| permission.name() == query.get("right"));
     let via = CallerTransport::ALL.into_iter().find(|via| via.name() == query.get("via"));
-    let (permission, via) =
-        (permission.unwrap_or(Permission::Open), via.unwrap_or(CallerTransport::Manager));
-    let (name, groups) = (query.get("name").to_owned(), all("group").collect());
+    let permission = permission.unwrap_or(Permission::Open);
+    let via = via.unwrap_or(CallerTransport::Manager);
+    let name = query.get("name").to_owned();
+    let groups = all("group").collect();
     Caller { name, groups, via, role: AccessRole { permission, stacks } }
 }
 

@@ -42,7 +42,8 @@ impl ApiServer {
             })
         };
         let speak = |(uid, stream), place| {
-            let (server, users) = (self.clone(), users.clone());
+            let server = self.clone();
+            let users = users.clone();
             let span = tracing::info_span!("connection", via = CallerTransport::Socket.name(), uid);
             let speaking = async move {
                 let caller = users.caller(uid).await;
@@ -57,7 +58,8 @@ impl ApiServer {
     pub async fn serve_port(self, port: TlsPort) {
         let accept = |cx: &mut TaskContext<'_>| port.listener.poll_accept(cx);
         let speak = |(stream, from), place| {
-            let (acceptor, server) = (port.acceptor.clone(), self.clone());
+            let acceptor = port.acceptor.clone();
+            let server = self.clone();
             let span = tracing::info_span!("connection", via = CallerTransport::Tls.name(), %from);
             let speaking = async move {
                 match acceptor.accept(stream).await {
@@ -80,7 +82,8 @@ impl ApiServer {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let response = move |request: Request<Body>| {
-            let (server, caller) = (self.clone(), Arc::clone(&caller));
+            let server = self.clone();
+            let caller = Arc::clone(&caller);
             async move { server.handle(caller, request).await }
         };
         if let Err(error) = docker_api::serve(stream, response).await {
@@ -90,11 +93,13 @@ impl ApiServer {
 
     /// Serves the requests that managers forward, and their queries about containers.
     pub fn serve_managers(&self) {
-        let (calls, forwarded) = (self.downgrade(), self.downgrade());
+        let calls = self.downgrade();
+        let forwarded = self.downgrade();
         let places = Arc::new(Semaphore::new(CALLS_MAX));
         self.node().membership.set_handlers(
             Box::new(move |stream| {
-                let (server, place) = (calls.upgrade(), Arc::clone(&places).try_acquire_owned());
+                let server = calls.upgrade();
+                let place = Arc::clone(&places).try_acquire_owned();
                 let span = tracing::info_span!("connection", via = CallerTransport::Manager.name());
                 let answering = async move {
                     let Some(server) = server else { return };

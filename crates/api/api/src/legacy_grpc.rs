@@ -52,7 +52,8 @@ pub(crate) async fn handle(
     };
     if !is_read_only(call) {
         let result = fault_in(&response).map_or_else(|| "done".to_owned(), |f| f.to_string());
-        let (caller, via) = (&caller.name, caller.via.name());
+        let via = caller.via.name();
+        let caller = &caller.name;
         tracing::info!(caller, via, call = path, result, "write");
     }
     response

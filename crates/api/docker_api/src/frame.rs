@@ -106,22 +106,23 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn frames_are_reassembled_from_any_chunks(
-            lines in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..8),
-            size in 1..20_usize,
-        ) {
-            let sent = lines.iter().map(|line| frame(StdStream::Stdout, &[line]));
-            let sent = sent.collect::<Vec<_>>().concat();
-            let (mut frames, mut read) = (StreamDemuxer::default(), Vec::new());
-            for piece in sent.chunks(size) {
-                frames.push(piece);
-                while let Some((stream, line)) = frames.next_frame().unwrap() {
-                    prop_assert_eq!(stream, StdStream::Stdout);
-                    read.push(line.to_vec());
+            #[test]
+            fn frames_are_reassembled_from_any_chunks(
+                lines in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..8),
+                size in 1..20_usize,
+            ) {
+                let sent = lines.iter().map(|line| frame(StdStream::Stdout, &[line]));
+                let sent = sent.collect::<Vec<_>>().concat();
+                let mut frames = StreamDemuxer::default();
+    let mut read = Vec::new();
+                for piece in sent.chunks(size) {
+                    frames.push(piece);
+                    while let Some((stream, line)) = frames.next_frame().unwrap() {
+                        prop_assert_eq!(stream, StdStream::Stdout);
+                        read.push(line.to_vec());
+                    }
                 }
+                prop_assert_eq!(read, lines);
             }
-            prop_assert_eq!(read, lines);
         }
-    }
 }

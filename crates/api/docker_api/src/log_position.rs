@@ -36,7 +36,8 @@ impl LogPosition {
             return false;
         }
         if requested > self.attempt {
-            (self.attempt, self.repeats) = (requested, Some(self.lines));
+            self.attempt = requested;
+            self.repeats = Some(self.lines);
         }
         if let Some(again) = &mut self.repeats {
             if at_ns < self.at_ns {

@@ -75,7 +75,8 @@ pub(crate) fn client_version<B>(request: &Request<B>) -> (u32, u32) {
 /// without no-op parameters. The client's own version is kept in a header.
 #[must_use]
 pub fn downgrade_for_managers(mut request: Request<Body>) -> Request<Body> {
-    let (path, query) = (request.uri().path(), request.uri().query());
+    let path = request.uri().path();
+    let query = request.uri().query();
     let pairs = query.unwrap_or_default().split('&').filter(|pair| *pair != "rollback=none");
     let query = query.map(|_| pairs.collect::<Vec<_>>().join("&"));
     let query =

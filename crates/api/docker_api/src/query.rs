@@ -240,7 +240,8 @@ fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
     if let Some(ns) = base::time::parse_rfc3339_ns(text) {
         return Some(ns / 1_000_000);
     }
-    let (mut total, mut rest) = (0.0, text);
+    let mut total = 0.0;
+    let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit());

@@ -56,7 +56,8 @@ impl MetricsServer {
         F: Fn() -> R + Send + Sync + 'static,
         R: Future<Output = Result<MetricsSnapshot, Unavailable>> + Send + 'static,
     {
-        let (facts, places) = (Arc::new(facts), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let facts = Arc::new(facts);
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut shutdown = std::pin::pin!(shutdown);
         let mut connections = JoinSet::new();
         loop {

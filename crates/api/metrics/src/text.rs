@@ -66,7 +66,8 @@ struct FactsCollector(MetricsSnapshot);
 
 impl Collector for FactsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (mut out, facts) = (Writer(encoder), &self.0);
+        let mut out = Writer(encoder);
+        let facts = &self.0;
         out.build(&facts.build)?;
         if let Some(member) = &facts.member {
             out.member(member)?;

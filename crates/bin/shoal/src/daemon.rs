@@ -68,7 +68,8 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
     let is_kept = api::store_with_systemd(&listener);
-    let (remote_exec, builds) = (config.remote_exec, config.builds);
+    let remote_exec = config.remote_exec;
+    let builds = config.builds;
     let ids = SharedIds::new(id_source()?);
     let (node, tasks) =
         Node::start(node_options(config, &instance), ids, containers, network).await?;

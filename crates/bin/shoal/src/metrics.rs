@@ -79,7 +79,8 @@ async fn encryption(node: &Node) -> Option<EncryptionMetrics> {
 /// Reads this manager's copy of the state, on a blocking thread.
 async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavailable> {
     let counted = tokio::task::spawn_blocking(move || {
-        let (view, latencies) = (cluster.snapshot(), cluster.latencies());
+        let view = cluster.snapshot();
+        let latencies = cluster.latencies();
         let data =
             |kind| view.secrets_and_configs().filter(|data| data.kind == kind).count() as u64;
         let backed_up = view.cluster().and_then(|known| known.backup.as_ref()?.done);
@@ -109,7 +110,8 @@ async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavaila
 }
 
 fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeMetrics> {
-    let (view, all) = (cluster.snapshot(), cluster.volumes().into_iter());
+    let view = cluster.snapshot();
+    let all = cluster.volumes().into_iter();
     all.filter(|(item, _)| item.followed || item.copied || item.backup_target.is_some())
         .map(|(item, home)| {
             let round = home.and_then(|home| Some((home.pause?.0, home.sync_bytes)));

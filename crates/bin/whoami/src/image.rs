@@ -77,7 +77,9 @@ fn needs_libraries(program: &[u8]) -> bool {
         let bytes = program.get(at..at + 2).and_then(|bytes| bytes.first_chunk());
         bytes.map_or(0, |bytes| usize::from(u16::from_le_bytes(*bytes)))
     };
-    let (table, size, count) = (word(0x20), half(0x36), half(0x38));
+    let table = word(0x20);
+    let size = half(0x36);
+    let count = half(0x38);
     (0..count).any(|index| {
         let header = table.saturating_add(index * size);
         program.get(header..header.saturating_add(4)) == Some(&INTERPRETER)

@@ -138,7 +138,8 @@ fn parse_query(query: &str) -> Parameters {
 /// Decodes `%41` and `+` as in forms. An invalid escape is kept.
 fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
-    let (mut out, mut at) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut at = 0;
     while at < bytes.len() {
         let escape = bytes[at] == b'%' && at + 2 < bytes.len();
         let code = text.get(at + 1..at + 3).filter(|_| escape);

@@ -177,7 +177,9 @@ fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 fn parse_head(head: &[u8]) -> Option<(&str, &str)> {
     let line = head.split(|byte| *byte == b'\r').next()?;
     let mut words = std::str::from_utf8(line).ok()?.split(' ');
-    let (method, target, version) = (words.next()?, words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
+    let version = words.next()?;
     let good = matches!(method, "GET" | "HEAD" | "POST" | "PUT")
         && target.starts_with('/')
         && version.starts_with("HTTP/1.");

@@ -55,8 +55,10 @@ impl ProjectOptions {
             files = Path::new(&start).ancestors().find_map(default_files).unwrap_or_default();
         }
         let name = name.or(environment.get("COMPOSE_PROJECT_NAME").map(String::as_str));
-        let (name, dir) = (name.unwrap_or_default().to_owned(), dir.unwrap_or_default());
-        let (profiles, services) = (self.profile.clone(), Vec::new());
+        let name = name.unwrap_or_default().to_owned();
+        let dir = dir.unwrap_or_default();
+        let profiles = self.profile.clone();
+        let services = Vec::new();
         Ok(LoadOptions { files, dir, name, environment, env_files, profiles, services })
     }
 }

@@ -93,7 +93,8 @@ impl DockerConfig {
         };
         // Report only the position, since the text may be part of a secret.
         serde_json::from_slice(&text).map(Some).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             problem(&format!("not docker's configuration at line {line}, column {column}"))
         })
     }
@@ -128,7 +129,8 @@ impl Auth {
             return Ok(Some(Credentials::IdentityToken(self.identity_token.clone())));
         }
         if self.auth.is_empty() {
-            let (username, password) = (self.username.clone(), self.password.clone());
+            let username = self.username.clone();
+            let password = self.password.clone();
             let given = !username.is_empty();
             return Ok(given.then_some(Credentials::Password { username, password }));
         }
@@ -228,7 +230,8 @@ mod tests {
     use super::*;
 
     fn password(username: &str, password: &str) -> Option<Credentials> {
-        let (username, password) = (username.to_owned(), password.to_owned());
+        let username = username.to_owned();
+        let password = password.to_owned();
         Some(Credentials::Password { username, password })
     }
 

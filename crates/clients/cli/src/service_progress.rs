@@ -103,7 +103,8 @@ pub(crate) async fn observe(
     let mut tasks = Vec::new();
     for task in list {
         let shown = TaskRow::new(task)?;
-        let (name, error) = (shown.name(PsOptions::default()), shown.error().to_owned());
+        let name = shown.name(PsOptions::default());
+        let error = shown.error().to_owned();
         tasks.push(TaskView { task: shown.task, spec: shown.spec, name, error });
     }
     Ok((records::service(shown)?, tasks))
@@ -125,7 +126,8 @@ impl Screen {
         let bars = on_terminal
             .then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stdout_with_hz(10)));
         let line = || bars.as_ref().map(|bars| bars.add(line()));
-        let (overall, countdown) = (line(), line());
+        let overall = line();
+        let countdown = line();
         Self { bars, overall, countdown, slots: BTreeMap::new(), last: String::new(), quiet }
     }
 

@@ -192,7 +192,8 @@ impl TaskCounts {
         let finished = tasks.iter().filter(finished).filter(is_current).count() as u64;
         let current = active.iter().copied().filter(is_current);
         let running = current.filter(|seen| seen.task.status.state == TaskState::Running);
-        let (there, done) = (active.len() as u64 + finished, running.count() as u64 + finished);
+        let there = active.len() as u64 + finished;
+        let done = running.count() as u64 + finished;
         if let Some(status) = Self::of_job(service, finished, there) {
             return status;
         }

@@ -62,7 +62,8 @@ fn commands_and_flags_in_messages_exist() {
     let mut files = Vec::new();
     sources(&crates, &mut files);
     files.retain(|path| !["test", "xtask"].iter().any(|dir| path.starts_with(crates.join(dir))));
-    let (mut wrong, mut seen) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut seen = 0;
     for path in
         files.iter().filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))
     {

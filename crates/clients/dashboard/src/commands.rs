@@ -81,7 +81,8 @@ impl Commands {
         let mut command = Command::new(&program.path);
         command.args(["--host", &program.host]).args(&requested.words).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (child, run) = (command.spawn().map_err(unavailable)?, Arc::default());
+        let child = command.spawn().map_err(unavailable)?;
+        let run = Arc::default();
         self.running.spawn(supervise(child, requested.input, Arc::clone(&run)));
         let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
         self.runs.retain(|old, run| old + ENDED_KEPT > number || run.lock().code.is_none());
@@ -108,7 +109,9 @@ fn is_allowed(words: &[String]) -> bool {
 }
 
 async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     // A command that doesn't read its input reports its own error.
     let feed = async { stdin?.write_all(input.as_bytes()).await.ok() };
     let all = async {

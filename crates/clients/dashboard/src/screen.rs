@@ -110,7 +110,8 @@ fn style(cell: &Cell) -> Style {
         (cell.is_wide(), "double"),
     ];
     let classes = classes.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
-    let (text, background) = (colour(cell.fgcolor()), colour(cell.bgcolor()));
+    let text = colour(cell.fgcolor());
+    let background = colour(cell.bgcolor());
     if cell.inverse() { Style(background, text, classes) } else { Style(text, background, classes) }
 }
 

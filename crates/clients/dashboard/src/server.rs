@@ -51,7 +51,8 @@ impl DashboardServer {
     pub async fn bind(options: DashboardOptions, dialer: Dialer) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await?;
         let guard = SessionAuth::new(listener.local_addr()?.port())?;
-        let (daemon, (commands, shells)) = (Arc::new(Daemon::new(dialer)), Default::default());
+        let daemon = Arc::new(Daemon::new(dialer));
+        let (commands, shells) = Default::default();
         Ok(Self { listener, site: Arc::new(Site { options, guard, daemon, commands, shells }) })
     }
 
@@ -71,7 +72,8 @@ impl DashboardServer {
     }
 
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let (mut connections, mut shutdown) = (JoinSet::new(), std::pin::pin!(shutdown));
+        let mut connections = JoinSet::new();
+        let mut shutdown = std::pin::pin!(shutdown);
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -107,7 +109,8 @@ impl Site {
     }
 
     async fn route(&self, request: Request<Body>) -> ApiResult {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let headers = request.headers().clone();
         self.guard.check_host(&headers)?;
         if let Some((kind, content)) = assets::find(uri.path()).filter(|_| method == "GET") {

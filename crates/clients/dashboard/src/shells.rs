@@ -80,7 +80,8 @@ impl Shells {
         let start = json!({ "Tty": true, "ConsoleSize": [size.0, size.1] });
         let mut stream = BufReader::new(daemon.hijack(&format!("/exec/{id}/start"), start).await?);
         let pid = with_timeout(read_pid(&mut stream)).await?;
-        let ((input, inputs), (frames, output)) = (mpsc::channel(16), mpsc::channel(1));
+        let (input, inputs) = mpsc::channel(16);
+        let (frames, output) = mpsc::channel(1);
         self.inputs.lock().insert(id.clone(), input);
         let shell = Shell { daemon, task, id, pid, screen: Screen::new(size), inputs, frames };
         let mut running = self.running.lock();
@@ -106,8 +107,11 @@ impl Shells {
 impl Shell {
     async fn run(mut self, stream: BufReader<HijackedStream>) {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let (mut buffer, mut keys) = (vec![0; 16 << 10], Vec::new());
-        let (mut is_dirty, mut due, frames) = (true, Instant::now(), self.frames.clone());
+        let mut buffer = vec![0; 16 << 10];
+        let mut keys = Vec::new();
+        let mut is_dirty = true;
+        let mut due = Instant::now();
+        let frames = self.frames.clone();
         loop {
             let frames = &frames;
             let slot = async move {
@@ -115,32 +119,33 @@ impl Shell {
                 frames.reserve().await
             };
             tokio::select! {
-                biased;
-                // A container that is gone has taken its shell along.
-                () = frames.closed() => return drop(self.hang_up().await),
-                Ok(slot) = slot, if is_dirty => {
-                    slot.send(self.frame());
-                    (is_dirty, due) = (false, Instant::now() + FRAME_PERIOD);
-                }
-                Some(input) = self.inputs.recv(), if keys.len() < KEYS_BYTES_MAX => {
-                    keys.extend(input.keys.bytes());
-                    self.adjust(&input).await;
-                    is_dirty = true;
-                }
-                Ok(count @ 1..) = writer.write(&keys), if !keys.is_empty() => {
-                    keys.drain(..count);
-                }
-                read = reader.read(&mut buffer) => {
-                    let Ok(count @ 1..) = read else { break };
-                    let replies = self.screen.write(&buffer[..count]);
-                    if keys.len() < KEYS_BYTES_MAX {
-                        keys.extend(replies.bytes());
-                    }
-                    is_dirty = true;
-                    // A program that writes without a pause must not hold up the other requests.
-                    tokio::task::yield_now().await;
-                }
-            }
+                            biased;
+                            // A container that is gone has taken its shell along.
+                            () = frames.closed() => return drop(self.hang_up().await),
+                            Ok(slot) = slot, if is_dirty => {
+                                slot.send(self.frame());
+                                is_dirty = false;
+            due = Instant::now() + FRAME_PERIOD;
+                            }
+                            Some(input) = self.inputs.recv(), if keys.len() < KEYS_BYTES_MAX => {
+                                keys.extend(input.keys.bytes());
+                                self.adjust(&input).await;
+                                is_dirty = true;
+                            }
+                            Ok(count @ 1..) = writer.write(&keys), if !keys.is_empty() => {
+                                keys.drain(..count);
+                            }
+                            read = reader.read(&mut buffer) => {
+                                let Ok(count @ 1..) = read else { break };
+                                let replies = self.screen.write(&buffer[..count]);
+                                if keys.len() < KEYS_BYTES_MAX {
+                                    keys.extend(replies.bytes());
+                                }
+                                is_dirty = true;
+                                // A program that writes without a pause must not hold up the other requests.
+                                tokio::task::yield_now().await;
+                            }
+                        }
         }
         let _ = frames.send(self.frame()).await;
     }

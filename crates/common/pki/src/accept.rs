@@ -88,7 +88,8 @@ impl TlsIncoming {
                 Poll::Ready(Ok((tcp, addr))) => {
                     // A socket of both families shows IPv4 peers as `::ffff:192.0.2.1`.
                     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-                    let (config, diverts) = (Arc::clone(&self.config), self.diverts.clone());
+                    let config = Arc::clone(&self.config);
+                    let diverts = self.diverts.clone();
                     let handle = self.handshakes.spawn(handshake(config, diverts, tcp, addr));
                     self.slots.push_back((Instant::now(), handle));
                 }

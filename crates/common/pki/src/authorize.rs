@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn role_and_expiry_decide() {
-        let (manager, worker) = (Some(CertificateRole::Manager), Some(CertificateRole::Worker));
+        let manager = Some(CertificateRole::Manager);
+        let worker = Some(CertificateRole::Worker);
         for (peer, roles, now, code) in [
             (None, AllowedRoles::AnyNode, 5_000, Some(Code::Unauthenticated)),
             (None, AllowedRoles::Manager, 5_000, Some(Code::Unauthenticated)),

@@ -116,7 +116,8 @@ impl RootCa {
             return Err(CaError::ExpiryTooShort);
         }
         if request_pem.len() > limits::CSR_BYTES_MAX {
-            let (bytes, max) = (request_pem.len(), limits::CSR_BYTES_MAX);
+            let bytes = request_pem.len();
+            let max = limits::CSR_BYTES_MAX;
             return Err(CaError::RequestTooLarge { bytes, max });
         }
         let mut request =
@@ -366,7 +367,8 @@ mod tests {
 
     #[test]
     fn a_root_round_trips_and_mismatched_parts_are_rejected() {
-        let (a, b) = (RootCa::generate(NOW).unwrap(), RootCa::generate(NOW).unwrap());
+        let a = RootCa::generate(NOW).unwrap();
+        let b = RootCa::generate(NOW).unwrap();
         let back = RootCa::from_pem(&a.certificate_pem(), a.key_pem()).unwrap();
         assert_eq!(back.digest(), a.digest());
         assert_ne!(a.digest(), b.digest());

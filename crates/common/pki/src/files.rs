@@ -204,7 +204,8 @@ mod tests {
 
     fn stored(root: &RootCa) -> StoredIdentity {
         let key = NodeKey::generate().unwrap();
-        let (node, cluster) = (Id::from_u128(1).unwrap(), Id::from_u128(2).unwrap());
+        let node = Id::from_u128(1).unwrap();
+        let cluster = Id::from_u128(2).unwrap();
         let subject = CertificateSubject { node, role: CertificateRole::Worker, cluster };
         let expiry = limits::CERTIFICATE_EXPIRY_DEFAULT;
         let issued =
@@ -234,7 +235,8 @@ mod tests {
     #[test]
     fn a_crash_between_any_two_writes_leaves_a_pair_that_fits() {
         let root = RootCa::generate(wall_now()).unwrap();
-        let (old, new) = (stored(&root), stored(&root));
+        let old = stored(&root);
+        let new = stored(&root);
         let both = format!("{}{}", new.key.pem(), old.key.pem());
         for (keys, chain) in [
             (&both, &old.chain_pem),
@@ -257,7 +259,8 @@ mod tests {
     #[test]
     fn a_key_of_another_certificate_is_refused() {
         let root = RootCa::generate(Timestamp(1_795_000_000_000)).unwrap();
-        let (a, b) = (stored(&root), stored(&root));
+        let a = stored(&root);
+        let b = stored(&root);
         let dir = tempfile::tempdir().unwrap();
         let files = IdentityFiles::new(dir.path());
         let mixed = StoredIdentity { key: b.key.clone(), ..a.clone() };

@@ -50,7 +50,8 @@ mod tests {
 
     /// `true` if a node with these roots accepts a server with this chain.
     fn is_trusted(chain: &str, roots: &str) -> bool {
-        let (chain, roots) = (ca::certificates(chain).unwrap(), ca::certificates(roots).unwrap());
+        let chain = ca::certificates(chain).unwrap();
+        let roots = ca::certificates(roots).unwrap();
         let trust = Trust::new(&roots).unwrap();
         trust
             .check_server(&chain[0], &chain[1..], CertificateRole::Manager, UnixTime::now())
@@ -60,7 +61,8 @@ mod tests {
     #[test]
     fn a_cross_signed_chain_is_trusted_under_either_ca() {
         let now = wall_now();
-        let (old, new) = (RootCa::generate(now).unwrap(), RootCa::generate(now).unwrap());
+        let old = RootCa::generate(now).unwrap();
+        let new = RootCa::generate(now).unwrap();
         let id = |number| Id::from_u128(number).unwrap();
         let subject =
             CertificateSubject { node: id(7), role: CertificateRole::Manager, cluster: id(9) };
@@ -68,9 +70,11 @@ mod tests {
             let request = NodeKey::generate().unwrap().signing_request().unwrap();
             root.issue(&request, &subject, Millis::from_secs(7_200), now).unwrap().chain_pem
         };
-        let (before, bare) = (issued(&old), issued(&new));
+        let before = issued(&old);
+        let bare = issued(&new);
         let linked = bare.clone() + &old.cross_sign(&new, now).unwrap();
-        let (old, new) = (old.certificate_pem(), new.certificate_pem());
+        let old = old.certificate_pem();
+        let new = new.certificate_pem();
         let both = old.clone() + &new;
         for (chain, roots, expected) in [
             (&before, &old, true),
@@ -89,7 +93,8 @@ mod tests {
     #[test]
     fn the_trust_digest_depends_only_on_the_roots() {
         let root = || RootCa::generate(wall_now()).unwrap().certificate_pem();
-        let (item, two) = (root(), root());
+        let item = root();
+        let two = root();
         let named = |text: &str| trust_digest(text).unwrap();
         assert_eq!(named(&format!("{item}{two}")), named(&format!("\n{two}\n\n{item}")));
         assert_ne!(named(&item), named(&two));

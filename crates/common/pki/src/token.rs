@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn each_damage_is_named() {
         let good = sample().text().to_string();
-        let (digest, secret) = (&good[9..59], &good[60..]);
+        let digest = &good[9..59];
+        let secret = &good[60..];
         for (text, error) in [
             (String::new(), TokenError::Prefix),
             ("SWMTKN".to_owned(), TokenError::Parts),

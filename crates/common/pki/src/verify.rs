@@ -35,7 +35,8 @@ impl Trust {
         for root in roots {
             store.add(root.clone()).ok()?;
         }
-        let (store, provider) = (Arc::new(store), provider());
+        let store = Arc::new(store);
+        let provider = provider();
         let server =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&store), provider.clone());
         let client = WebPkiClientVerifier::builder_with_provider(store, provider);

@@ -154,7 +154,8 @@ async fn an_eavesdropper_cannot_read_what_nodes_exchange() {
 
 #[tokio::test]
 async fn foreign_expired_and_mistaken_peers_are_refused() {
-    let (root, other) = (root(), RootCa::generate(wall_now()).unwrap());
+    let root = root();
+    let other = RootCa::generate(wall_now()).unwrap();
     let worker = || tls(&root, 2, CertificateRole::Worker, 9);
     let expired = |node, role| {
         let long_ago = wall_now() - Millis::from_secs(3 * 3_600);
@@ -191,8 +192,8 @@ async fn foreign_expired_and_mistaken_peers_are_refused() {
 #[tokio::test]
 async fn a_new_certificate_shows_at_the_next_handshake_and_breaks_none() {
     let root = root();
-    let (server, client) =
-        (tls(&root, 1, CertificateRole::Manager, 9), tls(&root, 2, CertificateRole::Worker, 9));
+    let server = tls(&root, 1, CertificateRole::Manager, 9);
+    let client = tls(&root, 2, CertificateRole::Worker, 9);
     let (addr, mut seen) = serve(&server).await;
     let connector = connector(&client, ExpectedPeer::default()).unwrap();
     let mut open = talk(connector.clone(), addr).await.unwrap();
@@ -236,7 +237,8 @@ async fn a_pinned_client_learns_the_root_and_comes_without_certificate() {
 
 #[tokio::test]
 async fn a_pinned_client_refuses_another_cluster_and_a_worker() {
-    let (root, other) = (root(), RootCa::generate(wall_now()).unwrap());
+    let root = root();
+    let other = RootCa::generate(wall_now()).unwrap();
     for (server, text) in [
         (tls(&other, 1, CertificateRole::Manager, 9), "remote CA does not match fingerprint"),
         (tls(&root, 1, CertificateRole::Worker, 9), "certificate is refused"),
@@ -256,7 +258,8 @@ async fn a_pinned_client_refuses_another_cluster_and_a_worker() {
 
 #[tokio::test]
 async fn a_forged_chain_that_only_carries_the_pinned_root_is_refused() {
-    let (root, forger) = (root(), RootCa::generate(wall_now()).unwrap());
+    let root = root();
+    let forger = RootCa::generate(wall_now()).unwrap();
     let mut forged = material(&forger, 1, CertificateRole::Manager, 9, wall_now());
     forged.chain.push_str(&root.certificate_pem());
     let server = NodeTls::new(&forged.key, &forged.chain, &forger.certificate_pem()).unwrap();

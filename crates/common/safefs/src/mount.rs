@@ -59,7 +59,8 @@ impl MountOptions {
 pub fn mount_at(target: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
     let options = MountOptions::parse(words);
     let given = |text: &str| (!text.is_empty() && text != "none").then(|| text.to_owned());
-    let (kind, data) = (given(kind), given(&options.data));
+    let kind = given(kind);
+    let data = given(&options.data);
     nix::mount::mount(Some(device), target, kind.as_deref(), options.flags, data.as_deref())?;
     Ok(())
 }

@@ -36,7 +36,8 @@ pub fn resolve_user(
     group: &str,
 ) -> Result<ResolvedUser, UserError> {
     let mut parts = user.split(':');
-    let (name, primary) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let name = parts.next().unwrap_or_default();
+    let primary = parts.next().unwrap_or_default();
     let name = if name.is_empty() { "0" } else { name };
     let number = parse_number(name)?;
     let entry = passwd

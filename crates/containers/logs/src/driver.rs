@@ -213,7 +213,8 @@ impl LogForwarder {
     }
 
     fn log_failure(&self, error: &io::Error) {
-        let (id, driver) = (&self.container_id, &self.driver.name);
+        let id = &self.container_id;
+        let driver = &self.driver.name;
         tracing::warn!(task.id = %id, driver, %error, "log lines are not sent; trying again");
     }
 }

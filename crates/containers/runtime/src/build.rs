@@ -44,9 +44,11 @@ impl ContainerRuntime {
         lower: LayerStack,
     ) -> BoxFuture<'_, Result<Workspace, RuntimeError>> {
         Box::pin(async move {
-            let (dir, images) = (self.inner.images.scratch()?, self.inner.images.clone());
+            let dir = self.inner.images.scratch()?;
+            let images = self.inner.images.clone();
             blocking(STEP, move || {
-                let (step, empty) = (io_failed(STEP, dir.path()), dir.path().join("empty"));
+                let step = io_failed(STEP, dir.path());
+                let empty = dir.path().join("empty");
                 create_writable_layer(dir.path(), &<_>::default(), &<_>::default())?;
                 fs::create_dir(&empty).map_err(&step)?;
                 let launch = LaunchRecord {
@@ -77,9 +79,11 @@ impl ContainerRuntime {
         base: LayerStack,
     ) -> BoxFuture<'_, Result<LayerStack, RuntimeError>> {
         Box::pin(async move {
-            let (kept, images) = (self.inner.images.pause_gc().await, self.inner.images.clone());
+            let kept = self.inner.images.pause_gc().await;
+            let images = self.inner.images.clone();
             blocking(STEP, move || {
-                let (_kept, Workspace { view, dir, lower }) = (kept, workspace);
+                let _kept = kept;
+                let Workspace { view, dir, lower } = workspace;
                 drop(view);
                 images.stack_upper(dir.path(), &lower, &base)
             })

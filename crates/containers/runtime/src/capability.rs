@@ -145,7 +145,8 @@ mod tests {
         }
         // A daemon in a container of its own gives what it has, and fails only where it is asked
         // for more by name.
-        let (some, all) = (bit("CHOWN") | bit("KILL"), names(&["ALL"]));
+        let some = bit("CHOWN") | bit("KILL");
+        let all = names(&["ALL"]);
         assert_eq!(resolve_with(&all, &[], some), Ok(some));
         let named = names(&["ALL", "SYS_ADMIN"]);
         assert_eq!(resolve_with(&named, &[], some), Ok(some | bit("SYS_ADMIN")));

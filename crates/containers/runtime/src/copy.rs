@@ -75,7 +75,8 @@ impl ContainerRuntime {
         archive: BoxStream<io::Result<Bytes>>,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (step, path) = ("copy into the container", ContainerPath::new(path)?);
+            let step = "copy into the container";
+            let path = ContainerPath::new(path)?;
             let (container, layer) = self.inner.lock_layer(id).await?;
             if container.record.standalone().is_none() {
                 container.require_running(step)?;
@@ -86,7 +87,7 @@ impl ContainerRuntime {
             let unpacked = blocking(step, move || {
                 // Dropped in the reverse order: the layer is unmounted before a start may mount it.
                 let _layer = layer;
-                let (view, base) = (view, path.full_path());
+                let base = path.full_path();
                 let target = view
                     .root
                     .subdir(&base)
@@ -107,7 +108,8 @@ impl ContainerRuntime {
         id: &str,
         path: &str,
     ) -> Result<(FilesystemView, Subtree, PathStat), RuntimeError> {
-        let (container, path) = (self.container(id)?, ContainerPath::new(path)?);
+        let container = self.container(id)?;
+        let path = ContainerPath::new(path)?;
         let view = self.open_view(&container, ViewScope::Mounts(Access::Read)).await?;
         blocking("look into the container", move || {
             let missing = |error| path.lookup_error(&container, &error);
@@ -165,7 +167,8 @@ impl ContainerPath {
     }
 
     fn lookup_error(&self, container: &Container, error: &io::Error) -> RuntimeError {
-        let (path, name) = (self.full_path().display().to_string(), container.name());
+        let path = self.full_path().display().to_string();
+        let name = container.name();
         match error.kind() {
             io::ErrorKind::NotFound => {
                 RuntimeError::NoContainer { id: format!("path {path} in container {name}") }

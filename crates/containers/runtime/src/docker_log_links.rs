@@ -45,7 +45,8 @@ impl DockerLogLinks {
     /// A failure is not an error, because containers do not depend on the links.
     pub(crate) fn add(&self, id: &str) {
         let name = container_id_for_name(id);
-        let (dir, target) = (self.dir.join(&name), Path::new("..").join(MOUNT).join(id));
+        let dir = self.dir.join(&name);
+        let target = Path::new("..").join(MOUNT).join(id);
         let created = fs::create_dir_all(&dir)
             .and_then(|()| symlink(target.join(files::LOG), dir.join(format!("{name}-json.log"))));
         match created {

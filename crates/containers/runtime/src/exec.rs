@@ -168,7 +168,8 @@ impl ContainerRuntime {
         wanted: Option<AttachOptions>,
     ) -> BoxFuture<'a, Result<Option<(OutputReader, InputWriter)>, RuntimeError>> {
         Box::pin(async move {
-            let (inner, name) = (Arc::clone(&self.inner), id.to_owned());
+            let inner = Arc::clone(&self.inner);
+            let name = id.to_owned();
             let process =
                 blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some()))
                     .await?;
@@ -269,7 +270,8 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
         ..container.record.clone()
     };
     let process = container.for_exec(inner, record);
-    let (dir, run_dir) = (&process.dir, &process.run_dir);
+    let dir = &process.dir;
+    let run_dir = &process.run_dir;
     let read = |name: &str| {
         let path = container.dir.join(name);
         fs::read(&path).map_err(io_failed("read the container's files", &path))

@@ -34,7 +34,8 @@ impl ContainerRuntime {
         id: &'a str,
     ) -> BoxFuture<'a, Result<Vec<(String, u8)>, RuntimeError>> {
         Box::pin(async move {
-            let (container, inner) = (self.container(id)?, Arc::clone(&self.inner));
+            let container = self.container(id)?;
+            let inner = Arc::clone(&self.inner);
             let view = self.open_view(&container, ViewScope::Layer).await?;
             blocking(STEP, move || {
                 let layers = inner.image_layers(&container.record)?;
@@ -95,7 +96,8 @@ impl ContainerRuntime {
                 return opened;
             }
         }
-        let (container, inner) = (Arc::clone(container), Arc::clone(&self.inner));
+        let container = Arc::clone(container);
+        let inner = Arc::clone(&self.inner);
         blocking(STEP, move || {
             if let ViewScope::Mounts(access) = scope {
                 inner.volumes.mount_named(&container.record.volumes)?;

@@ -49,7 +49,8 @@ impl ContainerBackend for ContainerRuntime {
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
         // Until the container holds its layers nobody may sweep them.
         let kept = self.inner.images.pause_gc().await;
-        let (inner, config) = (Arc::clone(&self.inner), config.clone());
+        let inner = Arc::clone(&self.inner);
+        let config = config.clone();
         blocking("create the container", move || {
             let _kept = kept;
             create::create(&inner, &config)

@@ -129,7 +129,8 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         // With `--rm` its last lines are still on their way to a log driver.
         drop(tokio::time::timeout(LOG_FLUSH_TIMEOUT, container.shared.forwarding.lock()).await);
     }
-    let (this, owner) = (Arc::clone(&container), Arc::clone(inner));
+    let this = Arc::clone(&container);
+    let owner = Arc::clone(inner);
     blocking("remove the container", move || {
         let _turn = turn;
         this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;

@@ -51,7 +51,8 @@ fn listening_ports(pid: u32) -> BTreeSet<u16> {
 fn parse_table(table: impl BufRead) -> impl Iterator<Item = u16> {
     table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
-        let (local, state) = (fields.next()?, fields.nth(1)?);
+        let local = fields.next()?;
+        let state = fields.nth(1)?;
         let (_, port) = local.rsplit_once(':').filter(|_| state == LISTEN)?;
         u16::from_str_radix(port, 16).ok()
     })

@@ -86,7 +86,8 @@ impl ContainerRuntime {
 
 /// Understands `-ef`, `aux` and `-o NAME,…` in their usual spellings.
 fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
-    let (mut list, mut words) = (String::new(), options.split_whitespace());
+    let mut list = String::new();
+    let mut words = options.split_whitespace();
     while let Some(word) = words.next() {
         match word {
             "-ef" | "-f" | "-e" | "-A" | "ef" | "-eF" => {}
@@ -244,7 +245,8 @@ fn user_name(uid: u32) -> String {
 
 /// `number` is a device number in the kernel's encoding.
 fn terminal_name(number: u64) -> String {
-    let (major, minor) = ((number >> 8) & 0xfff, (number & 0xff) | ((number >> 12) & 0xfff00));
+    let major = (number >> 8) & 0xfff;
+    let minor = (number & 0xff) | ((number >> 12) & 0xfff00);
     match major {
         136..=143 => format!("pts/{}", (major - 136) * 256 + minor),
         4 => format!("tty{minor}"),
@@ -254,7 +256,8 @@ fn terminal_name(number: u64) -> String {
 
 /// Formats `[[DD-]hh:]mm:ss`. The hours are left out only if `short` is set.
 fn format_duration(seconds: u64, short: bool) -> String {
-    let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
     let rest = format!("{:02}:{:02}", seconds / 60 % 60, seconds % 60);
     match (days, hours) {
         (0, 0) if short => rest,

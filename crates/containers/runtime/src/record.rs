@@ -76,7 +76,8 @@ pub(crate) struct StandaloneRecord {
 impl ContainerRecord {
     /// Reads the record in a container's directory. `None` means that the directory is a leftover.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
-        let (step, path) = ("read the containers", dir.join(RECORD_FILE));
+        let step = "read the containers";
+        let path = dir.join(RECORD_FILE);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error)

@@ -112,8 +112,9 @@ fn loaded_end(file: &File) -> io::Result<Option<u64>> {
     }
     let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
     let half = |bytes: &[u8]| usize::from(u16::from_le_bytes(bytes.try_into().expect("two bytes")));
-    let (table, size, count) =
-        (word(&header[0x20..0x28]), half(&header[0x36..0x38]), half(&header[0x38..0x3a]));
+    let table = word(&header[0x20..0x28]);
+    let size = half(&header[0x36..0x38]);
+    let count = half(&header[0x38..0x3a]);
     if size != PROGRAM_HEADER_BYTES {
         return Ok(None);
     }
@@ -139,7 +140,8 @@ mod tests {
     fn a_program_runs_without_its_debug_information() {
         let own = std::env::current_exe().unwrap();
         let copy = File::from(sealed_copy(&own).unwrap());
-        let (size, whole) = (copy.metadata().unwrap().len(), own.metadata().unwrap().len());
+        let size = copy.metadata().unwrap().len();
+        let whole = own.metadata().unwrap().len();
         assert!(size < whole, "{size} of {whole} bytes");
         let copy = ShimBinary::Sealed(copy.into());
         let listed = std::process::Command::new(copy.path()).arg("--list").output().unwrap();

@@ -68,7 +68,8 @@ impl ContainerRuntime {
         Box::pin(async move {
             // Until the container holds its layers nobody may sweep them.
             let kept = self.inner.images.pause_gc().await;
-            let (inner, config) = (Arc::clone(&self.inner), config.clone());
+            let inner = Arc::clone(&self.inner);
+            let config = config.clone();
             blocking("create the container", move || {
                 let _kept = kept;
                 create::create(&inner, &config, &settings)
@@ -97,7 +98,8 @@ impl ContainerRuntime {
     /// of one that is not durable may be empty or truncated.
     pub fn standalone_settings(&self) -> BoxFuture<'_, Result<Vec<SavedSettings>, RuntimeError>> {
         Box::pin(async move {
-            let (step, all) = ("read the containers' settings", self.inner.all_containers());
+            let step = "read the containers' settings";
+            let all = self.inner.all_containers();
             blocking(step, move || {
                 let mut found = Vec::new();
                 for container in all.iter().filter(|item| item.record.standalone().is_some()) {
@@ -122,7 +124,8 @@ impl ContainerRuntime {
         run: u64,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (id, config) = (&config.container.id, config.clone());
+            let id = &config.container.id;
+            let config = config.clone();
             let last = self.container(id)?;
             if last.phase().has_ended() {
                 // The event of its end comes before those of the next run.

@@ -46,7 +46,8 @@ impl ContainerRuntime {
         limits: &'a ResourceLimits,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (step, limits) = ("update the container's limits", limits.clone());
+            let step = "update the container's limits";
+            let limits = limits.clone();
             self.with_container_locked(step, id, move |inner, container| {
                 container.require_running(step)?;
                 let mut resources = limits.resources(inner.features())?;
@@ -82,9 +83,11 @@ impl ContainerRuntime {
         lines: &'a [(IpAddr, String)],
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (step, lines) = ("write the container's hosts", lines.to_vec());
+            let step = "write the container's hosts";
+            let lines = lines.to_vec();
             self.with_container_locked(step, id, move |_, container| {
-                let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
+                let dir = &container.dir;
+                let failed = io_failed(step, &container.dir);
                 let spec = safefs::read_record::<OciConfig>(&dir.join(files::SPEC));
                 let spec = spec.map_err(&failed)?.unwrap_or_default();
                 let network = spec.linux.namespace(NamespaceKind::Network);

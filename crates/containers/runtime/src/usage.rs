@@ -121,8 +121,8 @@ impl CgroupDirs {
     }
 
     fn usage_v1(&self) -> ContainerUsage {
-        let (time, cpu) =
-            (parse_pairs(&self.text("cpuacct.stat")), parse_pairs(&self.text("cpu.stat")));
+        let time = parse_pairs(&self.text("cpuacct.stat"));
+        let cpu = parse_pairs(&self.text("cpu.stat"));
         let ticks = |name: &str| time.get(name).copied().unwrap_or_default() * TICK_NS;
         let cpu = |name: &str| cpu.get(name).copied().unwrap_or_default();
         ContainerUsage {
@@ -152,7 +152,8 @@ impl CgroupDirs {
                     continue;
                 };
                 let disk = disks.entry((major, minor)).or_default();
-                (disk.major, disk.minor) = (major, minor);
+                disk.major = major;
+                disk.minor = minor;
                 set(disk, kind, count);
             }
         };

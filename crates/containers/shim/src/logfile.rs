@@ -173,7 +173,8 @@ impl LogWriter {
             let _ = fs::remove_file(&self.path);
         }
         for age in (1..self.files).rev() {
-            let (from, to) = (file_path(&self.path, age - 1), file_path(&self.path, age));
+            let from = file_path(&self.path, age - 1);
+            let to = file_path(&self.path, age);
             let _ = fs::rename(from, to);
         }
         if let Ok(file) = open_append(&self.path) {
@@ -332,7 +333,8 @@ mod tests {
     #[test]
     fn a_full_disk_drops_whole_lines_and_never_blocks() {
         let dir = Dir::new("full");
-        let (none, flags) = (None::<&str>, nix::mount::MsFlags::empty());
+        let none = None::<&str>;
+        let flags = nix::mount::MsFlags::empty();
         nix::mount::mount(none, &dir.0, Some("tmpfs"), flags, Some("size=64k")).unwrap();
         let mut writer = LogWriter::open(&dir.log(), 1024 * 1024, 2).unwrap();
         let ballast = dir.0.join("ballast");

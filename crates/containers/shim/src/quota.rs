@@ -17,7 +17,8 @@ use crate::sys::check;
 /// Mounts the container's file system image, and returns the directory of its writable layer.
 /// Without an image, that is the container's directory.
 pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
-    let (image, at) = (dir.join(crate::files::QUOTA_IMAGE), dir.join(crate::files::QUOTA_MOUNT));
+    let image = dir.join(crate::files::QUOTA_IMAGE);
+    let at = dir.join(crate::files::QUOTA_MOUNT);
     if !image.exists() {
         return Ok(dir.to_owned());
     }
@@ -49,7 +50,8 @@ pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
 /// The kernel unmounts the image after the container's last process has exited, and only then is
 /// everything written to the file.
 fn wait_for_writer(image: &Path) -> io::Result<()> {
-    let (image, deadline) = (image.canonicalize()?, Instant::now() + WRITER_TIMEOUT);
+    let image = image.canonicalize()?;
+    let deadline = Instant::now() + WRITER_TIMEOUT;
     let is_writer = |device: &Path| {
         std::fs::read_to_string(device.join("loop/backing_file"))
             .is_ok_and(|file| Path::new(file.trim_end()) == image)

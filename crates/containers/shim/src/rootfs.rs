@@ -27,7 +27,8 @@ pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io
     std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
     let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();
-    let (upper, work) = (own.join("upper"), own.join("work"));
+    let upper = own.join("upper");
+    let work = own.join("work");
     // Whatever the kernel's defaults are, the upper directory holds whole files under their own
     // names: it is read as a layer.
     let data = format!(

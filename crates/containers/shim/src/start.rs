@@ -163,7 +163,8 @@ fn complete_exec_config(
     let user = find_user(&root, launch)?;
     let process_config = &mut config.process;
     set_home(&mut process_config.env, &user);
-    (process_config.user.uid, process_config.user.gid) = (user.uid, user.gid);
+    process_config.user.uid = user.uid;
+    process_config.user.gid = user.gid;
     process_config.user.additional_gids = user.groups;
     open_files::apply_original(process_config);
     Ok((config, process))
@@ -201,7 +202,8 @@ fn complete_config(
     create_workdir(&root, &config.process.cwd, &user)?;
     let process = &mut config.process;
     set_home(&mut process.env, &user);
-    (process.user.uid, process.user.gid) = (user.uid, user.gid);
+    process.user.uid = user.uid;
+    process.user.gid = user.gid;
     // Besides those that a device needs.
     process.user.additional_gids.extend(user.groups);
     process.user.additional_gids.sort_unstable();

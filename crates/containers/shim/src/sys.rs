@@ -73,7 +73,8 @@ fn close_each_but(keep: &[u32]) -> io::Result<()> {
 
 /// Copies extended attributes, unless the file system does not support them.
 pub(crate) fn copy_xattrs(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
-    let (from, into) = (from.as_raw_fd(), into.as_raw_fd());
+    let from = from.as_raw_fd();
+    let into = into.as_raw_fd();
     let mut names = vec![0u8; ATTRIBUTE_BYTES_MAX];
     // SAFETY: the kernel writes at most as many bytes as the buffer has.
     let length = unsafe { libc::flistxattr(from, names.as_mut_ptr().cast(), names.len()) };
@@ -141,7 +142,8 @@ pub(crate) fn clone_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
 pub(crate) fn attach_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<()> {
     const MOVE_MOUNT_F_EMPTY_PATH: libc::c_int = 4;
     let path = std::ffi::CString::new(at.as_os_str().as_encoded_bytes())?;
-    let (fd, empty) = (copy.as_raw_fd(), c"".as_ptr());
+    let fd = copy.as_raw_fd();
+    let empty = c"".as_ptr();
     // SAFETY: both paths end with zero.
     let moved = unsafe {
         libc::syscall(
@@ -163,7 +165,8 @@ pub(crate) fn set_recursive_read_only(target: &OwnedFd) -> io::Result<()> {
     const ATTRIBUTE_READ_ONLY: u64 = 1;
     // The kernel's structure: attributes to set, to clear, propagation, user namespace.
     let attributes = [ATTRIBUTE_READ_ONLY, 0, 0, 0];
-    let (fd, flags) = (target.as_raw_fd(), libc::AT_EMPTY_PATH | AT_RECURSIVE);
+    let fd = target.as_raw_fd();
+    let flags = libc::AT_EMPTY_PATH | AT_RECURSIVE;
     // SAFETY: the path is empty and ends with zero; the structure is live and of the size given.
     let result = unsafe {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, attributes.as_ptr(), 32)

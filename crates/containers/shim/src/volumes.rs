@@ -283,7 +283,8 @@ mod tests {
     #[test]
     fn an_empty_volume_is_filled_from_the_image() {
         let dir = std::env::temp_dir().join(format!("shoal-volume-{}", std::process::id()));
-        let (image, volume) = (dir.join("image"), dir.join("volume/_data"));
+        let image = dir.join("image");
+        let volume = dir.join("volume/_data");
         fs::create_dir_all(image.join("srv/deep")).unwrap();
         fs::create_dir_all(&volume).unwrap();
         fs::write(image.join("srv/deep/file"), "text").unwrap();
@@ -312,7 +313,8 @@ mod tests {
     #[test]
     fn an_interrupted_fill_is_repaired_without_touching_other_files() {
         let dir = std::env::temp_dir().join(format!("shoal-half-{}", std::process::id()));
-        let (image, volume) = (dir.join("image"), dir.join("volume/_data"));
+        let image = dir.join("image");
+        let volume = dir.join("volume/_data");
         for folder in [image.join("srv"), volume.join(COPYING).join("part")] {
             fs::create_dir_all(folder).unwrap();
         }
@@ -402,7 +404,8 @@ mod tests {
     #[test]
     fn a_copy_that_failed_leaves_the_volume_empty() {
         let dir = std::env::temp_dir().join(format!("shoal-small-{}", std::process::id()));
-        let (image, volume) = (dir.join("image"), dir.join("volume/_data"));
+        let image = dir.join("image");
+        let volume = dir.join("volume/_data");
         fs::create_dir_all(image.join("srv")).unwrap();
         fs::create_dir_all(&volume).unwrap();
         fs::write(image.join("srv/large"), vec![1; 256 * 1024]).unwrap();

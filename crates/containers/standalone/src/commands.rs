@@ -141,7 +141,9 @@ impl Supervisor {
         order: StopRequest,
     ) -> Result<bool, Fault> {
         let mut settings = container.draft();
-        let (run, policy, goal) = (settings.record.run, settings.policy(), settings.record.goal);
+        let run = settings.record.run;
+        let policy = settings.policy();
+        let goal = settings.record.goal;
         if !container.snapshot().running && goal != ContainerGoal::Running {
             return Ok(false);
         }
@@ -179,7 +181,8 @@ impl Supervisor {
     /// Sends a signal. After SIGKILL or its stop signal no policy starts the container again.
     pub async fn kill(&self, container: &StandaloneContainer, signal: i32) -> Result<(), Fault> {
         let turn = self.catch_up(container).await;
-        let (mut settings, status) = (container.draft(), container.snapshot().status());
+        let mut settings = container.draft();
+        let status = container.snapshot().status();
         let is_stop = signal == settings.stop_signal();
         if !status.is_active() {
             return Err(not_running(&container.id));
@@ -247,8 +250,8 @@ impl Supervisor {
     }
 
     pub async fn pause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
-        let (_turn, id) =
-            (self.lock_container(container).await?, container_id_for_name(&container.id));
+        let _turn = self.lock_container(container).await?;
+        let id = container_id_for_name(&container.id);
         if !container.snapshot().running {
             return Err(not_running(&container.id));
         }
@@ -261,8 +264,8 @@ impl Supervisor {
     }
 
     pub async fn unpause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
-        let (_turn, id) =
-            (self.lock_container(container).await?, container_id_for_name(&container.id));
+        let _turn = self.lock_container(container).await?;
+        let id = container_id_for_name(&container.id);
         if !self.is_paused(container) {
             return Err(failed(format!("Container {id} is not paused")));
         }
@@ -319,7 +322,8 @@ impl Supervisor {
 
     pub async fn rename(&self, container: &StandaloneContainer, name: &str) -> Result<(), Fault> {
         let _turn = self.lock_container(container).await?;
-        let (old, name) = (container.settings(), name.strip_prefix('/').unwrap_or(name));
+        let old = container.settings();
+        let name = name.strip_prefix('/').unwrap_or(name);
         if name.is_empty() {
             return Err(invalid("Neither old nor new names may be empty"));
         }
@@ -346,7 +350,8 @@ impl Supervisor {
         container: &StandaloneContainer,
         mut change: HostConfig,
     ) -> Result<Vec<String>, Fault> {
-        let (runtime, _turn) = (self.runtime(), self.lock_container(container).await?);
+        let runtime = self.runtime();
+        let _turn = self.lock_container(container).await?;
         let warnings = resources::check_update(&mut change, &runtime.host_features())?;
         let step = format!("Cannot update container {}", container_id_for_name(&container.id));
         let mut settings = container.draft();

@@ -44,7 +44,8 @@ impl Supervisor {
     /// # Errors
     /// A container did not end; the others are stopped all the same.
     pub async fn halt_all(&self) -> Result<(), Fault> {
-        let (mut left, mut result) = (self.all(), Ok(()));
+        let mut left = self.all();
+        let mut result = Ok(());
         while !left.is_empty() {
             let needed = left.iter().flat_map(|item| self.dependencies(item));
             let needed: BTreeSet<String> = needed.map(|(other, _)| other.id.clone()).collect();

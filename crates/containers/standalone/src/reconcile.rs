@@ -145,7 +145,8 @@ impl Supervisor {
         container: &StandaloneContainer,
         turn: &mut PendingRequests,
     ) -> Instant {
-        let (runtime, id) = (self.runtime(), &container.id);
+        let runtime = self.runtime();
+        let id = &container.id;
         let order =
             turn.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
         let was_paused = self.is_paused(container);

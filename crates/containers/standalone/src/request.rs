@@ -115,7 +115,8 @@ fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
 
 /// Refuses the fields that have no effect here.
 pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
-    let (windows, realtime) = ("is for Windows", "real-time scheduling is not supported");
+    let windows = "is for Windows";
+    let realtime = "real-time scheduling is not supported";
     let kernel_memory = "kernel memory has no limit of its own any more: use Memory";
     let has_options = host.device_requests.iter().any(|item| !item.options.is_empty());
     let fields = [
@@ -156,7 +157,8 @@ fn check_modes(host: &HostConfig) -> Result<(), Fault> {
 
 fn check_network_mode(config: &ContainerCreateConfig, host: &HostConfig) -> Result<(), Fault> {
     let is_shared = container_in(&host.network_mode).is_some();
-    let (is_named, has_links) = (!config.hostname.is_empty(), !host.links.is_empty());
+    let is_named = !config.hostname.is_empty();
+    let has_links = !host.links.is_empty();
     let publishes = host.publish_all_ports || !host.port_bindings.is_empty();
     let links = "type networking can't be used with links. This would result in undefined behavior";
     let exposes = !config.exposed_ports.is_empty();
@@ -224,7 +226,8 @@ fn check_host(host: &HostConfig) -> Result<(), Fault> {
 }
 
 fn check_logs(host: &HostConfig) -> Result<(), Fault> {
-    let (name, options) = (host.log_config.driver.as_str(), &host.log_config.config);
+    let name = host.log_config.driver.as_str();
+    let options = &host.log_config.config;
     let option = |key: &str| options.get(key).map(String::as_str);
     let mode = option("mode").unwrap_or_default();
     check_rules(&[

@@ -24,7 +24,8 @@ impl Supervisor {
     ) {
         let waiting = turn.clients.drain(..).filter(|(_, client)| !client.is_closed());
         let (options, clients): (Vec<AttachOptions>, Vec<_>) = waiting.unzip();
-        (turn.stop, turn.blocked_since) = (None, None);
+        turn.stop = None;
+        turn.blocked_since = None;
         let result = self.begin_run(container, options).await.map(|streams| {
             self.emit_mounts(container, "mount");
             self.emit_endpoints(container, "connect");
@@ -49,7 +50,8 @@ impl Supervisor {
         container: &StandaloneContainer,
         clients: Vec<AttachOptions>,
     ) -> Result<Vec<(OutputReader, InputWriter)>, Fault> {
-        let (runtime, mut settings) = (self.runtime(), container.draft());
+        let runtime = self.runtime();
+        let mut settings = container.draft();
         let mut config = spec::runtime_config(&container.id, &settings)?;
         self.join_namespaces(&mut settings, &mut config)?;
         if config.network_of.is_none() {
@@ -57,7 +59,8 @@ impl Supervisor {
             let setup = self.attach_network(container, &mut settings).await;
             let setup = setup.map_err(with_step("failed to set up container networking"))?;
             let inner = &mut config.container;
-            (inner.netns, inner.hosts) = (setup.netns, setup.hosts);
+            inner.netns = setup.netns;
+            inner.hosts = setup.hosts;
             inner.resolv_conf = setup.resolv_conf;
         }
         runtime.prepare_run(&config, settings.record.run).await.map_err(errors::from_start)?;
@@ -132,7 +135,8 @@ impl Supervisor {
         let mut settings = container.draft();
         tracing::warn!(container.name = settings.name, %fault, "container not started");
         let error = fault.to_string();
-        let (code, at) = (exit_code_of(&error), self.now());
+        let code = exit_code_of(&error);
+        let at = self.now();
         let exit = RunExit { code, error, at, ..RunExit::default() };
         settings.record = settings.record.finished(settings.record.run, &exit, policy);
         self.emit_endpoints(container, "disconnect");

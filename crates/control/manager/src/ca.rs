@@ -21,7 +21,8 @@ pub(crate) struct SigningCa {
 impl SigningCa {
     pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self, Fault> {
         let read = |certificate, key| RootCa::from_pem(certificate, key).map_err(internal);
-        let (known, key) = (&cluster.ca_certificate, &cluster.ca_key);
+        let known = &cluster.ca_certificate;
+        let key = &cluster.ca_key;
         let Some(next) = &cluster.ca_rotation else {
             return Ok(Self {
                 root: read(known, key)?,

@@ -123,7 +123,8 @@ mod tests {
     #[tokio::test]
     async fn a_call_accepts_only_its_node_and_times_out() {
         let calls = PendingCalls::default();
-        let (a, b) = (NodeId(id(1)), NodeId(id(2)));
+        let a = NodeId(id(1));
+        let b = NodeId(id(2));
         let called = calls.register(id(7), a).unwrap();
         assert!(calls.take(id(7), b).is_none(), "another node");
         assert!(calls.take(id(8), a).is_none(), "another number");

@@ -113,7 +113,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
 
     /// Readmits, as a worker, a node that joined after the restored backup was written.
     pub(crate) async fn readmit(&self, identity: &pki::NodeIdentity) -> Result<(), Fault> {
-        let (view, id) = (self.store.snapshot(), NodeId(identity.node));
+        let view = self.store.snapshot();
+        let id = NodeId(identity.node);
         // The backup can't distinguish such a node from one that joined and was then removed.
         let is_recent =
             view.restore_info().is_some_and(|restored| restored.is_recent(self.clock.now()));
@@ -167,7 +168,8 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         }
         let view = self.store.snapshot();
         let known = view.node(node).ok_or_else(|| removed_error(node))?;
-        let (reads, written) = (format_level.max(1), view.format_level());
+        let reads = format_level.max(1);
+        let written = view.format_level();
         if reads < written {
             let message = format!(
                 "its Shoal is too old to manage this cluster: it reads format {reads}, the \

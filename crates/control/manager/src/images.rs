@@ -93,7 +93,8 @@ impl PeerRelay {
         to: NodeId,
         request: &PeerRequest,
     ) -> Result<Transfer, PeerReply> {
-        let (image, deadline) = (&request.image, Instant::now() + SENDER_WAIT);
+        let image = &request.image;
+        let deadline = Instant::now() + SENDER_WAIT;
         let avoid: Vec<NodeId> = wire::ids(&request.avoid, "avoid").map_err(refusal)?;
         let mut changes = self.transfers.subscribe();
         loop {

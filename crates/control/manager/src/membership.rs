@@ -63,7 +63,8 @@ const DEMOTION_WAIT_MAX: Millis = Millis::from_secs(20);
 const DEMOTION_POLL_PERIOD: Millis = Millis(50);
 
 async fn step<S: Store, C: Clock>(store: &S, clock: &C, dispatcher: &DispatcherHandle) {
-    let (view, members) = (store.snapshot(), store.members());
+    let view = store.snapshot();
+    let members = store.members();
     let step = decide_membership(&view, &members, store.raft_id())
         .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
         .or_else(|| decide_ca_rotation(&view, clock.now()));

@@ -106,9 +106,10 @@ impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
         request: &v1::DisconnectTaskRequest,
     ) -> Result<v1::Empty, Fault> {
         self.check_leads()?;
-        let (task, network) =
-            (identity(&request.task, "task")?, identity(&request.network, "network")?);
-        let (task, network) = (TaskId(task), NetworkId(network));
+        let task = identity(&request.task, "task")?;
+        let network = identity(&request.network, "network")?;
+        let task = TaskId(task);
+        let network = NetworkId(network);
         let view = self.store.snapshot();
         let known = own_task(&view, self.node, task)?;
         let given = known.network.as_deref();
@@ -250,11 +251,13 @@ mod tests {
              task web.1 @a running
              task web.2 @b running",
         );
-        let (mut view, now) = (fixture.view, fixture.now);
+        let mut view = fixture.view;
+        let now = fixture.now;
         network(&mut view, 1, true);
         network(&mut view, 2, false);
         let of = |view: &Snapshot, node| view.tasks_on_node(node_id(node)).next().unwrap().id;
-        let (own, other) = (of(&view, "a"), of(&view, "b"));
+        let own = of(&view, "a");
+        let other = of(&view, "b");
         let request = |task, network: &str, addresses: &[&str]| ConnectRequest {
             task,
             network: network.into(),

@@ -39,7 +39,8 @@ pub async fn run<S: Store, C: Clock>(
         turn.set_leading(leadership.borrow_and_update().led_term());
         let leads = turn.led_term.is_some();
         let at = turn.next_wake();
-        let (clock, changes) = (turn.clock.clone(), &mut turn.changes);
+        let clock = turn.clock.clone();
+        let changes = &mut turn.changes;
         let cause = tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,

@@ -62,7 +62,8 @@ impl PeerRelay {
 
     /// Takes connections until the stream of them ends.
     pub async fn serve(self, incoming: impl Stream<Item = io::Result<TlsConn>>) {
-        let (mut incoming, mut streams) = (std::pin::pin!(incoming), JoinSet::new());
+        let mut incoming = std::pin::pin!(incoming);
+        let mut streams = JoinSet::new();
         let mut shares = StreamShares::default();
         while let Some(accepted) = incoming.next().await {
             while streams.try_join_next().is_some() {}
@@ -157,8 +158,8 @@ impl PeerRelay {
 
 /// Stops as soon as either direction ends, since the other end may be a dead host.
 async fn relay(caller: PeerStream, called: TlsConn) -> io::Result<()> {
-    let ((up, mut to_caller), (down, mut to_called)) =
-        (tokio::io::split(caller), tokio::io::split(called));
+    let (up, mut to_caller) = tokio::io::split(caller);
+    let (down, mut to_called) = tokio::io::split(called);
     let mut up = BufReader::with_capacity(RELAY_BYTES, up);
     let mut down = BufReader::with_capacity(RELAY_BYTES, down);
     tokio::select! {

@@ -82,7 +82,8 @@ pub async fn serve_managers<S: Store, C: Clock>(
             tracing::warn!("too many managers' connections: one is closed");
             continue;
         }
-        let (managers, peer) = (managers.clone(), connection.connect_info());
+        let managers = managers.clone();
+        let peer = connection.connect_info();
         let span = tracing::info_span!("connection", via = "manager", from = %peer.addr);
         let speaking = async move {
             let served = docker_api::serve(connection, move |request| {

@@ -92,7 +92,8 @@ impl AppliedIndex {
         if let Err(error) = file.write_all_at(&encode(id), 0) {
             tracing::warn!(%error, "the applied position cannot be written");
         }
-        (state.index, state.unsynced) = (id.index, true);
+        state.index = id.index;
+        state.unsynced = true;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

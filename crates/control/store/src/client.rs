@@ -185,7 +185,8 @@ impl RaftNetworkV2<Types> for Client {
                 return Ok(futures::stream::empty().boxed());
             };
             let mut client = self.client()?;
-            let (route, limit) = (self.route(), self.timing.append_idle());
+            let route = self.route();
+            let limit = self.timing.append_idle();
             let input = futures::stream::once(futures::future::ready(first)).chain(input);
             let requests = input.map(move |rpc| convert::append_request(route, rpc));
             let opening = tokio::time::timeout(limit, client.append(requests)).await;
@@ -289,7 +290,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let (floor, cap) = (self.timing.heartbeat(), self.timing.election_max());
+        let floor = self.timing.heartbeat();
+        let cap = self.timing.election_max();
         let doubling = std::iter::successors(Some(floor), move |last| Some((*last * 2).min(cap)));
         Some(Backoff::new(doubling))
     }
@@ -309,7 +311,8 @@ fn send_snapshot(
     };
     let mut reader = snapshots.read(file)?;
     send(Part::Head(head))?;
-    let (mut buffer, mut bytes) = (vec![0; SNAPSHOT_CHUNK_BYTES], 0);
+    let mut buffer = vec![0; SNAPSHOT_CHUNK_BYTES];
+    let mut bytes = 0;
     loop {
         match reader.read(&mut buffer)? {
             0 => return send(Part::End(pb::SnapshotEnd { bytes })),

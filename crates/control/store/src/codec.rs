@@ -176,7 +176,8 @@ fn take_membership(bytes: &mut Bytes) -> Result<Membership, CodecError> {
     need(bytes, 1, what)?;
     for _ in 0..bytes.get_u8() {
         need(bytes, 26, what)?;
-        let (id, node) = (bytes.get_u64(), bytes.get_u128());
+        let id = bytes.get_u64();
+        let node = bytes.get_u128();
         let len = usize::from(bytes.get_u16());
         if len > ADDRESS_BYTES_MAX {
             return Err(CodecError::Membership);

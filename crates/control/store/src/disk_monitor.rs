@@ -62,7 +62,9 @@ impl<M: Machine> DiskMonitor<M> {
     pub(crate) async fn run(self) {
         let mut transferred: Option<Instant> = None;
         let mut requested = BTreeSet::new();
-        let (started, mut needed, mut elected) = (Instant::now(), false, true);
+        let started = Instant::now();
+        let mut needed = false;
+        let mut elected = true;
         loop {
             let before = self.space_tx.borrow().clone();
             let now = self.check_space(&before);

@@ -28,7 +28,8 @@ pub enum ImportError {
 /// Returns the file's bytes, or `None` if there is no cluster or no entropy.
 #[must_use]
 pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>> {
-    let (cluster, salt) = (view.cluster()?, salt()?);
+    let cluster = view.cluster()?;
+    let salt = salt()?;
     let managers: Vec<&str> =
         view.nodes().filter_map(|node| Some(&*node.manager.as_ref()?.address)).collect();
     let head = format!(

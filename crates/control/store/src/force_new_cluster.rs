@@ -101,7 +101,8 @@ async fn replay<M: Machine>(
     snapshots: &SnapshotStore,
     log: &mut LogStore,
 ) -> io::Result<(M::View, LogId)> {
-    let (mut machine, mut last) = (machine, None);
+    let mut machine = machine;
+    let mut last = None;
     if let Some(snapshot) = snapshots.open_current()? {
         machine = M::restore(&mut snapshots.read(&snapshot)?)?;
         last = snapshot.meta.last_log_id;

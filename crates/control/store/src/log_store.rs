@@ -78,7 +78,8 @@ impl RaftLogReader<Types> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let ((from, to), log) = (bounds(&range), self.clone());
+        let (from, to) = bounds(&range);
+        let log = self.clone();
         let pieces = futures::stream::try_unfold((log, from), move |(log, from)| {
             let piece = match from < to {
                 true => log.read(from, to, READ_BYTES_MAX),

@@ -83,7 +83,8 @@ impl<M: Machine> RaftService<M> {
     ) -> Result<SnapshotFile, Status> {
         use pb::snapshot_part::Part;
         let number = self.receptions.fetch_add(1, Ordering::Relaxed);
-        let (snapshots, head) = (self.snapshots.clone(), meta.clone());
+        let snapshots = self.snapshots.clone();
+        let head = meta.clone();
         let mut writer =
             blocking(move || snapshots.create(&format!("receive-{number}"), &head)).await?;
         loop {
@@ -145,8 +146,8 @@ impl<M: Machine> raft_server::Raft for RaftService<M> {
         let caller = manager(&request)?;
         self.authorize(caller, request.get_ref().route)?;
         let request = convert::to_append_request(request.into_inner()).map_err(malformed)?;
-        let (previous, last) =
-            (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id);
         let response = self.raft.append_entries(request).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
         let result = response.into_stream_result(previous, last.or(previous));

@@ -102,7 +102,8 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
             if let Some(reason) = self.halt.reason() {
                 return self.stopped(reason.to_string());
             }
-            let (mut work, mut responders) = (Vec::new(), Vec::new());
+            let mut work = Vec::new();
+            let mut responders = Vec::new();
             for (Entry { log_id, payload }, responder) in batch {
                 let bytes = match payload {
                     Kind::Blank => None,
@@ -176,7 +177,8 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
     /// A full disk delays the snapshot and fails nothing: the log is kept meanwhile.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
-            let (view, meta) = (self.view.clone(), self.meta.clone());
+            let view = self.view.clone();
+            let meta = self.meta.clone();
             let snapshots = self.snapshots.clone();
             let written = tokio::task::spawn_blocking(move || {
                 let mut writer = snapshots.create("build", &meta)?;

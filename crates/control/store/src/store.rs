@@ -135,7 +135,9 @@ impl<M: Machine> RaftStore<M> {
     pub async fn open(options: StoreOptions<M>) -> Result<Self, OpenError> {
         let disk = RealDisk::open(&options.dir)
             .map_err(|source| OpenError::Dir { path: options.dir.clone(), source })?;
-        let (dir, id, node) = (&options.dir, options.raft_id, options.node);
+        let dir = &options.dir;
+        let id = options.raft_id;
+        let node = options.node;
         identity::check_or_create(dir, id, node, options.tls.identity().cluster)?;
         Self::open_on(Arc::new(disk), WalOptions::default(), options).await
     }
@@ -333,7 +335,8 @@ impl<M: Machine> RaftStore<M> {
         room: SpaceNeeded,
         term: Option<u64>,
     ) -> Result<M::Reply, ProposeError> {
-        let (bytes, max) = (payload.len(), PROPOSAL_BYTES_MAX);
+        let bytes = payload.len();
+        let max = PROPOSAL_BYTES_MAX;
         if bytes > max {
             return Err(ProposeError::TooLarge { bytes, max });
         }

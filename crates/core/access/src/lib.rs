@@ -27,7 +27,8 @@ pub fn authorize(
     };
     let role = &caller.role;
     if role.permission < right {
-        let (has, needs) = (role.permission.name(), right.name());
+        let has = role.permission.name();
+        let needs = right.name();
         return rejected(format!("has the right {has}, and this needs {needs}"));
     }
     let Some(stacks) = role.stacks.as_ref().filter(|_| right > Permission::Open) else {

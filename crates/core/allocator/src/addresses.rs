@@ -68,7 +68,8 @@ impl<'a> Allocations<'a> {
         subnet: &Subnet,
         rest: Quarantine,
     ) -> Option<IpAddr> {
-        let (start, size) = (self.cursor(network, place, subnet), subnet.size());
+        let start = self.cursor(network, place, subnet);
+        let size = subnet.size();
         for step in 0..size {
             let offset = (start + step) % size;
             let address = subnet.address_at(offset);

@@ -96,7 +96,8 @@ fn grow(view: &Snapshot, network: &Network, family: IpFamily) -> Result<ConnectO
     match network::extend(view, network, family) {
         Some(atom) => Ok(ConnectOutcome::GrowFirst(atom)),
         None => {
-            let (name, family) = (&network.spec.name, family.name());
+            let name = &network.spec.name;
+            let family = family.name();
             let message = format!("network {name} has no free {family} address left");
             Err(Fault::new(ErrorCode::FailedPrecondition, message))
         }

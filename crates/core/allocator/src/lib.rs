@@ -146,7 +146,9 @@ mod tests {
 
     fn check(text: &str, want: &str) {
         let fixture = fixture(text);
-        let (mut ids, mut dirty, mut out) = (IdGenerator::new(1), BTreeSet::new(), String::new());
+        let mut ids = IdGenerator::new(1);
+        let mut dirty = BTreeSet::new();
+        let mut out = String::new();
         Allocator::mark_all(&fixture.view, &mut dirty);
         for key in dirty {
             let mut ctx = DecisionContext {

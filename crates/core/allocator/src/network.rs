@@ -68,7 +68,8 @@ pub(crate) fn extend(view: &Snapshot, network: &Network, family: IpFamily) -> Op
 }
 
 fn free_vni(view: &Snapshot, now: Timestamp, cluster: &Cluster) -> Option<u32> {
-    let (min, max) = (limits::VNI_MIN, limits::VNI_MAX);
+    let min = limits::VNI_MIN;
+    let max = limits::VNI_MAX;
     let next = cluster.next_vni.clamp(min, max);
     let free = |vni: &u32| {
         let rests = view.is_quarantined(Quarantined::Vni(*vni), now);

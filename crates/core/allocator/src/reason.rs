@@ -17,7 +17,9 @@ pub(crate) fn set(
     let name = &service.spec.name;
     plan.note(code, Some(service.id), format!("{name} {count} tasks: {message}"));
     let decider = ChangeAuthor::Allocator.name().to_owned();
-    let (code, message, count) = (code.to_owned(), message.to_owned(), count as u64);
+    let code = code.to_owned();
+    let message = message.to_owned();
+    let count = count as u64;
     let reason = Some(ServiceReason { decider: decider.clone(), code, message, count, since: now });
     if plan.should_update_reason(now, current(service), reason.as_ref()) {
         let change = Change::SetReason { service: service.id, decider, reason };

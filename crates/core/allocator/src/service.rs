@@ -117,7 +117,8 @@ fn endpoint(
             _ => requested.clone(),
         };
         if let Some(other) = other_port_owner(view, service.id, &port) {
-            let (number, protocol) = (port.published, port.protocol.name());
+            let number = port.published;
+            let protocol = port.protocol.name();
             let text = format!("port {number}/{protocol} is not free yet: service {other} has it");
             return Err(Shortage::new("port-taken", text));
         }
@@ -210,7 +211,8 @@ fn dynamic_port(
     if let Some(known) = given.into_iter().find(same) {
         return Ok(known.clone());
     }
-    let (min, max) = (limits::MESH_PORT_MIN, limits::MESH_PORT_MAX);
+    let min = limits::MESH_PORT_MIN;
+    let max = limits::MESH_PORT_MAX;
     let cluster = view.cluster();
     let next = cluster.and_then(|cluster| cluster.next_ports.get(&protocol)).copied();
     let next = next.unwrap_or(min).clamp(min, max);
@@ -239,8 +241,10 @@ fn admit(
     given: &mut Allocations<'_>,
     plan: &mut Plan,
 ) {
-    let (mut plain, mut attached) = (Vec::new(), Vec::new());
-    let (mut lack, mut waiting) = (None, 0);
+    let mut plain = Vec::new();
+    let mut attached = Vec::new();
+    let mut lack = None;
+    let mut waiting = 0;
     let mut known: Option<&Arc<Revision>> = None;
     for task in view.new_tasks(id) {
         if plain.len() >= ADMITTED_PER_PLAN_MAX || attached.len() >= ATTACHED_PER_PLAN_MAX {

@@ -136,7 +136,8 @@ impl World {
         let revision = self.view.service(service).unwrap().revision;
         let before: BTreeSet<TaskId> = self.view.tasks().map(|task| task.id).collect();
         let seed = self.ids.generate().as_u128();
-        let (desired, slots) = (TaskState::Running, vec![(slot, slot)]);
+        let desired = TaskState::Running;
+        let slots = vec![(slot, slot)];
         let change =
             Change::CreateTasks { service, revision, seed, desired, slots, nodes: Vec::new() };
         self.apply(ChangeAuthor::Orchestrator, change);
@@ -278,7 +279,8 @@ fn the_encrypted_mtu_fits_both_underlay_families() {
     let mut mtu = |world: &mut World, options: &[(&str, &str)]| {
         number += 1;
         let options = options.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
-        let (name, network) = (format!("net{number}"), id(1_000 + number));
+        let name = format!("net{number}");
+        let network = id(1_000 + number);
         let spec = NetworkSpec { name, ipv4: true, options, ..NetworkSpec::default() };
         world.apply(ChangeAuthor::Api, Change::CreateNetwork { id: network, spec: Arc::new(spec) });
         world.view.network(network).unwrap().mtu
@@ -302,8 +304,10 @@ fn disconnecting_a_task_quarantines_its_address() {
     let mut world = World::new();
     let network = world.attachable(1, "10.9.0.0/29");
     let other = world.network(2, "10.8.0.0/24");
-    let (web, plain) = (world.service(1, &[other], vec![]), world.service(2, &[], vec![]));
-    let (task, bare) = (world.running(web), world.running(plain));
+    let web = world.service(1, &[other], vec![]);
+    let plain = world.service(2, &[], vec![]);
+    let task = world.running(web);
+    let bare = world.running(plain);
     assert_eq!(world.connect(task, network, "10.9.0.3").unwrap().to_string(), "10.9.0.3");
     assert_eq!(world.connect(bare, network, "").unwrap().to_string(), "10.9.0.4");
     world.check();
@@ -426,7 +430,8 @@ fn a_waiting_network_gets_a_subnet_from_a_new_pool() {
         world.try_apply(ChangeAuthor::Api, Change::AddAddressPools(pools))
     };
     pools(&mut world, &["10.77.0.0/24"]).unwrap();
-    let (first, second) = (world.network(1, ""), world.network(2, ""));
+    let first = world.network(1, "");
+    let second = world.network(2, "");
     let net = |world: &World, id| {
         world.view.network(id).unwrap().subnets.first().map(|subnet| subnet.net.to_string())
     };
@@ -445,7 +450,8 @@ fn subnets_avoid_the_routes_of_every_node() {
     let mut description = world.view.node(node_id("b")).unwrap().description.clone();
     description.data_path.routes =
         ["0.0.0.0/0", "10.0.0.0/23", "10.0.3.7/32"].map(|net| net.parse().unwrap()).to_vec();
-    let (id, description) = (node_id("b"), Box::new(description));
+    let id = node_id("b");
+    let description = Box::new(description);
     world.apply(ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
     let networks = [world.network(1, ""), world.network(2, "")];
     let nets = networks.map(|id| world.view.network(id).unwrap().subnets[0].net.to_string());
@@ -457,7 +463,8 @@ fn fixed_addresses_are_reserved_for_their_slots() {
     let mut world = World::new();
     let network = world.network(1, "10.9.0.0/28");
     let fixed: Vec<IpAddr> = ["10.9.0.4", "10.9.0.3"].map(|text| text.parse().unwrap()).to_vec();
-    let (target, addresses) = (network.to_string(), fixed.clone());
+    let target = network.to_string();
+    let addresses = fixed.clone();
     let attached = NetworkAttachment { target, addresses, ..NetworkAttachment::default() };
     let service = world.service_with(2, vec![attached], Vec::new());
     let other = world.service(1, &[network], Vec::new());
@@ -655,7 +662,8 @@ fn subnets_overlap_only_if_both_allow_it_and_share_no_task() {
 #[test]
 fn a_lost_node_does_not_block_removing_a_network() {
     let mut world = World::new();
-    let (network, other) = (world.network(1, ""), world.network(2, ""));
+    let network = world.network(1, "");
+    let other = world.network(2, "");
     let service = world.service(1, &[network, other], vec![]);
     let task = world.running(service);
     let mut status = world.view.node(node_id("a")).unwrap().status.clone();
@@ -666,7 +674,8 @@ fn a_lost_node_does_not_block_removing_a_network() {
     assert!(remove(&mut world).is_err(), "the service is there");
     world.apply(ChangeAuthor::Api, Change::RemoveService(service));
     assert!(remove(&mut world).is_err(), "the task is wanted");
-    let (desired, tasks) = (TaskState::Remove, vec![task]);
+    let desired = TaskState::Remove;
+    let tasks = vec![task];
     world.apply(ChangeAuthor::Orchestrator, Change::SetDesiredState { desired, tasks });
     remove(&mut world).unwrap();
     world.check();

@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn same_seed_same_ids() {
-        let (mut a, mut b) = (IdGenerator::new(7), IdGenerator::new(7));
+        let mut a = IdGenerator::new(7);
+        let mut b = IdGenerator::new(7);
         let ids: Vec<Id> = (0..4).map(|_| a.generate()).collect();
         assert!(ids.iter().all(|id| *id == b.generate()));
         assert_ne!(ids[0], ids[1]);

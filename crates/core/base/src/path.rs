@@ -14,7 +14,8 @@ pub fn parent(path: &str) -> String {
 /// Returns the shortest equivalent path.
 #[must_use]
 pub fn clean(path: &str) -> String {
-    let (mut parts, is_absolute) = (Vec::new(), path.starts_with('/'));
+    let mut parts = Vec::new();
+    let is_absolute = path.starts_with('/');
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         if part != ".." || (parts.pop_if(|last| *last != "..").is_none() && !is_absolute) {
             parts.push(part);

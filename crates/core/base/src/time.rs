@@ -101,11 +101,14 @@ impl Timestamp {
     /// Splits into (year, month, day, hour, minute, second, millisecond), UTC, proleptic Gregorian.
     #[must_use]
     pub fn civil(self) -> (u64, u64, u64, u64, u64, u64, u64) {
-        let (millis, secs) = (self.0 % 1_000, self.0 / 1_000);
-        let (days, rest) = (secs / 86_400, secs % 86_400);
+        let millis = self.0 % 1_000;
+        let secs = self.0 / 1_000;
+        let days = secs / 86_400;
+        let rest = secs % 86_400;
         // Days to date: H. Hinnant, "chrono-compatible low-level date algorithms", civil_from_days.
         let z = days + 719_468;
-        let (era, doe) = (z / 146_097, z % 146_097);
+        let era = z / 146_097;
+        let doe = z % 146_097;
         let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;
         let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
         let mp = (5 * doy + 2) / 153;

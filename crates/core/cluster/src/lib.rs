@@ -321,7 +321,8 @@ mod tests {
 
     #[test]
     fn a_new_ca_takes_over_once_every_node_trusts_it() {
-        let (now, trust) = (base::Timestamp(1_000), || "both".to_owned());
+        let now = base::Timestamp(1_000);
+        let trust = || "both".to_owned();
         let view = |output: &[(&str, &str, u64)], has_next: bool| {
             let mut restore = SnapshotBuilder::new(1, now);
             let fixture = fixture("node a ready");

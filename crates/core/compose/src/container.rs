@@ -57,7 +57,8 @@ pub fn create_request(
     let mut body = translate::common(service, DeployTarget::Containers);
     body["Image"] = json!(project.image(replica.service));
     body["Env"] = json!(translate::variables(&service["environment"]));
-    (body["AttachStdout"], body["AttachStderr"]) = (json!(true), json!(true));
+    body["AttachStdout"] = json!(true);
+    body["AttachStderr"] = json!(true);
     if service["stop_grace_period"].is_present() {
         body["StopTimeout"] = json!(service["stop_grace_period"].int() / 1_000_000_000);
     }
@@ -78,7 +79,8 @@ pub fn create_request(
     }
     let mut options = translate::security_options(project, service, read)?;
     if options.extract_if(.., |option| option == "systempaths=unconfined").count() > 0 {
-        (host["MaskedPaths"], host["ReadonlyPaths"]) = (json!([]), json!([]));
+        host["MaskedPaths"] = json!([]);
+        host["ReadonlyPaths"] = json!([]);
     }
     host["SecurityOpt"] = json!(options);
     for (field, key) in [
@@ -141,7 +143,8 @@ fn add_ports(body: &mut Json, service: &YamlNode) {
     for port in service["ports"].items() {
         let key = format!("{}/{}", port["target"].int(), port["protocol"].text());
         body["ExposedPorts"][&key] = json!({});
-        let (address, published) = (port["host_ip"].text(), port["published"].text());
+        let address = port["host_ip"].text();
+        let published = port["published"].text();
         let binding = json!({ "HostIp": address, "HostPort": published });
         translate::push(&mut body["HostConfig"]["PortBindings"][key], binding);
     }

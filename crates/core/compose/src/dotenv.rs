@@ -18,9 +18,10 @@ pub fn parse(
     outer: Lookup<'_>,
     variables: &mut Environment,
 ) -> Result<(), ComposeError> {
-    let (text, mut budget) = (text.replace("\r\n", "\n"), MemoryBudget::new());
-    let (mut rest, mut place) =
-        (text.as_str(), Location { line: 1, column: 1, ..Location::of_file(path) });
+    let text = text.replace("\r\n", "\n");
+    let mut budget = MemoryBudget::new();
+    let mut rest = text.as_str();
+    let mut place = Location { line: 1, column: 1, ..Location::of_file(path) };
     while !rest.is_empty() {
         let lookup = |name: &str| outer(name).or_else(|| variables.get(name).cloned());
         let (pair, after) = statement(rest, &lookup).map_err(|reason| place.error(reason))?;
@@ -79,7 +80,8 @@ fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, Str
 
 /// The value up to the closing quote, and the text after it.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         let mut next = || chars.next().ok_or_else(|| format!("the closing {quote} is missing"));
         match next()? {

@@ -124,8 +124,10 @@ impl FieldForm {
 }
 
 const fn row(name: &'static str, form: FieldForm) -> FieldSpec {
-    let (container, service) = (FieldEffect::Translated, FieldEffect::Translated);
-    let (merge, output) = (MergeRule::Deep, OutputRule::IfSet);
+    let container = FieldEffect::Translated;
+    let service = FieldEffect::Translated;
+    let merge = MergeRule::Deep;
+    let output = OutputRule::IfSet;
     FieldSpec { name, form, merge, output, is_required: false, container, service }
 }
 

@@ -22,7 +22,8 @@ struct Expansion<'a> {
 
 impl Expansion<'_> {
     fn text(&mut self, text: &str, depth: usize) -> Result<String, String> {
-        let (mut result, mut rest) = (String::new(), text);
+        let mut result = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             result += before;
             let name = leading_name(after);
@@ -49,7 +50,8 @@ impl Expansion<'_> {
         if name.is_empty() || depth > DEPTH_MAX {
             return Err(malformed(inner));
         }
-        let (rule, value) = (&inner[name.len()..], (self.lookup)(name));
+        let rule = &inner[name.len()..];
+        let value = (self.lookup)(name);
         if rule.is_empty() {
             self.unset.extend(value.is_none().then(|| name.to_owned()));
             return Ok(value.unwrap_or_default());
@@ -61,8 +63,8 @@ impl Expansion<'_> {
             (Some(("-", word)), None) | (Some(("+", word)), Some(_)) => self.text(word, depth + 1),
             (Some(("+", _)), None) => Ok(String::new()),
             (Some(("?", word)), None) => {
-                let (reason, colon) =
-                    (self.text(word, depth + 1)?, if word.is_empty() { "" } else { ": " });
+                let reason = self.text(word, depth + 1)?;
+                let colon = if word.is_empty() { "" } else { ": " };
                 Err(format!("required variable {name} is missing a value{colon}{reason}"))
             }
             _ => Err(malformed(inner)),

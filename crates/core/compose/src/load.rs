@@ -56,7 +56,8 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     defaults::fill_project(&mut root, &name, &mut loader.budget)?;
     let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
     let warnings = loader.unset.iter().map(unset).collect();
-    let (files, disabled) = (options.files.clone(), YamlNode::default());
+    let files = options.files.clone();
+    let disabled = YamlNode::default();
     let mut project = Project { name, dir, files, environment, root, disabled, warnings };
     project.apply_profiles(options);
     for service in project.root.entry("services").children_mut() {
@@ -160,8 +161,9 @@ impl<'a> Loader<'a> {
         files: &[String],
         dir: &str,
     ) -> Result<Environment, ComposeError> {
-        let (mut all, nowhere, default) =
-            (Environment::new(), Location::default(), path::join(dir, ".env"));
+        let mut all = Environment::new();
+        let nowhere = Location::default();
+        let default = path::join(dir, ".env");
         let lookup = |name: &str| outer.get(name).cloned();
         if files.is_empty()
             && let Some(text) = self.text(&default, &nowhere)?
@@ -295,11 +297,13 @@ impl<'a> Loader<'a> {
         (file, siblings): (&str, &YamlNode),
         scope: Scope<'_>,
     ) -> Result<(), ComposeError> {
-        let (extends, none) = (service.remove("extends"), YamlNode::default());
+        let extends = service.remove("extends");
+        let none = YamlNode::default();
         if !extends.is_present() {
             return Ok(());
         }
-        let (name, dir) = (extends["service"].text(), path::parent(extends["file"].text()));
+        let name = extends["service"].text();
+        let dir = path::parent(extends["file"].text());
         let (file, siblings, scope) = match extends["file"].text() {
             "" => (file, siblings, scope),
             other => (other, &none, Scope { dir: &dir, ..scope }),

@@ -96,6 +96,7 @@ pub(crate) fn by_target(item: &YamlNode, dir: &str) -> String {
 
 pub(crate) fn by_port(port: &YamlNode) -> String {
     let address = if port["host_ip"].is_set() { port["host_ip"].text() } else { "0.0.0.0" };
-    let (published, protocol) = (port["published"].text(), port["protocol"].text());
+    let published = port["published"].text();
+    let protocol = port["protocol"].text();
     format!("{address}:{published}:{}/{protocol}", port["target"].int())
 }

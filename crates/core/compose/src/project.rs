@@ -97,7 +97,8 @@ impl Project {
     /// # Errors
     /// A name is no service's.
     pub fn with_dependencies(&self, names: &[String]) -> Result<BTreeSet<String>, ComposeError> {
-        let (mut all, mut open) = (BTreeSet::new(), names.to_vec());
+        let mut all = BTreeSet::new();
+        let mut open = names.to_vec();
         while let Some(name) = open.pop() {
             let service = self.service(&name)?;
             if all.insert(name) {
@@ -135,7 +136,8 @@ impl Project {
     /// Dependencies form a cycle. A project that was loaded has none.
     pub fn start_order(&self) -> Result<Vec<&str>, ComposeError> {
         let services = &self.root["services"];
-        let (mut order, mut is_done) = (Vec::new(), BTreeMap::new());
+        let mut order = Vec::new();
+        let mut is_done = BTreeMap::new();
         // A walk in depth with a stack of its own: a chain may be as long as the file.
         let mut open: Vec<(&str, bool)> = services.keys().map(|name| (name, false)).collect();
         open.reverse();

@@ -86,7 +86,8 @@ fn object(node: &YamlNode, fields: &[FieldSpec]) -> Json {
     let mut shown = Map::new();
     for field in fields {
         let item = &node[field.name];
-        let (mut key, mut value) = (field.name, render(item, &field.form));
+        let mut key = field.name;
+        let mut value = render(item, &field.form);
         match (field.output, field.form.long()) {
             (OutputRule::Always, FieldForm::Object(fields)) => value = object(item, fields),
             (OutputRule::Always, _) => {}

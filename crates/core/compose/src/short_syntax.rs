@@ -27,8 +27,11 @@ pub(crate) fn command(node: &mut YamlNode) -> Outcome {
 /// # Errors
 /// A quote is not closed.
 pub fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    let (mut chars, mut substitution) = (line.chars(), None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
+    let mut chars = line.chars();
+    let mut substitution = None;
     while let Some(next) = chars.next() {
         let is_bare = quote.is_none() && substitution.is_none();
         let letter = match next {

@@ -24,7 +24,8 @@ pub fn service_request(
     read: ReadFile<'_>,
 ) -> Result<Json, ComposeError> {
     let service = project.service(name)?;
-    let (deploy, mode) = (&service["deploy"], mode(project, name)?);
+    let deploy = &service["deploy"];
+    let mode = mode(project, name)?;
     let mut spec = json!({
         "Name": format!("{}_{name}", project.name),
         "Labels": deploy["labels"].to_json(),
@@ -45,7 +46,8 @@ pub fn service_request(
         spec["TaskTemplate"]["LogDriver"] = json!({ "Name": name, "Options": options });
     }
     let labels = &mut spec["Labels"];
-    (labels[NAMESPACE], labels[IMAGE]) = (json!(project.name), service["image"].to_json());
+    labels[NAMESPACE] = json!(project.name);
+    labels[IMAGE] = service["image"].to_json();
     let condition = |other| format!("{other}:{}", service["depends_on"][other]["condition"].text());
     let conditions: Vec<String> = project.dependencies(service).map(condition).collect();
     if !conditions.is_empty() && labels.get(DEPENDS_ON).is_none() {
@@ -88,7 +90,8 @@ fn container(
     for (kind, noun) in [("secrets", "Secret"), ("configs", "Config")] {
         for item in service[kind].items() {
             let [uid, gid] = ["uid", "gid"].map(|key| item[key].scalar().unwrap_or("0".into()));
-            let (target, mode) = (translate::file_target(item), translate::file_mode(item));
+            let target = translate::file_target(item);
+            let mode = translate::file_mode(item);
             let short = target.strip_prefix("/run/secrets/").filter(|_| kind == "secrets");
             let reference = json!({
                 "File": { "Name": short.unwrap_or(target), "UID": uid, "GID": gid, "Mode": mode },
@@ -149,7 +152,8 @@ fn resources(service: &YamlNode) -> Json {
     let reserved = &service["deploy"]["resources"]["reservations"];
     let generic = reserved["generic_resources"].items().iter().map(|item| {
         let item = &item["discrete_resource_spec"];
-        let (kind, value) = (item["kind"].text(), item["value"].int());
+        let kind = item["kind"].text();
+        let value = item["value"].int();
         json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": value } })
     });
     let memory = resource_limit(service, "mem_limit", "limits.memory").int();

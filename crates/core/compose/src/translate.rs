@@ -114,7 +114,8 @@ pub(crate) fn mounts(
 ) -> Result<Vec<Json>, ComposeError> {
     let item = |mount: &YamlNode| {
         let mut body = copied_of(mount, &SERVICE, &["volumes"], target);
-        let (bind, source) = (&mount["bind"], mount["source"].text());
+        let bind = &mount["bind"];
+        let source = mount["source"].text();
         match mount["type"].text() {
             "bind" => {
                 let options = &mut body["BindOptions"];

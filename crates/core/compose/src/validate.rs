@@ -124,8 +124,8 @@ fn validate_references(project: &Project, service: &YamlNode) -> Result<(), Comp
 
 fn validate_resource(kind: &str, name: &str, item: &YamlNode) -> Result<(), ComposeError> {
     let given = |keys: &[&str]| keys.iter().filter(|key| item[key].is_present()).count();
-    let (sources, is_external) =
-        (given(&["file", "environment", "content"]), item["external"].is_set());
+    let sources = given(&["file", "environment", "content"]);
+    let is_external = item["external"].is_set();
     let problem = match kind {
         "volumes" if is_external && given(&["driver", "driver_opts", "labels"]) > 0 => {
             "an external volume has only a `name`"

@@ -25,7 +25,8 @@ pub(crate) fn parse(
 ) -> Result<Vec<YamlNode>, ComposeError> {
     let file = Location::of_file(path);
     let at = |line, column: usize| Location { line, column: column + 1, ..file.clone() };
-    let (mut documents, mut open) = (Vec::new(), Vec::<OpenCollection>::new());
+    let mut documents = Vec::new();
+    let mut open = Vec::<OpenCollection>::new();
     let mut anchors = BTreeMap::<usize, YamlNode>::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event
@@ -86,7 +87,8 @@ impl OpenCollection {
         let YamlValue::Map(map) = &mut node.value else {
             return Ok((YamlNode { value: YamlValue::List(items), ..node }, anchor));
         };
-        let (mut items, mut merged) = (items.into_iter(), Vec::new());
+        let mut items = items.into_iter();
+        let mut merged = Vec::new();
         while let (Some(key), Some(value)) = (items.next(), items.next()) {
             let name = key.scalar().ok_or_else(|| key.error("a key must be a word"))?;
             let value = YamlNode { location: key.location.clone(), ..value };

@@ -61,9 +61,11 @@ fn differences(path: &str, ours: &Value, theirs: &Value) -> Vec<String> {
     let (Some(a), Some(b)) = (ours.as_object(), theirs.as_object()) else {
         return Vec::from_iter((ours != theirs).then(|| format!("{path}: {ours}, not {theirs}")));
     };
-    let (keys, absent): (BTreeSet<&String>, _) = (a.keys().chain(b.keys()).collect(), json!("-"));
+    let keys: BTreeSet<&String> = a.keys().chain(b.keys()).collect();
+    let absent = json!("-");
     let below = |key| {
-        let (a, b) = (a.get(key).unwrap_or(&absent), b.get(key).unwrap_or(&absent));
+        let a = a.get(key).unwrap_or(&absent);
+        let b = b.get(key).unwrap_or(&absent);
         differences(&format!("{path}.{key}"), a, b)
     };
     keys.into_iter().flat_map(below).collect()
@@ -93,7 +95,8 @@ fn own_files_resolve_as_recorded() {
                 portable(&run_compose(&program, &case, &["--format", "json"]).unwrap(), &case);
             std::fs::write(&file, format!("{answer:#}\n")).unwrap();
         }
-        let (ours, theirs) = (ours(&case, |bytes| bytes).unwrap(), read_json(&file).unwrap());
+        let ours = ours(&case, |bytes| bytes).unwrap();
+        let theirs = read_json(&file).unwrap();
         assert_eq!(differences(&file, &ours, &theirs), [""; 0]);
         for kind in ["services", "networks", "volumes"] {
             assert_eq!(ours[kind].to_string(), theirs[kind].to_string(), "the order of fields");
@@ -152,7 +155,8 @@ fn public_files(dir: &Path) -> Vec<String> {
 #[test]
 fn public_files_resolve_as_recorded() {
     let Some(dir) = public_dir() else { return };
-    let (files, mut wrong) = (public_files(&dir), Vec::new());
+    let files = public_files(&dir);
+    let mut wrong = Vec::new();
     for file in &files {
         let ours = ours(&options(&[file], "project"), |bytes| bytes);
         match (ours, read_json(format!("{file}.resolved.json"))) {
@@ -194,11 +198,14 @@ fn random_pairs_merge_and_hash_as_the_plugin_does() {
         return testkit::skip("COMPOSE_BIN is not set");
     };
     let files = [public_files(&dir), public_files(CASES.as_ref())].concat();
-    let (mut random, mut wrong, mut merged) = (base::IdGenerator::new(1), Vec::new(), 0);
+    let mut random = base::IdGenerator::new(1);
+    let mut wrong = Vec::new();
+    let mut merged = 0;
     while merged < 200 {
         let pair =
             [(); 2].map(|()| files[random.random_below(files.len() as u64) as usize].as_str());
-        let (case, name) = (options(&pair, "project"), format!("{pair:?}"));
+        let case = options(&pair, "project");
+        let name = format!("{pair:?}");
         match (ours(&case, |bytes| bytes), run_compose(&program, &case, &["--format", "json"])) {
             (Ok(ours), Ok(theirs)) => {
                 merged += 1;
@@ -293,7 +300,8 @@ fn short_forms_and_defaults_count_against_the_budget() {
 #[test]
 fn mutated_files_load_or_fail_with_their_file_name() {
     let clean = std::fs::read(format!("{CASES}/short-forms/compose.yaml")).unwrap();
-    let (mut random, marks) = (base::IdGenerator::new(2), b"${}[]:,-'\"\\&*!~0 \n=/");
+    let mut random = base::IdGenerator::new(2);
+    let marks = b"${}[]:,-'\"\\&*!~0 \n=/";
     for _ in 0..500 {
         let mut text = clean.clone();
         for _ in 0..2 {
@@ -326,7 +334,8 @@ fn the_printed_model_resolves_to_itself() {
 
 /// The request for the container or service of `web`, without the hash, which any field changes.
 fn translated(project: &Project, target: DeployTarget) -> Value {
-    let (read, service) = (&|_: &str| Ok(None), &project.root["services"]["web"]);
+    let read = &|_: &str| Ok(None);
+    let service = &project.root["services"]["web"];
     if target == DeployTarget::Stack {
         return compose::stack::service_request(project, "web", read).unwrap_or_default();
     }

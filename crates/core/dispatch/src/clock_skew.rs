@@ -127,7 +127,8 @@ mod tests {
 
     /// Readings as `name=ahead` or `name=ahead~error`, in milliseconds; managers have capitals.
     fn clocks(text: &str) -> (ClockReadings, BTreeSet<NodeId>) {
-        let (mut clocks, mut managers) = (ClockReadings::default(), BTreeSet::new());
+        let mut clocks = ClockReadings::default();
+        let mut managers = BTreeSet::new();
         for word in text.split_whitespace() {
             let (name, value) = word.split_once('=').unwrap();
             let (ahead, error) = value.split_once('~').unwrap_or((value, "0"));

@@ -102,7 +102,9 @@ mod tests {
     #[test]
     fn a_stop_waits_for_the_slowest_node_up_to_a_limit() {
         let mut departures = DrainingTasks::default();
-        let (task, other, network): (TaskId, TaskId, NetworkId) = (id(1), id(2), id(3));
+        let task: TaskId = id(1);
+        let other: TaskId = id(2);
+        let network: NetworkId = id(3);
         assert!(!departures.should_delay_stop(task, &[], 5, Millis(0)), "nobody sends to it");
         assert!(departures.should_delay_stop(task, &[network], 5, Millis(0)));
         assert!(departures.should_delay_stop(other, &[network], 9, Millis(10)));

@@ -255,7 +255,8 @@ mod tests {
 
     #[test]
     fn the_builder_sends_again_only_when_nobody_else_can() {
-        let (view, mut transfers) = (built("node a ready", true), ImageTransfers::default());
+        let view = built("node a ready", true);
+        let mut transfers = ImageTransfers::default();
         let [a, b] = ["a", "b"].map(node_id);
         assert_eq!(transfers.choose(&view, &id(), Millis::ZERO, |_| true), ImageSource::Node(a));
         transfers.begin(&id(), a, b);
@@ -271,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_slow_receiver_holds_up_the_others_for_a_limited_time() {
-        let (view, mut transfers) = (built("node a ready", true), ImageTransfers::default());
+        let view = built("node a ready", true);
+        let mut transfers = ImageTransfers::default();
         let [a, b, c] = ["a", "b", "c"].map(node_id);
         // Opening more streams doesn't make the others wait longer.
         transfers.begin(&id(), a, b);

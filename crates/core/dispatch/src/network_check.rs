@@ -52,7 +52,8 @@ pub fn diagnose_paths(
     let judge = Diagnoser { view, answers };
     let mut all = Vec::new();
     for node in &members {
-        let (node, mut own) = (*node, Vec::new());
+        let node = *node;
+        let mut own = Vec::new();
         match answers.get(&node) {
             None => own.push("it is down".to_owned()),
             Some(Err(problem)) => own.push(problem.clone()),
@@ -100,7 +101,8 @@ impl Diagnoser<'_> {
             return self.no_reply(node, peer);
         }
         if found.measured_mtu < found.wanted_mtu {
-            let (passes, wanted) = (found.measured_mtu, found.wanted_mtu);
+            let passes = found.measured_mtu;
+            let wanted = found.wanted_mtu;
             return format!(
                 "wrong MTU: packets over {passes} bytes do not pass, containers send up to \
                  {wanted}; raise the MTU of the links between, or make the network with \
@@ -132,7 +134,8 @@ impl Diagnoser<'_> {
         if found.answered > 0 {
             return None;
         }
-        let (own, other) = (self.view.node_name(node), self.view.node_name(peer));
+        let own = self.view.node_name(node);
+        let other = self.view.node_name(peer);
         let keys = |of: NodeId| self.view.node(of)?.description.data_path.encryption.as_ref();
         for (of, name) in [(node, &own), (peer, &other)] {
             if keys(of).is_none_or(|output| output.keys.is_empty()) {
@@ -151,7 +154,8 @@ impl Diagnoser<'_> {
             let ports = self.view.cluster().map(|cluster| cluster.encryption_ports);
             let ports = ports.unwrap_or(limits::ENCRYPTION_PORTS_DEFAULT);
             let port = encryption_port(ports, tunnel.generation);
-            let (own, other) = (self.address(node), self.address(peer));
+            let own = self.address(node);
+            let other = self.address(peer);
             return Some(format!(
                 "no handshake: UDP port {port} is blocked between {own} and {other}, one way or \
                  both"
@@ -181,11 +185,9 @@ impl Diagnoser<'_> {
         for (sender, receiver) in [(node, peer), (peer, node)] {
             let seen = self.unknown_senders_at(receiver);
             if !seen.is_empty() {
-                let (from, at, own) = (
-                    self.view.node_name(sender),
-                    self.view.node_name(receiver),
-                    self.address(sender),
-                );
+                let from = self.view.node_name(sender);
+                let at = self.view.node_name(receiver);
+                let own = self.address(sender);
                 return format!(
                     "NAT between the nodes: {at} sees packets from {seen}, which is no node's \
                      address, and none from {own} of {from}; give {from} a --data-path-addr that \
@@ -195,7 +197,8 @@ impl Diagnoser<'_> {
         }
         let port = self.view.cluster().map_or(0, |cluster| cluster.data_path_port);
         let port = if port == 0 { u32::from(limits::DATA_PATH_PORT_DEFAULT) } else { port };
-        let (own, other) = (self.address(node), self.address(peer));
+        let own = self.address(node);
+        let other = self.address(peer);
         format!("no answer: UDP port {port} is blocked between {own} and {other}, one way or both")
     }
 
@@ -230,7 +233,8 @@ fn joined(addresses: &[IpAddr]) -> String {
 #[must_use]
 pub fn path_condition(view: &Snapshot, bad: &[BadPath]) -> Option<NodeCondition> {
     let texts: BTreeSet<String> = bad.iter().filter_map(|bad| describe_path(view, bad)).collect();
-    let (count, shown) = (texts.len(), texts.iter().take(SHOWN_MAX).cloned());
+    let count = texts.len();
+    let shown = texts.iter().take(SHOWN_MAX).cloned();
     let mut shown: Vec<String> = shown.collect();
     if count > SHOWN_MAX {
         shown.push(format!("and {} more", count - SHOWN_MAX));

@@ -115,7 +115,9 @@ mod tests {
 
     fn check(text: &str, want: &str) {
         let fixture = fixture(text);
-        let (mut dirty, mut ids, mut out) = (BTreeSet::new(), IdGenerator::new(1), String::new());
+        let mut dirty = BTreeSet::new();
+        let mut ids = IdGenerator::new(1);
+        let mut out = String::new();
         OrphanDecider::mark_all(&fixture.view, &mut dirty);
         for key in dirty {
             let mut ctx = DecisionContext {

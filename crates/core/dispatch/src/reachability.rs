@@ -54,13 +54,15 @@ impl<'a> ReachabilityProblems<'a> {
     fn ports(&self, service: &Service) -> Option<ServiceReason> {
         let given = service.endpoint.as_deref();
         let ports = given.map_or_else(|| service.spec.ports(), |given| &given.ports);
-        let (mut texts, mut all) = (Vec::new(), BTreeSet::new());
+        let mut texts = Vec::new();
+        let mut all = BTreeSet::new();
         for port in ports {
             let nodes = self.conflicting_nodes(service, port);
             if nodes.is_empty() {
                 continue;
             }
-            let (number, protocol) = (port.published, port.protocol.name());
+            let number = port.published;
+            let protocol = port.protocol.name();
             let names = shortened(nodes.iter().map(|node| node.hostname().to_owned()), ", ");
             texts.push(format!("{number}/{protocol} on {names}"));
             all.extend(nodes.iter().map(|node| node.id));
@@ -107,7 +109,8 @@ impl<'a> ReachabilityProblems<'a> {
             }
         }
         let networks: BTreeSet<NetworkId> = places.keys().map(|(network, _)| *network).collect();
-        let (mut texts, mut ends) = (BTreeSet::new(), BTreeSet::new());
+        let mut texts = BTreeSet::new();
+        let mut ends = BTreeSet::new();
         for network in networks.into_iter().filter_map(|id| self.view.network(id)) {
             let members = members(self.view, network);
             for (node, bad) in self.bad.iter().filter(|(node, _)| members.contains(node)) {

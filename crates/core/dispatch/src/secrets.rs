@@ -95,11 +95,13 @@ mod tests {
             mode: 0o400,
             in_place: true,
         }];
-        let (service, expect) = (service.id, service.meta.spec_version);
+        let expect = service.meta.spec_version;
+        let service = service.id;
         let change = Change::UpdateService { id: service, expect, spec: changed.into() };
         apply(&mut view, ChangeAuthor::Api, change);
         let revision = view.service(service).unwrap().revision;
-        let (mut on_a, mut on_b) = (SentSecrets::default(), SentSecrets::default());
+        let mut on_a = SentSecrets::default();
+        let mut on_b = SentSecrets::default();
         assert_eq!(on_a.update(&view, node_id("a")), SecretChanges::default());
         let create = Change::CreateTasks {
             service,

@@ -85,7 +85,9 @@ impl Variables {
 
 /// Splits at blanks outside quotes and braces; the words stay as they are written.
 pub(crate) fn split_words(text: &str, escape: char) -> Vec<&str> {
-    let (mut closing, mut is_escaped, mut last) = (None, false, ' ');
+    let mut closing = None;
+    let mut is_escaped = false;
+    let mut last = ' ';
     let is_gap = |c: char| {
         let before = std::mem::replace(&mut last, c);
         match (c, closing) {
@@ -117,7 +119,8 @@ impl Lexer<'_> {
         if self.depth > DEPTH_MAX {
             return Err("it is nested too deeply".into());
         }
-        let (mut out, escape) = (String::new(), self.escape);
+        let mut out = String::new();
+        let escape = self.escape;
         let bytes_max =
             if self.style == ExpandStyle::Heredoc { crate::FILE_BYTES_MAX } else { BYTES_MAX };
         while let Some(c) = self.rest.next() {

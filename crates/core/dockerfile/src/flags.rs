@@ -10,7 +10,9 @@ impl Flags {
     pub(crate) fn split(mut text: &str, escape: char) -> (Self, &str) {
         let mut flags = Vec::new();
         while let Some(rest) = text.strip_prefix("--") {
-            let (mut word, mut quote, mut chars) = (String::new(), None, rest.chars());
+            let mut word = String::new();
+            let mut quote = None;
+            let mut chars = rest.chars();
             while let Some(c) = chars.next() {
                 match (c, quote) {
                     _ if c == escape => word.extend(chars.next()),

@@ -35,7 +35,8 @@ impl Glob {
     /// # Errors
     /// A bracket is not closed.
     pub fn for_path(pattern: &str) -> Result<Self, String> {
-        let (mut chars, mut tokens) = (pattern.chars().peekable(), Vec::new());
+        let mut chars = pattern.chars().peekable();
+        let mut tokens = Vec::new();
         let wrong = || format!("syntax error in pattern {pattern:?}");
         while let Some(c) = chars.next() {
             let token = match c {
@@ -105,7 +106,9 @@ impl Glob {
     }
 
     pub(crate) fn scan(&self, text: impl Iterator<Item = char>) -> Scan {
-        let (mut scan, mut states, mut next) = (Scan::default(), Vec::new(), Vec::new());
+        let mut scan = Scan::default();
+        let mut states = Vec::new();
+        let mut next = Vec::new();
         let mut seen = vec![usize::MAX; self.0.len() + 1];
         self.enter(0, 0, &mut seen, &mut states);
         scan.ends.extend((seen[self.0.len()] == 0).then_some(0));
@@ -171,7 +174,8 @@ impl Class {
 }
 
 fn parse_set(chars: &mut Peekable<Chars<'_>>) -> Option<Class> {
-    let (is_negated, mut ranges) = (chars.next_if_eq(&'^').is_some(), Vec::new());
+    let is_negated = chars.next_if_eq(&'^').is_some();
+    let mut ranges = Vec::new();
     let member = |chars: &mut Peekable<Chars<'_>>| match chars.next()? {
         '\\' => chars.next(),
         c => Some(c),

@@ -65,7 +65,8 @@ pub(crate) struct RunArgs {
 impl Instruction {
     pub(crate) fn parse(line: LogicalLine, escape: char) -> Result<Self, DockerfileError> {
         let (written, rest) = first_word(&line.text);
-        let (keyword, (flags, rest)) = (written.to_uppercase(), Flags::split(rest, escape));
+        let keyword = written.to_uppercase();
+        let (flags, rest) = Flags::split(rest, escape);
         let command = match keyword.as_str() {
             "FROM" => FromArgs::parse(&flags, rest).map(InstructionKind::From),
             "COPY" | "ADD" => CopyArgs::parse(&keyword, &flags, rest).map(InstructionKind::Copy),
@@ -179,7 +180,8 @@ impl CopyArgs {
 impl RunArgs {
     fn parse(flags: &Flags, text: &str) -> Result<Self, String> {
         flags.allow(&["mount", "network", "security", "device"])?;
-        let (network, security) = (flags.text("network")?, flags.text("security")?);
+        let network = flags.text("network")?;
+        let security = flags.text("security")?;
         if !["", "default", "none", "host"].contains(&network.as_str()) {
             return Err(format!("invalid network mode {network:?}"));
         }

@@ -40,7 +40,8 @@ impl Directives {
         for (before, line) in (0..).zip(text.lines()) {
             let pair = line.trim().strip_prefix('#').and_then(|rest| rest.split_once('='));
             let Some((name, value)) = pair else { break };
-            let (name, value) = (name.trim().to_lowercase(), value.trim());
+            let name = name.trim().to_lowercase();
+            let value = value.trim();
             if value.is_empty() || !["syntax", "escape", "check"].contains(&name.as_str()) {
                 break;
             }
@@ -71,7 +72,8 @@ impl Heredoc {
         let rest = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
         let written = rest.strip_prefix('-').unwrap_or(rest).trim_start();
         let name = written.replace(['"', '\'', '\\'], "");
-        let (expands, strips_tabs) = (!written.contains(['"', '\'']), rest.starts_with('-'));
+        let expands = !written.contains(['"', '\'']);
+        let strips_tabs = rest.starts_with('-');
         let is_name = !name.is_empty() && !name.contains('<');
         is_name.then(|| Self { name, content: String::new(), expands, strips_tabs })
     }
@@ -115,7 +117,8 @@ pub(crate) fn split(
 ) -> Result<Vec<LogicalLine>, DockerfileError> {
     let mut reader =
         Reader { rest: text.split_inclusive('\n'), number: 0, escape: directives.escape() };
-    let (mut all, mut comments) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut comments = Vec::new();
     while let Some(line) = reader.next()? {
         match line.trim().strip_prefix('#') {
             Some(_) if reader.number as usize <= directives.0.len() => {}
@@ -159,7 +162,9 @@ impl<'a> Reader<'a> {
         line: &str,
         comments: Vec<String>,
     ) -> Result<LogicalLine, DockerfileError> {
-        let (first, mut text, mut has_empty_continuation) = (self.number, String::new(), false);
+        let first = self.number;
+        let mut text = String::new();
+        let mut has_empty_continuation = false;
         let mut goes_on = self.append(&mut text, line);
         while goes_on && let Some(line) = self.next()? {
             match line.trim() {

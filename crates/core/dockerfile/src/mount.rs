@@ -92,7 +92,8 @@ impl MountOptions {
             (*texts.iter().find(|text| !text.is_empty()).unwrap_or(&"")).to_owned()
         };
         let name_of = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-        let (mut target, id) = (self.get("target").to_owned(), self.get("id"));
+        let mut target = self.get("target").to_owned();
+        let id = self.get("id");
         let required = self.get_bool("required")?.unwrap_or_default();
         let kind = match (self.kind().as_str(), source) {
             ("bind", Some(source)) => MountKind::Bind(source),
@@ -103,10 +104,8 @@ impl MountOptions {
                 seed,
             },
             ("secret", _) => {
-                let (id, env) = (
-                    first(&[self.get("source"), id, &name_of(&target)]),
-                    self.0.get("env").cloned(),
-                );
+                let id = first(&[self.get("source"), id, &name_of(&target)]);
+                let env = self.0.get("env").cloned();
                 if id.is_empty() {
                     return Err("invalid secret mount. one of source, target required".into());
                 }

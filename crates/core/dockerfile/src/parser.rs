@@ -71,7 +71,8 @@ impl Dockerfile {
     }
 
     fn assemble(all: Vec<Instruction>, escape: char) -> Result<Self, DockerfileError> {
-        let (mut globals, mut stages) = (Vec::new(), Vec::<Stage>::new());
+        let mut globals = Vec::new();
+        let mut stages = Vec::<Stage>::new();
         for instruction in all {
             match (&instruction.command, stages.last_mut()) {
                 (InstructionKind::From(from), _) => stages.push(Stage {

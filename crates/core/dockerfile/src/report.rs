@@ -62,9 +62,12 @@ pub fn lint(
     checks: &Linter,
     error: Option<&DockerfileError>,
 ) -> CallReport {
-    let (mut warnings, mut text) = (Vec::new(), String::new());
+    let mut warnings = Vec::new();
+    let mut text = String::new();
     for warning in checks.warnings() {
-        let (name, url, message) = (warning.rule.name(), warning.rule.url(), &warning.message);
+        let name = warning.rule.name();
+        let url = warning.rule.url();
+        let message = &warning.message;
         text += &format!("\nWARNING: {name} - {url}\n{message}\n{}", source.excerpt(warning.lines));
         let at = location(warning.lines);
         warnings.push(json!({ "ruleName": name, "url": url, "detail": message, "location": at }));
@@ -84,9 +87,11 @@ pub fn lint(
 
 #[must_use]
 pub fn targets(source: &DockerfileSource, file: &Dockerfile) -> CallReport {
-    let (mut all, mut rows) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut rows = Vec::new();
     for (count, Stage { name, from, line, .. }) in (1..).zip(&file.stages) {
-        let (is_default, description) = (count == file.stages.len(), description(line, name));
+        let is_default = count == file.stages.len();
+        let description = description(line, name);
         let shown = if is_default { format!("{name} (default)") } else { name.clone() };
         rows.push([shown.trim().to_owned(), description.to_owned()]);
         all.push(json!({
@@ -102,7 +107,8 @@ pub fn targets(source: &DockerfileSource, file: &Dockerfile) -> CallReport {
 #[must_use]
 pub fn outline(source: &DockerfileSource, file: &Dockerfile, plan: &BuildPlan) -> CallReport {
     let Stage { name, line, .. } = &file.stages[plan.stage];
-    let (about, mut args) = (description(line, name), Vec::from_iter(&plan.arguments));
+    let about = description(line, name);
+    let mut args = Vec::from_iter(&plan.arguments);
     args.sort_by_key(|(_, arg)| arg.lines);
     let mut json =
         json!({ "name": name, "description": about, "sources": [STANDARD.encode(&source.text)] });
@@ -115,7 +121,8 @@ pub fn outline(source: &DockerfileSource, file: &Dockerfile, plan: &BuildPlan) -
     let shown = if name.is_empty() { "(default)" } else { name };
     let mut text = format!("TARGET:      {shown}\nDESCRIPTION: {about}\n\n");
     text += &table(["BUILD ARG", "VALUE", "DESCRIPTION"], rows.collect());
-    let (mut secrets, mut agents) = (BTreeMap::new(), BTreeMap::new());
+    let mut secrets = BTreeMap::new();
+    let mut agents = BTreeMap::new();
     for mount in plan.runs().flat_map(|(_, run)| &run.mounts) {
         match &mount.kind {
             MountKind::Secret { id, required, .. } => {

@@ -79,8 +79,8 @@ impl Scope {
     }
 
     pub(crate) fn expand_as(&mut self, text: &str, style: ExpandStyle) -> Result<String, String> {
-        let (mut used, escape) =
-            (BTreeSet::new(), if style == ExpandStyle::Heredoc { '\\' } else { self.escape });
+        let mut used = BTreeSet::new();
+        let escape = if style == ExpandStyle::Heredoc { '\\' } else { self.escape };
         let expanded = self.variables.expand(text, (style, escape), &mut used);
         used.retain(|name| style != ExpandStyle::Display && self.variables.get(name).is_none());
         self.undefined.extend(used);
@@ -263,8 +263,8 @@ impl Scope {
     }
 
     fn set_healthcheck(&mut self, Healthcheck { test, periods, retries }: &Healthcheck) -> String {
-        let (mut check, mut shown) =
-            (json!({ "Test": test }), format!("Test:[{}]", test.join(" ")));
+        let mut check = json!({ "Test": test });
+        let mut shown = format!("Test:[{}]", test.join(" "));
         for (key, period) in
             ["Interval", "Timeout", "StartPeriod", "StartInterval"].iter().zip(periods)
         {

@@ -135,7 +135,8 @@ impl RunRecord {
         let was_steady = exit.span.is_some_and(|(start, end)| end.since(start) >= STEADY_RUN);
         let doubled = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         next.backoff = if was_steady { BACKOFF_MIN } else { doubled };
-        (next.run, next.restarts) = (run + 1, self.restarts + 1);
+        next.run = run + 1;
+        next.restarts = self.restarts + 1;
         next
     }
 }

@@ -266,51 +266,54 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn a_used_key_is_shared_and_never_dropped_early(
-            events in prop::collection::vec(event(), 1..60)
-        ) {
-            let (mut rotation, mut now, mut known) = (KeyRotation::default(), 0, BTreeMap::new());
-            let (mut mine, mut created) = (BTreeSet::new(), BTreeMap::new());
-            for event in events {
-                match event {
-                    Event::Own(generations) => {
-                        mine = generations;
-                        created.retain(|generation, _| mine.contains(generation));
-                        for generation in &mine {
-                            created.entry(*generation).or_insert(now);
+            #[test]
+            fn a_used_key_is_shared_and_never_dropped_early(
+                events in prop::collection::vec(event(), 1..60)
+            ) {
+                let mut rotation = KeyRotation::default();
+    let mut now = 0;
+    let mut known = BTreeMap::new();
+                let mut mine = BTreeSet::new();
+    let mut created = BTreeMap::new();
+                for event in events {
+                    match event {
+                        Event::Own(generations) => {
+                            mine = generations;
+                            created.retain(|generation, _| mine.contains(generation));
+                            for generation in &mine {
+                                created.entry(*generation).or_insert(now);
+                            }
+                            rotation.set_own(&mine, Millis(now));
                         }
-                        rotation.set_own(&mine, Millis(now));
+                        Event::Peer(number, keys, sends_with) => {
+                            known.insert(number, PeerKeyReport { keys, sends_with });
+                            rotation.set_peers(known.clone());
+                        }
+                        Event::Gone(number) => {
+                            known.remove(&number);
+                            rotation.set_peers(known.clone());
+                        }
+                        Event::Handshake(generation, number) => rotation.saw_handshake(generation, number),
+                        Event::Wait(time) => now += time,
                     }
-                    Event::Peer(number, keys, sends_with) => {
-                        known.insert(number, PeerKeyReport { keys, sends_with });
-                        rotation.set_peers(known.clone());
+                    let decision = rotation.decide(Millis(now));
+                    for (number, output) in &known {
+                        let used = decision.uses.get(number);
+                        let common = output.keys.intersection(&mine).count();
+                        prop_assert_eq!(used.is_some(), common > 0);
+                        prop_assert!(used.is_none_or(|g| output.keys.contains(g) && mine.contains(g)));
+                        prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
                     }
-                    Event::Gone(number) => {
-                        known.remove(&number);
-                        rotation.set_peers(known.clone());
+                    let newest = mine.iter().next_back();
+                    prop_assert!(newest.is_none_or(|newest| !decision.droppable.contains(newest)));
+                    let since = newest.map_or(now, |newest| created[newest]);
+                    let late = now - since >= DEADLINE.0;
+                    for dropped in &decision.droppable {
+                        let used = decision.uses.values().any(|used| used == dropped);
+                        prop_assert!(late || !used);
                     }
-                    Event::Handshake(generation, number) => rotation.saw_handshake(generation, number),
-                    Event::Wait(time) => now += time,
+                    prop_assert_eq!(rotation.decide(Millis(now)), decision, "asking changes nothing");
                 }
-                let decision = rotation.decide(Millis(now));
-                for (number, output) in &known {
-                    let used = decision.uses.get(number);
-                    let common = output.keys.intersection(&mine).count();
-                    prop_assert_eq!(used.is_some(), common > 0);
-                    prop_assert!(used.is_none_or(|g| output.keys.contains(g) && mine.contains(g)));
-                    prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
-                }
-                let newest = mine.iter().next_back();
-                prop_assert!(newest.is_none_or(|newest| !decision.droppable.contains(newest)));
-                let since = newest.map_or(now, |newest| created[newest]);
-                let late = now - since >= DEADLINE.0;
-                for dropped in &decision.droppable {
-                    let used = decision.uses.values().any(|used| used == dropped);
-                    prop_assert!(late || !used);
-                }
-                prop_assert_eq!(rotation.decide(Millis(now)), decision, "asking changes nothing");
             }
         }
-    }
 }

@@ -78,8 +78,10 @@ impl MeshSubnets {
     /// Also true for the host's own address, through which it reaches the aliases.
     #[must_use]
     pub fn is_alias(&self, address: IpAddr) -> bool {
-        let (v6, address) = (address.is_ipv6(), Some(address));
-        let (first, last) = (self.alias(0, v6), self.alias(ALIASES_MAX, v6));
+        let v6 = address.is_ipv6();
+        let address = Some(address);
+        let first = self.alias(0, v6);
+        let last = self.alias(ALIASES_MAX, v6);
         first.is_some() && (first..=last).contains(&address)
     }
 
@@ -139,7 +141,8 @@ impl MeshPlan {
             host_ports: BTreeSet::new(),
             targets: BTreeMap::new(),
         };
-        let (wanted, none) = (&mut mesh.fabric.desired, &mut StateChanges::default());
+        let wanted = &mut mesh.fabric.desired;
+        let none = &mut StateChanges::default();
         let pairs: [(IpAddr, IpAddr, IpNet); 2] = [
             (links.mesh_v4().into(), links.host_v4().into(), links.v4.into()),
             (links.mesh_v6().into(), links.host_v6().into(), links.v6.into()),
@@ -308,7 +311,8 @@ impl MeshPlan {
         held: impl Iterator<Item = (PortBinding, Option<IpAddr>, IpAddr, u16)>,
         changes: &mut StateChanges,
     ) {
-        let (mut v4, mut v6) = (Elements::new(), Elements::new());
+        let mut v4 = Elements::new();
+        let mut v6 = Elements::new();
         for (binding, alias, to, target) in held {
             let elements = if to.is_ipv4() { &mut v4 } else { &mut v6 };
             for address in binding.address.into_iter().chain(alias) {
@@ -331,7 +335,9 @@ impl MeshPlan {
         bound: &BTreeSet<PortBinding>,
         changes: &mut StateChanges,
     ) {
-        let (mut ports, mut v4, mut v6) = (Elements::new(), Elements::new(), Elements::new());
+        let mut ports = Elements::new();
+        let mut v4 = Elements::new();
+        let mut v6 = Elements::new();
         for binding in bound {
             let port = KeyBuilder::new().protocol(binding.protocol).port(binding.port).finish();
             ports.insert(port, ElementValue::Member);
@@ -381,7 +387,8 @@ impl MeshPlan {
         mut ports: Elements,
         changes: &mut StateChanges,
     ) {
-        let (mut v4, mut v6) = (Elements::new(), Elements::new());
+        let mut v4 = Elements::new();
+        let mut v6 = Elements::new();
         for manager in managers {
             let port = KeyBuilder::new().protocol(PortProtocol::Tcp).port(manager.port()).finish();
             ports.insert(port, ElementValue::Member);
@@ -400,7 +407,8 @@ impl MeshPlan {
         own: impl Iterator<Item = IpAddr>,
         changes: &mut StateChanges,
     ) {
-        let (mut v4, mut v6) = (Elements::new(), Elements::new());
+        let mut v4 = Elements::new();
+        let mut v6 = Elements::new();
         for address in peers.map(|peer| peer.address).chain(own) {
             if address.is_loopback() || address.is_unspecified() {
                 continue;
@@ -429,7 +437,8 @@ impl HostPlan {
     pub(crate) fn new(links: MeshSubnets, gateway: &str) -> Self {
         let gateway = gateway.to_owned();
         let mut host = Self { links: Some(links), gateway, ..Self::default() };
-        let (gateway, none) = (host.gateway.clone(), &mut StateChanges::default());
+        let gateway = host.gateway.clone();
+        let none = &mut StateChanges::default();
         let gateway = gateway.as_str();
         for address in [links.host_v4().into(), links.host_v6().into()] {
             host.wanted.set_address(gateway, up_net(address), true, none);
@@ -486,7 +495,8 @@ impl HostPlan {
     }
 
     fn route_alias(&mut self, address: IpAddr, present: bool, changes: &mut StateChanges) {
-        let (gateway, hardware) = (self.gateway.clone(), present.then_some(MESH_MAC));
+        let gateway = self.gateway.clone();
+        let hardware = present.then_some(MESH_MAC);
         if let Some(alias) = self.alias(address) {
             self.wanted.set_neighbour(&gateway, alias, hardware, changes);
         }
@@ -506,7 +516,9 @@ impl HostPlan {
         unavailable: &BTreeSet<PortBinding>,
         changes: &mut StateChanges,
     ) {
-        let (mut ports, mut v4, mut v6) = (Elements::new(), Elements::new(), Elements::new());
+        let mut ports = Elements::new();
+        let mut v4 = Elements::new();
+        let mut v6 = Elements::new();
         for binding in bindings.difference(unavailable) {
             let key = KeyBuilder::new();
             let (elements, key, value) = match (binding.address, self.links) {

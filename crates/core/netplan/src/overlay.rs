@@ -537,8 +537,10 @@ pub(crate) mod tests {
                 IpAddr::V4(_) => (IpAddr::from([10, 1, (number >> 8) as u8, number as u8]), 0),
                 IpAddr::V6(_) => (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 1, number]), 0),
             };
-            let (mut balancers, mut desired) = (Balancers::default(), DesiredState::default());
-            let (mut kernel, mut before) = (BTreeMap::new(), 0);
+            let mut balancers = Balancers::default();
+            let mut desired = DesiredState::default();
+            let mut kernel = BTreeMap::new();
+            let mut before = 0;
             for count in [1, 3, 5, 6, 11, 10, 12, 20, 21, 64, 70, 21, 20, 4, 9, 100, 2, 0, 30, 0] {
                 let backends: BTreeSet<Backend> = (0..count).map(|n| backend(n * 7)).collect();
                 let mut changes = StateChanges::default();

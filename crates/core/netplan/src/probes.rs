@@ -143,7 +143,8 @@ impl PathMonitor {
             let path = before.remove(&key).unwrap_or_default();
             self.paths.entry(key).or_insert(path);
         }
-        let (paths, all) = (&self.paths, &self.watched);
+        let paths = &self.paths;
+        let all = &self.watched;
         self.doubtful.retain(|key| paths.contains_key(key) && all.get(&key.1) != Some(&key.0));
     }
 

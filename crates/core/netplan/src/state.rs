@@ -348,7 +348,9 @@ impl DesiredState {
             let there = observed.elements.get(set);
             for (key, value) in wanted {
                 let before = there.and_then(|elements| elements.get(key));
-                let (set, key, value) = (*set, *key, *value);
+                let set = *set;
+                let key = *key;
+                let value = *value;
                 let verdict = matches!(value, ElementValue::Class(_));
                 let edit = match before {
                     Some(before) if *before == value => continue,

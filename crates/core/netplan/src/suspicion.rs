@@ -21,7 +21,8 @@ impl NetworkPlanner {
         &mut self,
         suspected: BTreeSet<u32>,
     ) -> (NamespaceChanges, NetworkMapUpdate) {
-        let (mut all, mut update) = (NamespaceChanges::new(), NetworkMapUpdate::default());
+        let mut all = NamespaceChanges::new();
+        let mut update = NetworkMapUpdate::default();
         let changed: BTreeSet<u32> =
             self.suspected.symmetric_difference(&suspected).copied().collect();
         if changed.is_empty() {

@@ -114,7 +114,8 @@ pub(crate) struct Membership {
 
 impl Membership {
     pub(crate) fn of(part: &NetworkPart, peer: &PeerPart) -> Self {
-        let (vni, encrypted) = (part.vni, part.encrypted);
+        let vni = part.vni;
+        let encrypted = part.encrypted;
         Self { vni, encrypted, number: peer.number, address: peer.address }
     }
 

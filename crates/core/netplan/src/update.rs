@@ -169,7 +169,8 @@ impl NetworkPlanner {
             }
             self.ingress = Some(NetworkTable::new(part.clone()));
         } else if !part.ingress && !self.overlays.contains_key(&part.id) {
-            let (table, plan) = (NetworkTable::new(part.clone()), NetworkPlan::default());
+            let table = NetworkTable::new(part.clone());
+            let plan = NetworkPlan::default();
             let overlay = Overlay { table, plan, vips: BTreeMap::new() };
             self.overlays.insert(part.id, overlay);
             self.reattach_containers(part.id, all);

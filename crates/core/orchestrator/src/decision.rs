@@ -257,7 +257,8 @@ impl ServiceDecision<'_> {
         if slots.is_empty() && nodes.is_empty() {
             return None;
         }
-        let (service, revision) = (self.service.id, self.revision.number);
+        let service = self.service.id;
+        let revision = self.revision.number;
         let seed = ids.generate().as_u128();
         Some(Change::CreateTasks { service, revision, seed, desired, slots, nodes })
     }

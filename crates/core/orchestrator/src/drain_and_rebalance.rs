@@ -125,7 +125,8 @@ pub(crate) fn decide_rebalance(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<
 /// `true` if an eligible node has joined since the last rebalance.
 fn has_joined(turn: &mut ServiceDecision<'_>) -> bool {
     let last = turn.service.rebalance.map_or(turn.service.meta.created, |balance| balance.since);
-    let (mut joined, mut settles) = (false, None);
+    let mut joined = false;
+    let mut settles = None;
     for node in turn.view.nodes().filter(|node| is_eligible(turn.revision, node)) {
         let since = node.status.since.max(node.available_since);
         if since <= last {
@@ -165,7 +166,8 @@ fn slots_per_node<'a>(
 /// The number of moves after which no node has two tasks more than another.
 fn moves_needed(counts: impl Iterator<Item = usize>) -> u32 {
     let counts: Vec<usize> = counts.collect();
-    let (total, nodes) = (counts.iter().sum::<usize>(), counts.len().max(1));
+    let total = counts.iter().sum::<usize>();
+    let nodes = counts.len().max(1);
     let even =
         counts.iter().max().copied().unwrap_or(0) <= counts.iter().min().copied().unwrap_or(0) + 1;
     let above: usize = counts.iter().map(|count| count.saturating_sub(total.div_ceil(nodes))).sum();

@@ -16,7 +16,8 @@ pub(crate) fn until(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Option<T
 
 /// `None` if the task may run twice, has already exited, or its node can still report.
 pub(crate) fn stopped_by(turn: &ServiceDecision<'_>, task: &Task) -> Option<Timestamp> {
-    let (id, status) = (task.node?, &task.status);
+    let id = task.node?;
+    let status = &task.status;
     let is_orphan = status.state == TaskState::Orphaned;
     if status.state.is_terminal() && !is_orphan {
         return None;

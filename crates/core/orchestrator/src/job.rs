@@ -119,7 +119,9 @@ fn decide_slots(
     keys: impl Iterator<Item = SlotKey>,
     most: u64,
 ) {
-    let (mut done, mut open, mut active) = (0_u64, Vec::new(), 0_u64);
+    let mut done = 0_u64;
+    let mut open = Vec::new();
+    let mut active = 0_u64;
     for key in keys {
         let slot = slots.get(&key);
         let current = slot.and_then(SlotView::current).filter(|task| task.revision == run.revision);

@@ -14,7 +14,8 @@ use crate::{fence, job};
 /// Stops the tasks of a removed service, and deletes them once they have stopped.
 pub(crate) fn decide_removed_service(view: &Snapshot, service: ServiceId) -> Plan {
     let mut plan = Plan::default();
-    let (mut stop, mut delete): (Vec<TaskId>, Vec<TaskId>) = (Vec::new(), Vec::new());
+    let mut stop: Vec<TaskId> = Vec::new();
+    let mut delete: Vec<TaskId> = Vec::new();
     for task in view.tasks_of_service(service) {
         if stop.len() + delete.len() == TASKS_PER_PLAN_MAX {
             plan.more = true;

@@ -87,7 +87,8 @@ fn is_blocked_by_predecessor(
     slot: &SlotView<'_>,
     current: &Task,
 ) -> bool {
-    let (revision, state) = (turn.revision, current.status.state);
+    let revision = turn.revision;
+    let state = current.status.state;
     let has_fixed = revision.host_ports.iter().any(|port| port.published != 0);
     let global = matches!(slot.key, SlotKey::Node(_));
     let competes = has_fixed || revision.spec.placement.max_replicas > 0 && !global;

@@ -66,7 +66,8 @@ fn replace_some(
     let mut pace = ReplacementBudget::new(turn, kept, config);
     // Replace tasks that aren't running first, since that costs no capacity.
     dirty.sort_by_key(|slot| slot.is_running());
-    let (left, mut started) = (dirty.len(), false);
+    let left = dirty.len();
+    let mut started = false;
     for slot in dirty {
         started |= match slot.current().filter(|_| older_task_is_current(turn, slot)) {
             Some(current) => turn.desire(current, TaskState::Shutdown),
@@ -114,7 +115,8 @@ fn decide_completion(
         }
         _ => (UpdateState::Completed, "update completed".to_owned()),
     };
-    (status.state, status.completed) = (state, turn.now);
+    status.state = state;
+    status.completed = turn.now;
     status.message = message;
     turn.set_update(Some(status));
 }
@@ -135,7 +137,8 @@ fn find_failures(
     config: &UpdateConfig,
     started: Timestamp,
 ) -> Vec<UpdateFailure> {
-    let (monitor, deadline) = (config.monitor.as_millis(), turn.service.spec.update_deadline());
+    let monitor = config.monitor.as_millis();
+    let deadline = turn.service.spec.update_deadline();
     let ends_by_itself = turn.revision.spec.restart.condition != RestartCondition::Any;
     let number = turn.revision.number;
     let mut found = Vec::new();

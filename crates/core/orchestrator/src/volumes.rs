@@ -14,7 +14,8 @@ pub(crate) fn stop_for_volumes(
     slot: &SlotView<'_>,
     current: &Task,
 ) -> bool {
-    let (view, mut any) = (turn.view, false);
+    let view = turn.view;
+    let mut any = false;
     for task in slot.tasks.iter().filter(|task| task.is_active() && view.must_stop_for_volume(task))
     {
         any = true;

@@ -92,7 +92,8 @@ pub fn decide_queue(ctx: &mut DecisionContext<'_>, limit: usize) -> Plan {
     let mut ahead = Prefetcher::new(view, view.pending_tasks());
     let mut nodes = NodeTable::new(view);
     let mut filters = FilterCache::default();
-    let (mut ports, mut claims) = (HostPorts::default(), GenericResourceUsage::default());
+    let mut ports = HostPorts::default();
+    let mut claims = GenericResourceUsage::default();
     // Allocate both once at full size, since growing them would cost more than the placement.
     let most = limit.min(view.pending_count());
     let mut pairs: Vec<(TaskId, NodeId)> = Vec::with_capacity(most);

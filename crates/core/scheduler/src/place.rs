@@ -64,7 +64,8 @@ pub(crate) fn confirm_global(
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
     let held = &group.revision.spec.resources.reservations;
-    let (mut count, mut misses) = (0, FilterMisses::default());
+    let mut count = 0;
+    let mut misses = FilterMisses::default();
     for task in group.tasks {
         let Some(node) = view.task(*task).and_then(|task| task.node) else { continue };
         let at = nodes.index_of(node);

@@ -21,7 +21,8 @@ pub(crate) fn set_unplaced(
     let name = &service.spec.name;
     plan.note("unplaced", Some(service.id), format!("{name} {count} tasks: {message}"));
     let decider = ChangeAuthor::Scheduler.name().to_owned();
-    let (code, count) = ("no-suitable-node".to_owned(), count as u64);
+    let code = "no-suitable-node".to_owned();
+    let count = count as u64;
     let reason = Some(ServiceReason { decider: decider.clone(), code, message, count, since: now });
     if plan.should_update_reason(now, current(service), reason.as_ref()) {
         let change = Change::SetReason { service: service.id, decider, reason };

@@ -38,8 +38,8 @@ pub(crate) fn place(
                 continue;
             }
         };
-        let (item, allowed) =
-            (TaskGroup { tasks: &[task.id], ..*group }, narrowed.as_ref().unwrap_or(allowed));
+        let item = TaskGroup { tasks: &[task.id], ..*group };
+        let allowed = narrowed.as_ref().unwrap_or(allowed);
         let missed = place::spread(
             view,
             &item,

@@ -557,7 +557,8 @@ struct TaskBatch {
 }
 
 pub(crate) fn new_meta(stamp: EntryStamp) -> ObjectMeta {
-    let (at, index) = (stamp.time, stamp.index);
+    let at = stamp.time;
+    let index = stamp.index;
     ObjectMeta { created: at, updated: at, version: index, spec_version: index }
 }
 

@@ -51,7 +51,9 @@ impl Snapshot {
                            managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());
         }
-        let (id, node, known) = (guest.id, guest.node, self.external_endpoint(guest.id));
+        let id = guest.id;
+        let node = guest.node;
+        let known = self.external_endpoint(guest.id);
         self.node(node).ok_or_else(|| missing("node", &node))?;
         if self.task(id).is_some() || known.is_some_and(|known| known.node != node) {
             let message = format!("{id} is no standalone container of node {node}");
@@ -155,8 +157,9 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         for guest in self.external_endpoints_on_network(network.id).cloned().collect::<Vec<_>>() {
             if !self.node(guest.node).is_some_and(|node| node.is_lost()) {
-                let (name, container, node) =
-                    (&network.spec.name, guest.name(), self.node_name(guest.node));
+                let name = &network.spec.name;
+                let container = guest.name();
+                let node = self.node_name(guest.node);
                 let message =
                     format!("network {name} is in use by container {container} on node {node}");
                 return Err(conflict("", message));

@@ -71,8 +71,11 @@ impl Snapshot {
                 continue;
             }
             let mut changed = (**known).clone();
-            (changed.spec.role, changed.role, changed.manager) = (role, role, manager);
-            (changed.meta.version, changed.meta.spec_version) = (index, index);
+            changed.spec.role = role;
+            changed.role = role;
+            changed.manager = manager;
+            changed.meta.version = index;
+            changed.meta.spec_version = index;
             state.net.reindex_node(changed.id, Some(&changed));
             state.nodes.insert(changed.id, Arc::new(changed));
         }

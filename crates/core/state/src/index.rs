@@ -35,7 +35,8 @@ impl Snapshot {
     }
 
     fn reindex_node(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let (was, is) = (old.and_then(|t| t.node), new.and_then(|t| t.node));
+        let was = old.and_then(|t| t.node);
+        let is = new.and_then(|t| t.node);
         if was == is {
             return;
         }
@@ -48,14 +49,16 @@ impl Snapshot {
     }
 
     fn reindex_queues(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let (was, is) = (old.is_some_and(is_new), new.is_some_and(is_new));
+        let was = old.is_some_and(is_new);
+        let is = new.is_some_and(is_new);
         if let (Some(task), true, false) = (old, was, is) {
             self.fresh.remove(&(task.service, task.id));
         }
         if let (Some(task), false, true) = (new, was, is) {
             self.fresh.insert((task.service, task.id));
         }
-        let (was, is) = (old.is_some_and(is_pending), new.is_some_and(is_pending));
+        let was = old.is_some_and(is_pending);
+        let is = new.is_some_and(is_pending);
         if let (Some(task), true, false) = (old, was, is) {
             self.pending.remove(&(task.service, task.revision, task.id));
         }
@@ -65,7 +68,8 @@ impl Snapshot {
     }
 
     fn reindex_counts(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let (was, is) = (old.and_then(held_node), new.and_then(held_node));
+        let was = old.and_then(held_node);
+        let is = new.and_then(held_node);
         if was != is {
             if let (Some(task), Some(node)) = (old, was) {
                 self.count_usage(task, node, false);
@@ -74,7 +78,8 @@ impl Snapshot {
                 self.count_usage(task, node, true);
             }
         }
-        let (was, is) = (old.and_then(active_node), new.and_then(active_node));
+        let was = old.and_then(active_node);
+        let is = new.and_then(active_node);
         if was != is {
             if let (Some(task), Some(node)) = (old, was) {
                 self.count_placed(task, node, -1);

@@ -35,7 +35,8 @@ impl NetworkTables {
     /// Adds or removes the index entries of the networks, fixed addresses and ports that a
     /// service's spec asks for.
     fn index_requested(&mut self, service: &Service, add: bool) {
-        let (spec, id) = (&service.spec, service.id);
+        let spec = &service.spec;
+        let id = service.id;
         let ingress = self.ingress.filter(|_| spec.needs_ingress());
         for network in spec.networks().map(|(network, _)| network).chain(ingress) {
             match add {

@@ -121,7 +121,8 @@ impl SnapshotBuilder {
     }
 
     fn finish_nodes(&mut self) -> Result<(), RestoreError> {
-        let (nodes, generation) = (self.state.nodes.clone(), self.state.generation());
+        let nodes = self.state.nodes.clone();
+        let generation = self.state.generation();
         for node in nodes.values() {
             let Some(output) = encryption(node) else { continue };
             if !has_only_current_keys(output, generation) {
@@ -139,7 +140,8 @@ impl SnapshotBuilder {
         for object in self.state.data.values() {
             let name: Arc<str> = object.spec.name.as_str().into();
             if self.state.data_names.insert((object.kind, name), object.id).is_some() {
-                let (kind, name) = (object.kind.name(), object.spec.name.clone());
+                let kind = object.kind.name();
+                let name = object.spec.name.clone();
                 return Err(RestoreError::DataTwice { kind, name });
             }
         }
@@ -191,7 +193,8 @@ impl SnapshotBuilder {
 
     fn finish_tasks(&mut self) -> Result<(), RestoreError> {
         for task in std::mem::take(&mut self.tasks) {
-            let (service, revision) = (task.service, task.revision);
+            let service = task.service;
+            let revision = task.revision;
             if !self.state.revisions.contains_key(&(service, revision)) {
                 return Err(RestoreError::RevisionMissing { task: task.id, service, revision });
             }

@@ -32,8 +32,11 @@ pub fn parse_duration(text: &str) -> Result<Millis, String> {
 /// Formats a duration as Go does: `1h30m0s`, `500ms`, `0s`.
 #[must_use]
 pub fn format_go_duration(length: Millis) -> String {
-    let (seconds, millis) = (length.0 / 1_000, length.0 % 1_000);
-    let (hours, minutes, rest) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let seconds = length.0 / 1_000;
+    let millis = length.0 % 1_000;
+    let hours = seconds / 3_600;
+    let minutes = seconds / 60 % 60;
+    let rest = seconds % 60;
     if seconds == 0 && millis > 0 {
         return format!("{millis}ms");
     }

@@ -28,7 +28,8 @@ impl GenericResources {
             if kind.is_empty() || value.is_empty() {
                 return Err(wrong("has no kind or no value"));
             }
-            let (known, named) = (found.counts.contains_key(kind), found.named.contains_key(kind));
+            let known = found.counts.contains_key(kind);
+            let named = found.named.contains_key(kind);
             match value.parse::<u64>() {
                 Ok(_) if known => return Err(wrong("this kind stands there already")),
                 Ok(count) => drop(found.counts.insert(kind.to_owned(), count)),

@@ -195,7 +195,9 @@ impl Default for FileTarget {
 
 impl From<&FileReference> for FileTarget {
     fn from(item: &FileReference) -> Self {
-        let (name, uid, gid) = (item.target.clone(), item.uid.clone(), item.gid.clone());
+        let name = item.target.clone();
+        let uid = item.uid.clone();
+        let gid = item.gid.clone();
         Self { name, uid, gid, mode: item.mode, in_place: item.in_place }
     }
 }

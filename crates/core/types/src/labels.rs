@@ -167,7 +167,8 @@ impl ServiceSpec {
         let container = &self.task.container;
         validate_duration(&container.labels, ISOLATION_STOP)?;
         let Some(time) = container.isolation_stop() else { return Ok(()) };
-        let (min, max) = (limits::ISOLATION_STOP_MIN, limits::ISOLATION_STOP_MAX);
+        let min = limits::ISOLATION_STOP_MIN;
+        let max = limits::ISOLATION_STOP_MAX;
         if time < min || time > max {
             let message = "write 15s to 12h: nodes hear of their managers every 5 seconds";
             return Err(Fault::invalid(ISOLATION_STOP, message));

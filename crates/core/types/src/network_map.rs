@@ -158,15 +158,19 @@ impl NetworkMapUpdate {
         self.peers.retain(|part| !gone.contains(&part.network));
         self.services.retain(|part| !gone.contains(&part.network));
         self.endpoints.retain(|part| !gone.contains(&part.network));
-        let (networks, removed) = (&mut self.networks, &mut self.removed_networks);
+        let networks = &mut self.networks;
+        let removed = &mut self.removed_networks;
         merge_parts(networks, removed, (later.networks, later.removed_networks), |part| part.id);
-        let (peers, removed) = (&mut self.peers, &mut self.removed_peers);
+        let peers = &mut self.peers;
+        let removed = &mut self.removed_peers;
         let key = |part: &PeerPart| (part.network, part.node);
         merge_parts(peers, removed, (later.peers, later.removed_peers), key);
-        let (services, removed) = (&mut self.services, &mut self.removed_services);
+        let services = &mut self.services;
+        let removed = &mut self.removed_services;
         let key = |part: &ServicePart| (part.network, part.service);
         merge_parts(services, removed, (later.services, later.removed_services), key);
-        let (endpoints, removed) = (&mut self.endpoints, &mut self.removed_endpoints);
+        let endpoints = &mut self.endpoints;
+        let removed = &mut self.removed_endpoints;
         let key = |part: &EndpointPart| (part.network, part.task);
         merge_parts(endpoints, removed, (later.endpoints, later.removed_endpoints), key);
     }
@@ -288,7 +292,8 @@ mod tests {
                 let update = next(&known, &mut random, index);
                 known.take(&update);
             }
-            let (mut at_once, mut joined) = (known.clone(), None::<NetworkMapUpdate>);
+            let mut at_once = known.clone();
+            let mut joined = None::<NetworkMapUpdate>;
             for index in 10..13 + random.random_below(4) {
                 let update = next(&known, &mut random, index);
                 known.take(&update);

@@ -5,7 +5,8 @@
 #[must_use]
 pub fn random_name(bits: u64) -> String {
     let pick = |words: &[&'static str], bits: u64| words[bits as usize % words.len()];
-    let (left, right) = (pick(ADJECTIVES, bits), pick(FISH, bits >> 16));
+    let left = pick(ADJECTIVES, bits);
+    let right = pick(FISH, bits >> 16);
     format!("{left}_{right}{}", (bits >> 32) % 100)
 }
 

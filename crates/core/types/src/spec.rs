@@ -144,7 +144,8 @@ impl TaskSpec {
         same.container.registry_auth.clone_from(&new.container.registry_auth);
         for (old, new) in same.networks.iter_mut().zip(&new.networks) {
             if old.target == new.target {
-                (old.aliases, old.vips) = (new.aliases.clone(), new.vips.clone());
+                old.aliases = new.aliases.clone();
+                old.vips = new.vips.clone();
             }
         }
         same == *new

@@ -240,7 +240,8 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
     }
     // Later managers take any, as Docker's do: see `ClusterSpec::heartbeat`.
     if level < 3 {
-        let (min, max) = (HEARTBEAT_MIN, HEARTBEAT_MAX);
+        let min = HEARTBEAT_MIN;
+        let max = HEARTBEAT_MAX;
         validate_range("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
     }
     validate_range("down_grace", spec.down_grace, HEARTBEAT_MIN, DURATION_MAX)?;

@@ -52,7 +52,8 @@ impl UsageHistory {
 
     /// Spreads a sample over the points that its time touches.
     pub fn record(&mut self, sample: &UsageSample) {
-        let (step_ms, mut from) = (self.span.step_ms(), sample.from.0);
+        let step_ms = self.span.step_ms();
+        let mut from = sample.from.0;
         while from < sample.to.0 {
             let to = sample.to.0.min((from / step_ms + 1) * step_ms);
             self.advance(from / step_ms);
@@ -153,19 +154,21 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn points_preserve_the_cpu_time_of_their_samples(
-            samples in prop::collection::vec((0..400_u64, 1..300_u64, 0.0..8_f32), 1..100),
-        ) {
-            let (mut day, mut at, mut expected) = (UsageHistory::new(Span::Day), 0, 0.);
-            for (pause, length, cores) in samples {
-                at += pause + length;
-                day.record(&sample(at - length, at, "web", cores));
-                expected += cores * length as f32;
+            #[test]
+            fn points_preserve_the_cpu_time_of_their_samples(
+                samples in prop::collection::vec((0..400_u64, 1..300_u64, 0.0..8_f32), 1..100),
+            ) {
+                let mut day = UsageHistory::new(Span::Day);
+    let mut at = 0;
+    let mut expected = 0.;
+                for (pause, length, cores) in samples {
+                    at += pause + length;
+                    day.record(&sample(at - length, at, "web", cores));
+                    expected += cores * length as f32;
+                }
+                let points = day.services["web"].iter().zip(&day.measured_ms);
+                let held: f32 = points.map(|(load, ms)| load.cores * *ms as f32 / 1e3).sum();
+                prop_assert!(day.is_valid() && (held - expected).abs() <= expected * 1e-3);
             }
-            let points = day.services["web"].iter().zip(&day.measured_ms);
-            let held: f32 = points.map(|(load, ms)| load.cores * *ms as f32 / 1e3).sum();
-            prop_assert!(day.is_valid() && (held - expected).abs() <= expected * 1e-3);
         }
-    }
 }

@@ -43,7 +43,8 @@ impl UsageMeter {
         let elapsed_ms =
             at.0.checked_sub(before.at.0).filter(|ms| (1..=GAP_MS_MAX).contains(ms))?;
         let rate = |new: u64, old: u64| new.saturating_sub(old) as f32 * 1e3 / elapsed_ms as f32;
-        let (zero, mut services) = (ContainerCounters::default(), BTreeMap::<String, Load>::new());
+        let zero = ContainerCounters::default();
+        let mut services = BTreeMap::<String, Load>::new();
         for (id, new) in &self.containers {
             let unseen = if new.started >= before.at { &zero } else { new };
             let old = before.containers.get(id).unwrap_or(unseen);
@@ -68,7 +69,8 @@ mod tests {
     fn only_counts_since_the_previous_reading_make_the_rate() {
         let at = |seconds: u64| Timestamp(1_000_000 + seconds * 1_000);
         let item = |id: &str, started, connections| {
-            let (service, started) = ("web".to_owned(), at(started));
+            let service = "web".to_owned();
+            let started = at(started);
             (
                 id.to_owned(),
                 ContainerCounters { service, started, connections, ..ContainerCounters::default() },

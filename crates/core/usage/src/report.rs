@@ -61,7 +61,8 @@ impl Load {
     /// Applies `merge` to each pair of numbers.
     #[must_use]
     pub fn zip(self, other: Self, merge: impl Fn(f32, f32) -> f32) -> Self {
-        let (own, other) = (<[f32; 4]>::from(self), <[f32; 4]>::from(other));
+        let own = <[f32; 4]>::from(self);
+        let other = <[f32; 4]>::from(other);
         std::array::from_fn(|index| merge(own[index], other[index])).into()
     }
 }
@@ -99,8 +100,8 @@ impl UsageReport {
             *self.services.entry(id.clone()).or_default() += *load;
         }
         let steps = |from: u64, to: u64| (to.saturating_sub(from) / self.step_ms.max(1)) as usize;
-        let (behind, ahead) =
-            (steps(other.last_ms, self.last_ms), steps(self.last_ms, other.last_ms));
+        let behind = steps(other.last_ms, self.last_ms);
+        let ahead = steps(self.last_ms, other.last_ms);
         // Nodes sample at different moments. The sum would dip at its end without the last point of
         // a node that has not begun the newest one yet.
         let held = other.points.last().copied().flatten().filter(|_| behind <= HELD_POINTS_MAX);

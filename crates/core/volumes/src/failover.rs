@@ -120,7 +120,8 @@ pub(crate) fn decide(input: VolumeInput<'_>, group: &mut VolumeGroup) {
         volume.generation = volume.generation.max(copy.generation);
         moves::change_primary(input, volume, node, HandoverKind::Failover);
         if let Some(arrival) = &mut volume.handover {
-            (arrival.copy_of, arrival.loss) = (copy.synced_at, loss);
+            arrival.copy_of = copy.synced_at;
+            arrival.loss = loss;
         }
         if let Some(blocks) = copy.scrub.map(|scrub| scrub.damaged_blocks).filter(|n| *n > 0) {
             // A damaged block may be of any age, so no bound holds.
@@ -209,7 +210,8 @@ fn max_possible_loss(
 pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> Option<String> {
     let mut stranded = group.volumes.iter().filter(|volume| is_stranded(input, volume));
     let of_member = stranded.find_map(|volume| {
-        let (name, policy) = (&volume.name, volume.policy());
+        let name = &volume.name;
+        let policy = volume.policy();
         if let Some(node) = input.newer_copy(volume) {
             let node = input.view.node_name(node);
             return Some(format!(

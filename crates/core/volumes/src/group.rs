@@ -42,7 +42,8 @@ fn gather(
     first: Volume,
     mut take: impl FnMut(&str) -> Option<Volume>,
 ) -> VolumeGroup {
-    let (mut volumes, mut next) = (vec![first], 0);
+    let mut volumes = vec![first];
+    let mut next = 0;
     while let Some(volume) = volumes.get(next) {
         let mut tied = Vec::new();
         for service in volume.services.iter().filter_map(|id| view.service(*id)) {

@@ -167,7 +167,9 @@ pub(crate) fn change_primary(
     let from = volume.primary.replace(node);
     volume.handover = from.map(|from| VolumeHandover::new(from, input.now, kind));
     volume.generation += 1;
-    (volume.phase, volume.target, volume.accepts_loss) = (VolumePhase::Opening, None, false);
+    volume.phase = VolumePhase::Opening;
+    volume.target = None;
+    volume.accepts_loss = false;
     set_standby(volume, None);
 }
 

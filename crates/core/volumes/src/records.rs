@@ -121,7 +121,8 @@ fn should_replace_record(
     volume: &Volume,
     users: &[MountingService<'_>],
 ) -> bool {
-    let (view, name) = (input.view, &volume.name);
+    let view = input.view;
+    let name = &volume.name;
     let is_idle = volume.services.is_empty() && volume.standby.is_none() && volume.job.is_none();
     let (Some(primary), Some((service, _)), true) = (volume.primary, users.first(), is_idle) else {
         return false;
@@ -136,7 +137,8 @@ fn should_replace_record(
 }
 
 fn find_primary(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingService<'_>]) {
-    let (view, name) = (input.view, volume.name.as_str());
+    let view = input.view;
+    let name = volume.name.as_str();
     if users.iter().any(|(service, _)| is_spread(view, service, name)) {
         return;
     }
@@ -179,7 +181,8 @@ fn find_primary(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingSe
     let primary =
         users.iter().find_map(|(service, _)| running_on(view, service, name)).or_else(best);
     if let Some(known) = primary.and_then(marked) {
-        (volume.id, volume.generation) = (known.id, known.generation);
+        volume.id = known.id;
+        volume.generation = known.generation;
     }
     volume.primary = primary;
 }
@@ -218,10 +221,13 @@ fn adopt_newer_data(input: VolumeInput<'_>, volume: &mut Volume, users: &[Mounti
     let has_rejoined = generation == volume.generation
         && volume.primary.is_some_and(|primary| primary != node && input.is_lost(primary));
     if generation > volume.generation || has_rejoined {
-        (volume.primary, volume.generation, volume.phase) =
-            (Some(node), generation, VolumePhase::Open);
+        volume.primary = Some(node);
+        volume.generation = generation;
+        volume.phase = VolumePhase::Open;
         crate::standby::set_standby(volume, None);
-        (volume.target, volume.handover, volume.job) = (None, None, None);
+        volume.target = None;
+        volume.handover = None;
+        volume.job = None;
     }
 }
 
@@ -239,7 +245,8 @@ fn has_joined_since(view: &Snapshot, node: NodeId, lost: &Node) -> bool {
 const REJOIN_MARGIN: Millis = Millis::from_secs(120);
 
 fn bind_services(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingService<'_>]) {
-    let (view, name) = (input.view, volume.name.clone());
+    let view = input.view;
+    let name = volume.name.clone();
     let local = input.local(&name, volume.primary);
     let is_shared = local.is_some_and(|local| local.is_external);
     // Labels on mounts replace all of the volume's own, which are those of its first mount forever.

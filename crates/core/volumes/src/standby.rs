@@ -118,7 +118,8 @@ fn has_better_alternative(
 
 pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {
     if volume.standby != standby {
-        (volume.standby, volume.standby_is_complete) = (standby, false);
+        volume.standby = standby;
+        volume.standby_is_complete = false;
         volume.loss_guard = LossGuard::Off;
     }
 }

@@ -83,7 +83,8 @@ pub fn start_warnings(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
 /// Everything about the volume that is in progress or wrong. It is empty if all is well.
 #[must_use]
 pub fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
-    let (group, primary) = (VolumeGroup::of(input.view, volume), node_name(input, volume.primary));
+    let group = VolumeGroup::of(input.view, volume);
+    let primary = node_name(input, volume.primary);
     if failover::is_stranded(input, volume) {
         let failure = volume.outcome.clone().and_then(|outcome| outcome.result.err());
         let lines = [stranded_status(input, volume, &group)].into_iter();
@@ -230,7 +231,8 @@ pub fn explain(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     };
     let mut lines = vec![format!("on {}; {copy}", node_name(input, volume.primary))];
     lines.extend(volume.handover.map(|arrival| {
-        let (from, at) = (input.view.node_name(arrival.from), arrival.at);
+        let from = input.view.node_name(arrival.from);
+        let at = arrival.at;
         match (arrival.kind, arrival.copy_of.zip(arrival.loss)) {
             (HandoverKind::Move, _) if arrival.is_reverted => {
                 format!("came back at {at} because {from} could not open it, nothing was lost")

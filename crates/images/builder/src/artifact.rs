@@ -56,7 +56,8 @@ impl Artifact for BuildOutput {
 
 /// The plan's image with its layers and history. `epoch_ns` replaces the times of this build.
 pub(crate) fn configuration(plan: &BuildPlan, stack: &StepResult, epoch_ns: Option<u64>) -> Value {
-    let (mut image, diff_ids) = (plan.image.clone(), stack.snapshot.diff_ids());
+    let mut image = plan.image.clone();
+    let diff_ids = stack.snapshot.diff_ids();
     let mut history = image["history"].as_array().cloned().unwrap_or_default();
     // A history has an entry for each layer.
     let described = history.iter().filter(|entry| entry["empty_layer"] != true).count();

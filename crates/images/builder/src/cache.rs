@@ -130,7 +130,8 @@ impl Usage {
     }
 
     fn touch(&mut self) {
-        (self.used_ns, self.uses) = (buildkit::now().ns(), self.uses + 1);
+        self.used_ns = buildkit::now().ns();
+        self.uses = self.uses + 1;
     }
 }
 
@@ -276,7 +277,8 @@ impl BuildCache {
 impl CacheIndex {
     fn row(&self, key: &str) -> Option<Row> {
         if let Some(CacheRecord { stack, usage }) = self.records.get(key) {
-            let (layers, stamps) = (stack.snapshot.layers().to_vec(), stack.stamps.clone());
+            let layers = stack.snapshot.layers().to_vec();
+            let stamps = stack.stamps.clone();
             return Some(Row::Step { layers, stamps, usage: usage.clone() });
         }
         let mount =

@@ -38,8 +38,9 @@ impl<'a> Contexts<'a> {
         named: &'a BTreeMap<String, String>,
         upload: Option<UploadedContext>,
     ) -> Result<(Self, DockerfileSource, Vertex)> {
-        let (job, name, is_upload) =
-            (build.job, build.attr_or("filename", "Dockerfile"), upload.is_some());
+        let job = build.job;
+        let name = build.attr_or("filename", "Dockerfile");
+        let is_upload = upload.is_some();
         let main = match (upload, job.inputs.get(CONTEXT), job.attr(CONTEXT)) {
             (Some(UploadedContext(tree)), ..) => Some(tree),
             (None, Some(BuildInput::Remote(url)), _) => Some(build.remote_context(url).await?),
@@ -211,8 +212,8 @@ impl<'a> Build<'a> {
 
     /// Unpacks the one file of a context. If that is no archive, it is the Dockerfile.
     pub(crate) async fn unpack(self, packed: Tree) -> Result<Tree> {
-        let (tree, name) =
-            (Tree::scratch(self.runtime())?, self.attr_or("filename", "Dockerfile").to_owned());
+        let tree = Tree::scratch(self.runtime())?;
+        let name = self.attr_or("filename", "Dockerfile").to_owned();
         blocking(move || {
             let file = packed.locate(CONTEXT)?;
             let done = if is_archive(&file) {
@@ -268,10 +269,11 @@ impl<'a> Build<'a> {
         checksum: &str,
         vertex: &Vertex,
     ) -> Result<Tree> {
-        let (tree, room_bytes) =
-            (Tree::scratch(self.runtime())?, self.runtime().images().free_bytes());
-        let (path, mut hash, mut bytes) =
-            (tree.locate(name)?, ring::digest::Context::new(&ring::digest::SHA256), 0);
+        let tree = Tree::scratch(self.runtime())?;
+        let room_bytes = self.runtime().images().free_bytes();
+        let path = tree.locate(name)?;
+        let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+        let mut bytes = 0;
         let mut file = tokio::io::BufWriter::with_capacity(
             BUFFER_BYTES,
             tokio::fs::File::create(&path).await?,

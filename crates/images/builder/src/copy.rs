@@ -81,7 +81,8 @@ fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
             .read(name)
             .map(|bytes| String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
     };
-    let (passwd, groups) = (read("/etc/passwd")?, read("/etc/group")?);
+    let passwd = read("/etc/passwd")?;
+    let groups = read("/etc/group")?;
     let find = |text: &str| {
         resolve_user(text, &[], &passwd, &groups).map_or((0, 0), |user| (user.uid, user.gid))
     };
@@ -149,10 +150,12 @@ impl Writer<'_> {
     }
 
     fn fill(&self, dir: &Path, found: &Match) -> Result<()> {
-        let (mut dirs, mut first_names) = (Vec::new(), BTreeMap::<_, PathBuf>::new());
+        let mut dirs = Vec::new();
+        let mut first_names = BTreeMap::<_, PathBuf>::new();
         for entry in found.entries.iter().filter(|entry| !entry.meta.file_type().is_socket()) {
-            let (from, meta, to) =
-                (found.path.join(&entry.relative), &entry.meta, dir.join(&entry.relative));
+            let from = found.path.join(&entry.relative);
+            let meta = &entry.meta;
+            let to = dir.join(&entry.relative);
             safefs::check_path(&to)?;
             if meta.is_dir() {
                 if self.create_one_dir(&to)? || entry.is_selected {

@@ -68,7 +68,8 @@ impl Build<'_> {
         };
         let mut response = BTreeMap::new();
         for (number, exporter) in self.job.exporters.iter().enumerate() {
-            let (kind, names) = (exporter.kind.as_str(), names(exporter)?);
+            let kind = exporter.kind.as_str();
+            let names = names(exporter)?;
             if matches!(kind, "local" | "tar") {
                 let vertex = self.job.vertex(if kind == "tar" {
                     "exporting to client tarball"
@@ -118,7 +119,8 @@ impl Build<'_> {
         names: &[String],
         vertex: &Vertex,
     ) -> Result<()> {
-        let (id, events) = (digest(config_json.as_bytes()), &self.builder.host.events);
+        let id = digest(config_json.as_bytes());
+        let events = &self.builder.host.events;
         let recorded = self.runtime().images().record_image(
             config_json.to_owned(),
             snapshot.clone(),

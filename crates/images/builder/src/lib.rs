@@ -158,7 +158,8 @@ impl BuildBackend for Builder {
     }
 
     fn prune(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
-        let (cache, events) = (Arc::clone(&self.cache), self.host.events.clone());
+        let cache = Arc::clone(&self.cache);
+        let events = self.host.events.clone();
         let tell = move |all: &Vec<UsageRecord>| {
             events.pruned("builder", all.iter().map(|item| item.size as u64).sum())
         };

@@ -28,8 +28,8 @@ impl Solver<'_> {
         base: LayerStack,
         vertex: &Vertex,
     ) -> Result<LayerStack> {
-        let (limits, cgroup_parent) =
-            (self.sandbox.limits.clone(), self.sandbox.cgroup_parent.clone());
+        let limits = self.sandbox.limits.clone();
+        let cgroup_parent = self.sandbox.cgroup_parent.clone();
         let mut config =
             BuildStepConfig { base, limits, cgroup_parent, ..BuildStepConfig::default() };
         config.container.id = format!("build-{}", buildkit::random_id());
@@ -38,9 +38,11 @@ impl Solver<'_> {
             Mounts::prepare(self, config, &run.mounts).await?;
         let _slot = self.build.builder.slots.acquire().await;
         let network = self.networks.take(run, &self.sandbox.hosts).await?;
-        let (container, setup) = (&mut config.container, network.setup.clone());
-        (container.netns, container.hosts, container.resolv_conf) =
-            (setup.netns, setup.hosts, setup.resolv_conf);
+        let container = &mut config.container;
+        let setup = network.setup.clone();
+        container.netns = setup.netns;
+        container.hosts = setup.hosts;
+        container.resolv_conf = setup.resolv_conf;
         let (sender, mut output) = tokio::sync::mpsc::channel::<(bool, bytes::Bytes)>(CHUNKS_MAX);
         let shown = async move {
             let mut masks = [SecretMask::new(&secrets), SecretMask::new(&secrets)];
@@ -89,8 +91,8 @@ impl Solver<'_> {
             ulimits: self.sandbox.ulimits.clone(),
             ..ContainerSpec::default()
         };
-        (spec.host.privileged, spec.host.shm_size) =
-            (run.insecure, self.sandbox.shm_bytes.max(0) as _);
+        spec.host.privileged = run.insecure;
+        spec.host.shm_size = self.sandbox.shm_bytes.max(0) as _;
         for (name, required) in &run.devices {
             let mut device_ids = self.build.runtime().devices().await;
             let kind = format!("{}=", name.trim_end_matches("=*"));

@@ -47,7 +47,8 @@ pub(crate) fn select(tree: &Tree, selection: &Selection) -> Result<Vec<Match>> {
     };
     let mut matches = Vec::new();
     for named in named {
-        let (name, path) = (named.file_name().unwrap_or_default().to_owned(), tree.locate(&named)?);
+        let name = named.file_name().unwrap_or_default().to_owned();
+        let path = tree.locate(&named)?;
         let meta = match path.symlink_metadata() {
             Err(error) if is_missing(&error) && selection.wildcards => continue,
             Err(error) if is_missing(&error) => return Err(not_found(&named)),
@@ -118,8 +119,9 @@ fn walk(dir: &Path, include: Option<&Glob>, exclude: &IgnorePatterns) -> io::Res
             .map(|(name, meta)| (relative.join(name), meta))
             .collect())
     };
-    let (mut entries, mut undecided, mut waiting) =
-        (Vec::new(), Vec::<Entry>::new(), inside(Path::new(""))?);
+    let mut entries = Vec::new();
+    let mut undecided = Vec::<Entry>::new();
+    let mut waiting = inside(Path::new(""))?;
     while let Some((relative, meta)) = waiting.pop() {
         let text = relative.to_string_lossy();
         let is_included = include.is_none_or(|glob| glob.matches_path_or_parent(&text));
@@ -141,7 +143,8 @@ fn walk(dir: &Path, include: Option<&Glob>, exclude: &IgnorePatterns) -> io::Res
 
 /// Blocks.
 pub(crate) fn digest(tree: &Tree, selection: &Selection) -> Result<String> {
-    let (mut all, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER_BYTES]);
+    let mut all = Context::new(&SHA256);
+    let mut buffer = vec![0; BUFFER_BYTES];
     for Match { name, path, meta, entries } in select(tree, selection)? {
         let below = entries
             .into_iter()

@@ -146,7 +146,8 @@ impl<'a> Solver<'a> {
 
     /// The digest of a source of step `at`, whose failure it is if the files are not there.
     async fn digest(&self, at: StepNumber, source: &Selection) -> Result<String> {
-        let (tree, source) = (self.tree(source.step).await?, source.clone());
+        let tree = self.tree(source.step).await?;
+        let source = source.clone();
         match blocking(move || selection::digest(&tree, &source)).await {
             Err(failure) => {
                 self.vertex(at)
@@ -224,7 +225,8 @@ impl<'a> Solver<'a> {
     }
 
     async fn perform_in_order(&self, needed: &BTreeSet<StepNumber>) -> Result<()> {
-        let (log, total) = (self.build.job.vertex("instructions"), self.plan.instructions.len());
+        let log = self.build.job.vertex("instructions");
+        let total = self.plan.instructions.len();
         for (count, (text, step)) in (1..).zip(&self.plan.instructions) {
             log.log(1, format!("Step {count}/{total} : {text}"));
             log.log(1, "\n");
@@ -255,7 +257,8 @@ impl<'a> Solver<'a> {
     }
 
     async fn make(&self, at: StepNumber) -> Result<StepResult> {
-        let (build, vertex) = (self.build, self.vertex(at));
+        let build = self.build;
+        let vertex = self.vertex(at);
         let tree = match self.work(at) {
             Work::Scratch => return Ok(StepResult::default()),
             Work::Layer { base, change } => {
@@ -352,7 +355,8 @@ impl<'a> Solver<'a> {
         base: &LayerStack,
         vertex: &Vertex,
     ) -> Result<LayerStack> {
-        let (runtime, mut trees) = (self.build.runtime(), Vec::new());
+        let runtime = self.build.runtime();
+        let mut trees = Vec::new();
         let write: FileChange = match change.clone() {
             Change::Run(run) => return self.run(&run, lower, vertex).await,
             Change::MakeDir { path, user } => {

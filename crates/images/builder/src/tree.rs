@@ -61,7 +61,9 @@ impl Tree {
 
     /// A small plain file; `None` when there is none.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        let (path, most, mut bytes) = (self.locate(name)?, dockerfile::FILE_BYTES_MAX, Vec::new());
+        let path = self.locate(name)?;
+        let most = dockerfile::FILE_BYTES_MAX;
+        let mut bytes = Vec::new();
         if !path.is_file() {
             return Ok(None);
         }

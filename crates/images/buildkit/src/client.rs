@@ -48,7 +48,8 @@ pub async fn build(
     let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
     let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
     let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
-    let (request, options) = (solve_request(&options), Arc::new(options));
+    let request = solve_request(&options);
+    let options = Arc::new(options);
     let services = Box::new(move |call| services::serve(Arc::clone(&options), call).boxed());
     solve(stream, request, (shared_key, services), on_event).await
 }
@@ -80,7 +81,8 @@ async fn solve(
     back: (String, Services),
     on_event: &mut (dyn FnMut(ProgressEvent) + Send),
 ) -> Result<BTreeMap<String, String>, BuildError> {
-    let ((channel, connection), id) = (Channel::open(stream).await?, request.reference.clone());
+    let (channel, connection) = Channel::open(stream).await?;
+    let id = request.reference.clone();
     let solved = channel.unary(method::SOLVE, request);
     let shown = async {
         let name = futures::stream::iter([Name { name: id.clone() }]).boxed();
@@ -100,7 +102,8 @@ async fn solve(
 
 fn solve_request(options: &BuildOptions) -> SolveRequest {
     let id = random_id();
-    let (mut frontend_attrs, mut exporters) = (options.attrs.clone(), options.exporters.clone());
+    let mut frontend_attrs = options.attrs.clone();
+    let mut exporters = options.exporters.clone();
     exporters.iter_mut().for_each(|exporter| drop(exporter.attrs.remove("dest")));
     if options.upload.is_some() {
         frontend_attrs.insert("context".into(), format!("{}/{id}", method::UPLOAD_URL));

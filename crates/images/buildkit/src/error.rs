@@ -96,7 +96,8 @@ fn place_in(details: &[u8]) -> Option<(Arc<DockerfileSource>, LineRange)> {
         .into_iter()
         .find(|any| any.type_url == SOURCE_TYPE)?;
     let value: Value = serde_json::from_slice(&detail.value).ok()?;
-    let (info, ranges) = (&value["info"], value["ranges"].as_array()?);
+    let info = &value["info"];
+    let ranges = value["ranges"].as_array()?;
     let line = |range: &Value| u32::try_from(range["start"]["line"].as_u64()?).ok();
     let text = String::from_utf8(STANDARD.decode(info["data"].as_str()?).ok()?).ok()?;
     let source = DockerfileSource { name: info["filename"].as_str()?.to_owned(), text };

@@ -231,7 +231,8 @@ impl Drop for Completion<'_> {
 
 /// Messages in which the events keep their order: each ends before an event of an earlier field.
 pub(crate) fn to_responses(events: Vec<ProgressEvent>) -> Vec<StatusResponse> {
-    let (mut all, mut last) = (Vec::new(), StatusResponse::default());
+    let mut all = Vec::new();
+    let mut last = StatusResponse::default();
     for event in events {
         let filled = [last.statuses.len(), last.logs.len(), last.warnings.len()];
         let later = match event {

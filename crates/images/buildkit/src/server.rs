@@ -53,7 +53,8 @@ struct EndOnDrop(Arc<Build>);
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.progress.close();
-        let (build, _) = (Arc::clone(&self.0), self.0.ended.set(()));
+        let build = Arc::clone(&self.0);
+        let _ = self.0.ended.set(());
         // A late `Status` call, and a target that builds on this one, still need the record.
         tokio::spawn(tokio::time::sleep(RENDEZVOUS_TIMEOUT).map(|()| drop(build)));
     }
@@ -81,8 +82,8 @@ impl BuildkitServer {
             }
         }
         let Ok((channel, connection)) = Channel::open(stream).await else { return };
-        let (id, shared_key) =
-            (grpc::value(&headers, method::CHANNEL_ID), grpc::value(&headers, method::SHARED_KEY));
+        let id = grpc::value(&headers, method::CHANNEL_ID);
+        let shared_key = grpc::value(&headers, method::SHARED_KEY);
         self.shared
             .channels
             .send_modify(|all| drop(all.insert(id.clone(), ClientSession { channel, shared_key })));
@@ -191,7 +192,8 @@ impl BuildkitServer {
         if request.source_policy.is_some_and(|policy| !policy.rules.is_empty()) {
             return Err(BuildError::new("source policies with fixed rules are not supported"));
         }
-        let (mut exporters, cache) = (request.exporters, request.cache.unwrap_or_default());
+        let mut exporters = request.exporters;
+        let cache = request.cache.unwrap_or_default();
         if exporters.is_empty() && !request.old_exporter.is_empty() {
             exporters
                 .push(Exporter { kind: request.old_exporter, attrs: request.old_exporter_attrs });

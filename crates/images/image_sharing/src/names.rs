@@ -213,7 +213,8 @@ impl ImageSharing {
             version: own.version,
             pruned_by: Vec::new(),
         };
-        let (is_offer, parsed) = (own.claim == Claim::Offered, ImageName::parse(name)?);
+        let is_offer = own.claim == Claim::Offered;
+        let parsed = ImageName::parse(name)?;
         let report = if is_offer { Report::Offered } else { Report::Named };
         match self.cluster.report_image(report((&record).into())).await {
             Err(fault) if fault.code == ErrorCode::Invalid => {

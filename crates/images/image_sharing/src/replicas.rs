@@ -37,7 +37,8 @@ impl ImageSharing {
         let Some(node) = self.cluster.info_now().and_then(|facts| facts.node) else {
             return Vec::new();
         };
-        let (ledger, table) = (self.ledger.read(), self.table.borrow());
+        let ledger = self.ledger.read();
+        let table = self.table.borrow();
         let is_own = |record: &SharedImage| {
             ledger.own.get(&record.name).is_some_and(|own| own.id == record.id)
         };

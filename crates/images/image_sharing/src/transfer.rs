@@ -59,7 +59,9 @@ impl ImageSharing {
     pub(crate) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
         let _turn = self.lock_image(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
-        let (started, mut failures, mut last) = (Instant::now(), 0, None::<String>);
+        let started = Instant::now();
+        let mut failures = 0;
+        let mut last = None::<String>;
         while failures < FAILURES_MAX && started.elapsed() < TRANSFER_TIMEOUT {
             if self.has_verified_image(image).await? {
                 return Ok(());
@@ -130,7 +132,8 @@ impl ImageSharing {
 
     async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
         let offer = timeout(OFFER_TIMEOUT, read_result::<ImageOffer>(&mut link.stream)).await??;
-        let (link, count) = (Arc::new(Mutex::new(link)), &self.received_bytes);
+        let link = Arc::new(Mutex::new(link));
+        let count = &self.received_bytes;
         let fetch = |layer: usize| request_layer(Arc::clone(&link), layer, Arc::clone(count));
         let was_pulled = offer.digests.iter().any(|pinned| !pinned.ends_with(&offer.id));
         let offer = restrict_offer(offer, image)?;

@@ -277,7 +277,8 @@ impl LayerApplier {
 
     /// Creates a hard link to a file of a lower layer, which is first copied into this one.
     fn link(&mut self, path: &Path, target: &Path) -> io::Result<()> {
-        let (path, target) = (self.resolve_parents(path)?, self.resolve_parents(target)?);
+        let path = self.resolve_parents(path)?;
+        let target = self.resolve_parents(target)?;
         let own = self.layer.find(&target)?;
         let is_own = own.is_some();
         let found = own.map_or_else(|| self.find_below(&target), |own| Ok(Some(own)))?;
@@ -308,7 +309,8 @@ impl LayerApplier {
 
     /// Writes the whiteouts in the form that overlayfs expects.
     fn write_whiteouts(&mut self) -> io::Result<()> {
-        let (mut removed, emptied) = (self.whiteouts.clone(), self.opaque_dirs.clone());
+        let mut removed = self.whiteouts.clone();
+        let emptied = self.opaque_dirs.clone();
         if emptied.contains(Path::new("")) {
             // The mark of the root itself is not looked at.
             removed.extend(self.below.names(Path::new(""))?.into_iter().map(PathBuf::from));

@@ -144,7 +144,8 @@ fn add_image(
             format!("{} layers, the configuration has {}", found.layers.len(), diff_ids.len()),
         ));
     }
-    let (mut size_bytes, mut layers) = (0u64, Vec::new());
+    let mut size_bytes = 0u64;
+    let mut layers = Vec::new();
     for (position, (entry, digest)) in layer_positions(&diff_ids).iter().zip(&found.layers) {
         let known = store.find_layer(position);
         let is_known = known.is_some();
@@ -332,7 +333,8 @@ fn uncompressed_file(path: &Path) -> io::Result<PathBuf> {
     }
     let plain = path.with_extension("plain");
     let mut space = SpaceBudget::new(path.parent().unwrap_or(path));
-    let (mut from, mut to) = (decompress(file)?, File::create(&plain)?);
+    let mut from = decompress(file)?;
+    let mut to = File::create(&plain)?;
     loop {
         let copied = io::copy(&mut from.by_ref().take(CHUNK_BYTES), &mut to)?;
         if copied == 0 {

@@ -81,7 +81,8 @@ impl ImageStore {
     ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
         Box::pin(async move {
             let draft = ImageDraft::new(new)?;
-            let (kept, store) = (pause_gc(&self.inner).await, Arc::clone(&self.inner.disk));
+            let kept = pause_gc(&self.inner).await;
+            let store = Arc::clone(&self.inner.disk);
             let (sender, receiver) = mpsc::channel(INPUT_CHUNKS_MAX);
             let unpacked =
                 blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));

@@ -151,7 +151,8 @@ mod tests {
     fn no_concurrent_request_is_lost() {
         for _ in 0..200 {
             let scheduler = GcScheduler::default();
-            let (requested, seen) = (std::sync::atomic::AtomicU64::new(0), AtomicBool::new(false));
+            let requested = std::sync::atomic::AtomicU64::new(0);
+            let seen = AtomicBool::new(false);
             let seen_up_to = std::sync::atomic::AtomicU64::new(0);
             std::thread::scope(|scope| {
                 for _ in 0..4 {

@@ -55,7 +55,8 @@ impl LowerLayers {
                 create_implicit_dir(&top, OsStr::new(name))?;
             }
         }
-        let (name, etc) = (OsStr::new("etc"), image.find(Path::new("etc"))?);
+        let name = OsStr::new("etc");
+        let etc = image.find(Path::new("etc"))?;
         // A directory would hide a link of the image, and all that is behind it.
         if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
             let dir = create_implicit_dir(&top, name)?;
@@ -77,7 +78,8 @@ impl LowerLayers {
         init: &Path,
         points: &[(PathBuf, PathKind)],
     ) -> io::Result<()> {
-        let (image, mut parents) = (Self::open(store, layers, init)?, BTreeSet::new());
+        let image = Self::open(store, layers, init)?;
+        let mut parents = BTreeSet::new();
         fs::create_dir(init)?;
         let root = Root::open(init)?;
         for (target, wanted) in points {

@@ -77,7 +77,8 @@ impl Pins {
                 format!("max depth exceeded: an image has at most {LAYERS_MAX} layers"),
             ));
         }
-        let (layers, mut all) = (Arc::new(layers), self.0.lock());
+        let layers = Arc::new(layers);
+        let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|pin| pin.strong_count() > 0);
         }
@@ -167,8 +168,8 @@ impl ImageStore {
         names: Vec<String>,
     ) -> BoxFuture<'_, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (image, store) =
-                (self.image_of(config_json, &stack, names)?, Arc::clone(&self.inner.disk));
+            let image = self.image_of(config_json, &stack, names)?;
+            let store = Arc::clone(&self.inner.disk);
             let has_names = |known: StoredImage| {
                 image.references.iter().all(|name| known.references.contains(name))
             };
@@ -186,10 +187,8 @@ impl ImageStore {
         stack: LayerStack,
         names: Vec<String>,
     ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        let (images, store) = (
-            [(self.image_of(config_json, &stack, Vec::new())?, names)],
-            Arc::clone(&self.inner.disk),
-        );
+        let images = [(self.image_of(config_json, &stack, Vec::new())?, names)];
+        let store = Arc::clone(&self.inner.disk);
         Ok(stream_from_writer(Box::new(move |out| {
             save::save(&store, &images, out).map(|()| drop(stack))
         })))
@@ -207,7 +206,8 @@ impl ImageStore {
                 format!("more than {DOCUMENT_BYTES_MAX} bytes"),
             ));
         }
-        let (config, layers) = (ImageConfig::parse(config_json.as_bytes())?, stack.names());
+        let config = ImageConfig::parse(config_json.as_bytes())?;
+        let layers = stack.names();
         Ok(StoredImage {
             id: digest_of(config_json.as_bytes()),
             references,

@@ -60,7 +60,8 @@ async fn load(
     };
     let loaded = match received.await {
         Ok(()) => {
-            let (store, progress) = (Arc::clone(&inner.disk), sender.clone());
+            let store = Arc::clone(&inner.disk);
+            let progress = sender.clone();
             blocking("load the archive", move || {
                 archive::load(&store, &path, &mut |item| {
                     // A slow reader misses steps, not the end.

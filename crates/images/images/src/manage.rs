@@ -46,8 +46,9 @@ impl ImageStore {
         name: &'a str,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            let (image, name, store) =
-                (image.to_owned(), name.to_owned(), Arc::clone(&self.inner.disk));
+            let image = image.to_owned();
+            let name = name.to_owned();
+            let store = Arc::clone(&self.inner.disk);
             blocking("name the image", move || {
                 let missing = || RuntimeError::ImageMissing {
                     reference: image.clone(),
@@ -85,7 +86,8 @@ impl ImageStore {
     ) -> BoxFuture<'a, Result<(Vec<String>, u64), RuntimeError>> {
         Box::pin(async move {
             let unused = self.unused_images(among, all);
-            let (mut lines, mut bytes) = (Vec::new(), 0);
+            let mut lines = Vec::new();
+            let mut bytes = 0;
             for image in self.inner.disk.list().into_iter().filter(|item| unused.contains(&item.id))
             {
                 // By its id, with all its names; one that came into use meanwhile stays.

@@ -95,7 +95,8 @@ pub(crate) fn recorded_digest(outline: &Path) -> io::Result<String> {
 /// Reproduces the archive, and returns the digest that the original had.
 pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
     let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
-    let (root, mut bytes) = (Root::open(files)?, Vec::new());
+    let root = Root::open(files)?;
+    let mut bytes = Vec::new();
     loop {
         match read_record(&mut records, &mut bytes)? {
             LITERAL => out.write_all(&bytes)?,

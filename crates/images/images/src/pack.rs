@@ -285,7 +285,8 @@ impl TreeWriter<'_, '_> {
         link: Option<&Path>,
     ) -> io::Result<()> {
         let mut records: Vec<(String, Vec<u8>)> = Vec::new();
-        let (seconds, nanos) = (attributes.modified.tv_sec(), attributes.modified.tv_nsec());
+        let seconds = attributes.modified.tv_sec();
+        let nanos = attributes.modified.tv_nsec();
         if seconds < 0 || nanos != 0 {
             records.push(("mtime".into(), format_pax_time(seconds, nanos).into_bytes()));
         }
@@ -312,7 +313,8 @@ fn header(attributes: &FileMetadata) -> Header {
 /// Formats a time for pax. For example, `-1.25` is 1.25 seconds before the epoch.
 fn format_pax_time(seconds: i64, nanos: i64) -> String {
     let total = i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-    let (sign, total) = (if total < 0 { "-" } else { "" }, total.unsigned_abs());
+    let sign = if total < 0 { "-" } else { "" };
+    let total = total.unsigned_abs();
     format!("{sign}{}.{:09}", total / 1_000_000_000, total % 1_000_000_000)
 }
 

@@ -104,12 +104,15 @@ async fn pull_from(
     let missing = layers.clone().filter(|(_, position)| store.find_layer(position).is_none());
     store.check_disk_space(missing.map(|(layer, _)| layer.size).fold(0, u64::saturating_add))?;
     let downloads = layers.enumerate().map(|(at, (layer, position))| {
-        let (session, store) = (Arc::clone(&session), Arc::clone(store));
-        let (progress, held) = (progress.clone(), Arc::clone(held));
+        let session = Arc::clone(&session);
+        let store = Arc::clone(store);
+        let progress = progress.clone();
+        let held = Arc::clone(held);
         async move { (at, fetch_layer(session, store, layer, position, progress, held).await) }
     });
     let mut fetched = futures::stream::iter(downloads).buffer_unordered(CONCURRENT_DOWNLOADS);
-    let (mut stack, mut read) = (PendingLayers::new(Arc::clone(store)), Vec::new());
+    let mut stack = PendingLayers::new(Arc::clone(store));
+    let mut read = Vec::new();
     while let Some((at, layer)) = fetched.next().await {
         let (layer, was_read) = layer?;
         read.extend(was_read.then_some(at));
@@ -121,7 +124,8 @@ async fn pull_from(
     {
         // A manifest may claim anything of a blob that was not read.
         if read.contains(&at) || store.blobs_of(&layers[at]).iter().any(|b| b.digest == digest) {
-            let (repository, diff_id) = (name.repository(), config.rootfs.diff_ids[at].clone());
+            let repository = name.repository();
+            let diff_id = config.rootfs.diff_ids[at].clone();
             store.remember_blob(
                 &layers[at],
                 RemoteBlob { repository, media_type, digest, size, diff_id },

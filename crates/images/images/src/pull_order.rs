@@ -42,7 +42,8 @@ impl PendingLayers {
             let kept = match layer {
                 FetchedLayer::Stored(kept) => kept,
                 FetchedLayer::Staged { place, loose, turn } => {
-                    let (store, below) = (Arc::clone(&self.store), self.names.clone());
+                    let store = Arc::clone(&self.store);
+                    let below = self.names.clone();
                     blocking("settle a layer", move || {
                         let _turn = turn;
                         store.store_on(&place, *loose, &below)

@@ -55,7 +55,8 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
     ) -> Result<BoxStream<Result<PushItem, RuntimeError>>, RuntimeError> {
         let names = self.matching_tags(reference)?;
-        let (this, (sender, receiver)) = (self.clone(), mpsc::channel(ITEMS_MAX));
+        let this = self.clone();
+        let (sender, receiver) = mpsc::channel(ITEMS_MAX);
         tokio::spawn(async move {
             for name in names {
                 let pushed = tokio::select! {
@@ -95,8 +96,9 @@ impl ImageStore {
         progress: &Sender,
     ) -> Result<PushItem, RuntimeError> {
         let _kept = pause_gc(&self.inner).await;
-        let (name, image, store) =
-            (parse_image_name(text)?, self.inner.image(text)?, &self.inner.disk);
+        let name = parse_image_name(text)?;
+        let image = self.inner.image(text)?;
+        let store = &self.inner.disk;
         let known: Vec<_> = image.layers.iter().flat_map(|layer| store.blobs_of(layer)).collect();
         let sources: BTreeSet<&str> =
             known.iter().filter_map(|item| mount_source(&name, item)).collect();
@@ -142,7 +144,8 @@ impl Push<'_> {
         let diff_ids = blobs.iter().map(|blob| blob.diff_id.as_str()).collect();
         let config =
             config_with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH_STEP, &e))?;
-        let (digest, size) = (digest_of(config.as_bytes()), config.len());
+        let digest = digest_of(config.as_bytes());
+        let size = config.len();
         if !self.session.has_blob(&digest).await? {
             self.session.put_blob(&digest, &BlobContent::Memory(config.into()), &|_| ()).await?;
         }
@@ -176,7 +179,8 @@ impl Push<'_> {
         &self,
         layer: &str,
     ) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
-        let (known, mut requested) = (self.store.blobs_of(layer), BTreeSet::new());
+        let known = self.store.blobs_of(layer);
+        let mut requested = BTreeSet::new();
         for blob in &known {
             if requested.insert(&blob.digest) && self.session.has_blob(&blob.digest).await? {
                 return Ok(Some((blob.clone(), EXISTS.into())));
@@ -193,7 +197,8 @@ impl Push<'_> {
     }
 
     async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), RuntimeError> {
-        let (store, layer) = (Arc::clone(self.store), layer.to_owned());
+        let store = Arc::clone(self.store);
+        let layer = layer.to_owned();
         let (blob, file) = blocking(PUSH_STEP, move || compress(&store, &layer)).await?;
         // Another node makes the same bytes of the same layer.
         if self.session.has_blob(&blob.digest).await? {
@@ -219,8 +224,10 @@ fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), Runtim
         let mut packed = BufWriter::new(flate2::write::GzEncoder::new(spool, Default::default()));
         store.write_archive(layer, &mut packed)?;
         let spool = packed.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
-        let ((digest, size), diff_id) = (spool.digest.finish(), store.archive_of(layer)?.digest);
-        let (repository, media_type) = (String::new(), oci_media_type("gzip"));
+        let (digest, size) = spool.digest.finish();
+        let diff_id = store.archive_of(layer)?.digest;
+        let repository = String::new();
+        let media_type = oci_media_type("gzip");
         Ok((RemoteBlob { repository, media_type, digest, size, diff_id }, spool.file))
     };
     write().map_err(io_failed("compress a layer", &dir))

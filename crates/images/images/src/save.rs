@@ -28,7 +28,8 @@ pub(crate) fn save(
 ) -> io::Result<()> {
     let mut archive = ArchiveWriter { out, written: BTreeSet::new() };
     let mut layers: BTreeMap<&String, Blob> = BTreeMap::new();
-    let (mut docker, mut index) = (Vec::new(), Vec::new());
+    let mut docker = Vec::new();
+    let mut index = Vec::new();
     for (image, names) in images {
         let mut own = Vec::new();
         for name in &image.layers {

@@ -342,7 +342,8 @@ impl DiskStore {
 
 impl StoreIndex {
     fn by_name(&self, name: &ImageName) -> Option<StoredImage> {
-        let (tagged, pinned) = (name.tagged(), name.pinned());
+        let tagged = name.tagged();
+        let pinned = name.pinned();
         self.images
             .values()
             .find(|image| {
@@ -377,7 +378,8 @@ impl StoreIndex {
 
 impl StoredImage {
     fn untag(&mut self, name: &ImageName, lines: &mut Vec<String>) {
-        let (tagged, pinned) = (name.tagged(), name.pinned());
+        let tagged = name.tagged();
+        let pinned = name.pinned();
         self.references.retain(|reference| {
             let gone = tagged.as_ref() == Some(reference)
                 || pinned.is_some() && reference.starts_with(&format!("{}:", name.repository()));

@@ -103,7 +103,8 @@ impl ImageStore {
     ) -> BoxFuture<'a, Result<ImageOffer, RuntimeError>> {
         Box::pin(async move {
             let kept = pause_gc(&self.inner).await;
-            let (image, store) = (self.inner.image(reference)?, Arc::clone(&self.inner.disk));
+            let image = self.inner.image(reference)?;
+            let store = Arc::clone(&self.inner.disk);
             let step = "describe the image";
             blocking(step, move || {
                 let _kept = kept;
@@ -201,7 +202,8 @@ impl ImageStore {
         mut fetch: FetchLayer<'a>,
     ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>> {
         Box::pin(async move {
-            let (config, store) = (offer.validate()?, Arc::clone(&self.inner.disk));
+            let config = offer.validate()?;
+            let store = Arc::clone(&self.inner.disk);
             let held: SharedGcGuard = Arc::new(pause_gc(&self.inner).await);
             // Due when the guard goes, however this ends.
             request_gc(&self.inner);
@@ -267,7 +269,8 @@ impl ImageStore {
         below: &[String],
         held: &SharedGcGuard,
     ) -> Result<StoredLayer, RuntimeError> {
-        let (store, held) = (Arc::clone(&self.inner.disk), Arc::clone(held));
+        let store = Arc::clone(&self.inner.disk);
+        let held = Arc::clone(held);
         let below = below.to_vec();
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let kept = blocking(RECEIVE_STEP, move || {
@@ -336,7 +339,8 @@ impl ImageStore {
         Box::pin(async move {
             let plain = || invalid("image", format!("`{pinned}` has no digest"));
             let pinned = parse_image_name(pinned)?.pinned().ok_or_else(plain)?;
-            let (found, store) = (self.inner.image(image)?, Arc::clone(&self.inner.disk));
+            let found = self.inner.image(image)?;
+            let store = Arc::clone(&self.inner.disk);
             if found.digests.contains(&pinned) {
                 return Ok(());
             }

@@ -91,7 +91,8 @@ fn contents_owners_modes_times_and_links_are_restored() {
 
 #[test]
 fn whiteouts_are_written_only_where_they_hide_something() {
-    let (below, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let below = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for name in ["d", "o"] {
         std::fs::create_dir(below.path().join(name)).unwrap();
         std::fs::write(below.path().join(name).join("gone"), "").unwrap();
@@ -168,7 +169,8 @@ fn nothing_is_written_outside_the_layer() {
     let outside = tempfile::tempdir().unwrap();
     let secret = outside.path().join("secret");
     std::fs::write(&secret, "untouched").unwrap();
-    let (out, file) = (outside.path().to_str().unwrap(), secret.to_str().unwrap());
+    let out = outside.path().to_str().unwrap();
+    let file = secret.to_str().unwrap();
     let up = format!("../../../../../../../..{out}");
     let cases: Vec<(&str, Archive)> = vec![
         ("dots", Archive::new().entry(EntryType::Regular, "../evil", 0o644, b"x")),

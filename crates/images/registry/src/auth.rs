@@ -366,7 +366,8 @@ impl BearerChallenge {
     /// Finds the bearer challenge in a header. Commas separate both the schemes and their
     /// parameters.
     fn parse(header: &str) -> Option<Self> {
-        let (mut found, mut is_bearer) = (Self::default(), false);
+        let mut found = Self::default();
+        let mut is_bearer = false;
         let mut rest = header.trim();
         while !rest.is_empty() {
             let (mut name, after) = rest.split_once('=')?;
@@ -376,7 +377,8 @@ impl BearerChallenge {
                 }
                 // Before it there may be schemes without parameters.
                 let scheme = schemes.rsplit(' ').next().unwrap_or_default();
-                (is_bearer, name) = (scheme.eq_ignore_ascii_case("bearer"), parameter);
+                is_bearer = scheme.eq_ignore_ascii_case("bearer");
+                name = parameter;
             }
             let (value, next) = match after.strip_prefix('"') {
                 Some(quoted) => quoted.split_once('"')?,

@@ -78,7 +78,8 @@ fn choose<'a>(
             (None | Some(""), _) => Some(1),
             (Some(theirs), Some(ours)) if theirs == ours => Some(0),
             (Some(theirs), ours) => {
-                let (theirs, ours) = (variant_level(theirs)?, variant_level(ours.unwrap_or("v1"))?);
+                let theirs = variant_level(theirs)?;
+                let ours = variant_level(ours.unwrap_or("v1"))?;
                 (theirs <= ours).then(|| 2 + ours - theirs)
             }
         }

@@ -255,8 +255,8 @@ mod tests {
     #[tokio::test]
     async fn only_insecure_registries_skip_verification() {
         let insecure = ["corp:5000", "10.2.0.0/15", "fd00::/8", "0.0.0.0/33"].map(str::to_owned);
-        let (strict, loose) =
-            (vec![Transport::VerifiedTls], vec![Transport::UnverifiedTls, Transport::Plain]);
+        let strict = vec![Transport::VerifiedTls];
+        let loose = vec![Transport::UnverifiedTls, Transport::Plain];
         for (host, expected) in [
             ("corp:5000", &loose),
             ("corp.example:5000", &strict),

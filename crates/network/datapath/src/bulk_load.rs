@@ -37,7 +37,8 @@ impl DataPathState {
         mut started: PendingUpdate<'_>,
         whole: &mut BTreeSet<NamespaceId>,
     ) -> BTreeMap<NamespaceId, StateChanges> {
-        let (mut loaders, mut filters) = (BTreeMap::new(), BTreeMap::new());
+        let mut loaders = BTreeMap::new();
+        let mut filters = BTreeMap::new();
         for (scope, count) in self.large_networks(update) {
             match self.open_loader(scope, count) {
                 Ok(Some((loader, filter))) => {

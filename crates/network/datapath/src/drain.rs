@@ -104,7 +104,8 @@ impl DataPath {
                 }
                 requests
             };
-            let (started, path) = (Instant::now(), self.clone());
+            let started = Instant::now();
+            let path = self.clone();
             let _ = tokio::task::spawn_blocking(move || path.serve_scan(requests)).await;
             tokio::time::sleep((started.elapsed() * SCAN_REST_FACTOR).min(SCAN_REST_MAX)).await;
         }
@@ -118,9 +119,11 @@ impl DataPath {
         }
         let mut scopes: BTreeSet<NamespaceId> = counted.keys().copied().collect();
         scopes.extend(requests.to_flush.keys());
-        let (mut open, mut unknown) = (BTreeMap::new(), BTreeSet::new());
+        let mut open = BTreeMap::new();
+        let mut unknown = BTreeSet::new();
         for scope in scopes {
-            let (counted, forgotten) = (counted.remove(&scope), requests.to_flush.get(&scope));
+            let counted = counted.remove(&scope);
+            let forgotten = requests.to_flush.get(&scope);
             let namespace = self.inner.node().namespace_of(scope);
             let looked = namespace.and_then(|found| match found {
                 Some(found) => scan(&found, counted, forgotten.cloned()),

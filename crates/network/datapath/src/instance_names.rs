@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn subnets_without_routes_are_chosen() {
-        let (first, second) = (CANDIDATES[0], CANDIDATES[1]);
+        let first = CANDIDATES[0];
+        let second = CANDIDATES[1];
         for (own, routes, chosen) in [
             (vec![], vec![], first),
             (vec![], vec!["0.0.0.0/0", "::/0", "10.0.0.0/24"], first),
@@ -176,7 +177,8 @@ mod tests {
             let parse = |texts: Vec<&str>| -> Vec<IpNet> {
                 texts.into_iter().map(|text| text.parse().unwrap()).collect()
             };
-            let (own, routes) = (parse(own), parse(routes));
+            let own = parse(own);
+            let routes = parse(routes);
             let names = InstanceNames::new("a").unwrap();
             let links = choose_mesh_subnets(&names, &own, &routes, None).unwrap();
             assert_eq!(links.v4, chosen.parse().unwrap(), "{routes:?}");
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn names_carry_the_instance_and_fit() {
-        let (a, b) = (InstanceNames::new("node-a").unwrap(), InstanceNames::new("node-b").unwrap());
+        let a = InstanceNames::new("node-a").unwrap();
+        let b = InstanceNames::new("node-b").unwrap();
         assert_ne!(a.gateway, b.gateway);
         assert_eq!(a.link_prefix.len(), 6);
         assert_ne!(a.v6(0), b.v6(0));

@@ -203,7 +203,8 @@ impl DataPath {
     ) -> Result<NetworkSandbox, RuntimeError> {
         check_id(&wanted.id)?;
         let step = "attach the task to the network";
-        let (inner, wanted) = (Arc::clone(&self.inner), wanted.clone());
+        let inner = Arc::clone(&self.inner);
+        let wanted = wanted.clone();
         let tell = |container: &LocalContainer| drop(started.send(container.clone()));
         let (done, attached) = oneshot::channel();
         let gate = self.inner.lock.lock().await;
@@ -329,7 +330,8 @@ impl NodeNetworking for DataPath {
 
     async fn drain(&self, id: &str, limit: DrainLimits) {
         let started = tokio::time::Instant::now();
-        let (least, most) = (started + limit.min.as_duration(), started + limit.max.as_duration());
+        let least = started + limit.min.as_duration();
+        let most = started + limit.max.as_duration();
         let most = most.max(least);
         let leaver = DrainingContainer {
             id: id.to_owned(),

@@ -117,7 +117,8 @@ impl DataPathState {
             })
             .collect();
         if !users.is_empty() {
-            let (name, users) = (&network.spec.name, users.join(", "));
+            let name = &network.spec.name;
+            let users = users.join(", ");
             let message = format!(
                 "error while removing network: network {name} has active endpoints ({users})"
             );
@@ -526,7 +527,8 @@ impl DataPathState {
 }
 
 fn creation_failed(network: &LocalNetwork, error: &io::Error) -> Fault {
-    let (driver, name) = (network.spec.driver.name(), &network.spec.name);
+    let driver = network.spec.driver.name();
+    let name = &network.spec.name;
     let parent = network.parent().map_or_else(String::new, |parent| format!(" on {parent}"));
     let what = match error.raw_os_error() {
         Some(libc::EOPNOTSUPP) if network.parent().is_none() && driver != "bridge" => {

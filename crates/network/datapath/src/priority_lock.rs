@@ -42,11 +42,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_urgent_change_waits_only_for_the_current_one() {
-        let (gate, order) = (Arc::new(PriorityLock::default()), Arc::new(Mutex::new(Vec::new())));
+        let gate = Arc::new(PriorityLock::default());
+        let order = Arc::new(Mutex::new(Vec::new()));
         let under_way = gate.lock().await;
         let mut all = Vec::new();
         for name in ["second", "third", "first"] {
-            let (gate, order) = (Arc::clone(&gate), Arc::clone(&order));
+            let gate = Arc::clone(&gate);
+            let order = Arc::clone(&order);
             all.push(tokio::spawn(async move {
                 let is_first = name == "first";
                 let turn = if is_first { gate.lock_urgent().await } else { gate.lock().await };

@@ -92,8 +92,10 @@ impl DataPath {
         // Links that vanished before the plan knew of it would be taken for damage.
         let _alive = self.inner.containers.open_one(id);
         // The mount goes first: the next daemon drops a record that has none.
-        let (step, id) = ("detach the container", id.to_owned());
-        let (namespaces, name) = (self.inner.containers.clone(), id.clone());
+        let step = "detach the container";
+        let id = id.to_owned();
+        let namespaces = self.inner.containers.clone();
+        let name = id.clone();
         blocking(step, move || namespaces.remove(&name)).await.map_err(internal)?;
         let flows = self.with_node(step, move |node| node.remove_standalone(&id, &container)).await;
         self.flush_flows_soon(flows.map_err(internal)?);

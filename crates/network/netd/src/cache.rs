@@ -106,8 +106,11 @@ impl DnsCache {
 fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
     let header: &[u8; HEADER_BYTES] = answer.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
-    let (flags, questions, answers, authorities, additional) =
-        (word(2), word(4), word(6), word(8), word(10));
+    let flags = word(2);
+    let questions = word(4);
+    let answers = word(6);
+    let authorities = word(8);
+    let additional = word(10);
     let code = flags & 0xf;
     let total = usize::from(answers) + usize::from(authorities) + usize::from(additional);
     // Only complete NOERROR (0) and NXDOMAIN (3) responses are cached.
@@ -118,7 +121,9 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
         return None;
     }
     let mut at = skip_name(answer, HEADER_BYTES)? + 4;
-    let (mut ttls, mut shortest, mut negative) = (Vec::new(), u32::MAX, None);
+    let mut ttls = Vec::new();
+    let mut shortest = u32::MAX;
+    let mut negative = None;
     for index in 0..total {
         let record = record_at(answer, at)?;
         at = record.end;

@@ -102,7 +102,8 @@ impl NetdClient {
         scope: MapSource,
         update: &NetworkMapUpdate,
     ) -> Result<(), NetdError> {
-        let (full, index) = (update.full, update.index);
+        let full = update.full;
+        let index = update.index;
         let change = MapChange::of(update);
         self.call(Call::Update { scope, full, index, change }).await.map(drop)
     }

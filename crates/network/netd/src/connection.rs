@@ -76,7 +76,8 @@ impl NetdConnection {
 
 /// Reads replies until the connection closes.
 async fn read_replies(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
-    let (mut decoder, mut buffer) = (Decoder::default(), vec![0; READ_BYTES]);
+    let mut decoder = Decoder::default();
+    let mut buffer = vec![0; READ_BYTES];
     while let Ok(length @ 1..) = read.read(&mut buffer).await {
         decoder.push(&buffer[..length]);
         loop {

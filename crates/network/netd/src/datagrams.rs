@@ -66,7 +66,8 @@ impl DatagramBatch {
                 self.peers.push(Some(*peer));
             }
         }
-        let (mut sent, mut undelivered) = (0, 0);
+        let mut sent = 0;
+        let mut undelivered = 0;
         while sent < self.peers.len() {
             match self.send(socket, sent) {
                 Ok(count @ 1..) => sent += count,

@@ -43,8 +43,9 @@ pub(crate) fn remove_opt(answer: &mut Vec<u8>) -> Option<u16> {
     let header: &[u8; HEADER_BYTES] = answer.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
     let code = word(2) & 0xf;
-    let (questions, before, additional) =
-        (word(4), u32::from(word(6)) + u32::from(word(8)), u32::from(word(10)));
+    let questions = word(4);
+    let before = u32::from(word(6)) + u32::from(word(8));
+    let additional = u32::from(word(10));
     let mut at = HEADER_BYTES;
     for _ in 0..questions {
         at = skip_name(answer, at)? + 4;

@@ -137,7 +137,8 @@ async fn query_server(
         Transport::Datagram => {
             let socket = UdpSocket::from_std(fd.into())?;
             socket.send(&sent).await?;
-            let (mut patience, mut again) = (RESEND_FIRST, Instant::now() + RESEND_FIRST);
+            let mut patience = RESEND_FIRST;
+            let mut again = Instant::now() + RESEND_FIRST;
             loop {
                 // A datagram may be lost, on its way there or back.
                 let Ok(readable) = timeout_at(again, socket.readable()).await else {

@@ -85,7 +85,8 @@ pub fn upstream_response(bytes: &[u8], requested: &[u8]) {
     if !matches_query(bytes, id, &query) {
         return;
     }
-    let (mut cache, now) = (DnsCache::default(), Instant::now());
+    let mut cache = DnsCache::default();
+    let now = Instant::now();
     let key = cache::key(1, &query);
     cache.insert(key.clone(), bytes, now);
     for age in [0, 1, 59, 100_000] {
@@ -98,7 +99,8 @@ pub fn upstream_response(bytes: &[u8], requested: &[u8]) {
 
 /// Treats the bytes as netd's state file, and checks that its network map survives a round trip.
 pub fn journal(bytes: &[u8]) {
-    let (mut decoder, mut network_map) = (Decoder::default(), NetworkMap::default());
+    let mut decoder = Decoder::default();
+    let mut network_map = NetworkMap::default();
     decoder.push(bytes);
     while let Ok(Some(frame)) = decoder.next_frame() {
         let Ok(Some(request)) = Request::decode(&frame) else { continue };
@@ -146,7 +148,10 @@ pub fn frames(bytes: &[u8]) {
 pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
     let change = MapChange::of(update);
     let network_map = change.chunks(CHUNK_BYTES_MAX).map(|piece| {
-        let (scope, full, more, index) = (MapSource::Cluster, update.full, false, update.index);
+        let scope = MapSource::Cluster;
+        let full = update.full;
+        let more = false;
+        let index = update.index;
         Request::NetworkMap { scope, full, more, index, piece }.encode(1)
     });
     let container = DnsClient {

@@ -97,29 +97,30 @@ mod tests {
     use super::HashIndex;
 
     proptest! {
-        #[test]
-        fn an_index_is_a_map_of_lists_in_order(
-            steps in prop::collection::vec((any::<bool>(), 0..60_u32, 0..50_u32), 0..600),
-            spread in prop::sample::select(vec![1, 4, 0x1000_0001_u32]),
-        ) {
-            let (mut index, mut model) = (HashIndex::default(), BTreeMap::<u32, Vec<u32>>::new());
-            for (adds, hash, number) in steps {
-                let hash = hash.wrapping_mul(spread).wrapping_sub(9);
-                let list = model.entry(hash).or_default();
-                if adds {
-                    index.insert(hash, number);
-                    if !list.contains(&number) {
-                        list.push(number);
+            #[test]
+            fn an_index_is_a_map_of_lists_in_order(
+                steps in prop::collection::vec((any::<bool>(), 0..60_u32, 0..50_u32), 0..600),
+                spread in prop::sample::select(vec![1, 4, 0x1000_0001_u32]),
+            ) {
+                let mut index = HashIndex::default();
+    let mut model = BTreeMap::<u32, Vec<u32>>::new();
+                for (adds, hash, number) in steps {
+                    let hash = hash.wrapping_mul(spread).wrapping_sub(9);
+                    let list = model.entry(hash).or_default();
+                    if adds {
+                        index.insert(hash, number);
+                        if !list.contains(&number) {
+                            list.push(number);
+                        }
+                    } else {
+                        index.remove(hash, number);
+                        list.retain(|other| *other != number);
                     }
-                } else {
-                    index.remove(hash, number);
-                    list.retain(|other| *other != number);
+                    prop_assert_eq!(&index.find(hash).collect::<Vec<_>>(), &*list);
                 }
-                prop_assert_eq!(&index.find(hash).collect::<Vec<_>>(), &*list);
-            }
-            for (hash, list) in &model {
-                prop_assert_eq!(&index.find(*hash).collect::<Vec<_>>(), list);
+                for (hash, list) in &model {
+                    prop_assert_eq!(&index.find(*hash).collect::<Vec<_>>(), list);
+                }
             }
         }
-    }
 }

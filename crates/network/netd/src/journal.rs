@@ -31,7 +31,8 @@ impl Journal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
-        let (mut decoder, mut buffer) = (Decoder::default(), vec![0; READ_BYTES]);
+        let mut decoder = Decoder::default();
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             let length = file.read(&mut buffer)?;
             if length == 0 {
@@ -76,7 +77,9 @@ impl Journal {
         }
         let file = writer.into_inner().map_err(io::IntoInnerError::into_error)?;
         std::fs::rename(&fresh, &self.path)?;
-        (self.file, self.written, self.appended) = (Some(file), written, 0);
+        self.file = Some(file);
+        self.written = written;
+        self.appended = 0;
         Ok(())
     }
 

@@ -173,7 +173,8 @@ pub(crate) fn chunks<'a>(
     items: impl Iterator<Item = Item<'a>>,
     bytes_max: usize,
 ) -> impl Iterator<Item = Vec<u8>> {
-    let (mut items, mut is_first) = (items.peekable(), true);
+    let mut items = items.peekable();
+    let mut is_first = true;
     std::iter::from_fn(move || {
         if items.peek().is_none() && !is_first {
             return None;
@@ -375,7 +376,9 @@ pub(crate) fn endpoint_addresses(part: &[u8]) -> (Option<Ipv4Addr>, Option<Ipv6A
 
 /// Returns `None` for a protocol from a later version.
 fn read_port<'a>(r: &mut Reader<'a>) -> Result<Option<PortEntry<'a>>, CodecError> {
-    let (name, protocol, target) = (r.str()?, r.u8()?, r.u16()?);
+    let name = r.str()?;
+    let protocol = r.u8()?;
+    let target = r.u16()?;
     let protocol = PortProtocol::from_number(i32::from(protocol));
     Ok(protocol.map(|protocol| PortEntry { name, protocol, target }))
 }

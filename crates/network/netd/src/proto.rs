@@ -146,7 +146,8 @@ impl Decoder {
         }
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         let tag = u32::from_le_bytes([frame[2], frame[3], frame[4], frame[5]]);
-        let (kind, payload) = (frame[1], frame[HEADER_BYTES..].to_vec());
+        let kind = frame[1];
+        let payload = frame[HEADER_BYTES..].to_vec();
         self.taken += 4 + length;
         if self.taken == self.bytes.len() {
             self.bytes.clear();
@@ -362,7 +363,8 @@ fn read_container(r: &mut Reader<'_>) -> Result<DnsClient, CodecError> {
 
 fn read_upstream(r: &mut Reader<'_>) -> Result<UpstreamServer, CodecError> {
     let ip = r.address()?.ok_or(CodecError::Value("a server"))?;
-    let (port, scope) = (r.u16()?, r.u32()?);
+    let port = r.u16()?;
+    let scope = r.u32()?;
     let from = if r.flag()? { QueryOrigin::Host } else { QueryOrigin::Container };
     let address = match ip {
         std::net::IpAddr::V4(_) => SocketAddr::new(ip, port),

@@ -78,7 +78,8 @@ impl<'a> Query<'a> {
             return Err(MalformedQuery::Silent);
         };
         let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
-        let (id, flags) = (word(0), word(2));
+        let id = word(0);
+        let flags = word(2);
         if flags & FLAG_RESPONSE != 0 {
             return Err(MalformedQuery::Silent);
         }
@@ -121,7 +122,8 @@ impl<'a> Query<'a> {
 
     /// Returns the name as text without a trailing dot, for names that are compared as text.
     pub(crate) fn labels(&self) -> Vec<&[u8]> {
-        let (mut labels, mut rest) = (Vec::new(), self.key());
+        let mut labels = Vec::new();
+        let mut rest = self.key();
         while let Some((length, after)) = rest.split_first() {
             let (label, after) = after.split_at(usize::from(*length));
             labels.push(label);
@@ -265,7 +267,8 @@ fn read_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usi
 /// Finds the OPT record among the additional records. Fails if they are truncated, or if there are
 /// two.
 fn read_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
-    let (mut edns, mut at) = (None, 0);
+    let mut edns = None;
+    let mut at = 0;
     for _ in 0..count {
         let record = record_at(bytes, at).ok_or(())?;
         at = record.end;

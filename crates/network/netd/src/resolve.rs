@@ -153,7 +153,8 @@ impl Records {
         let Ok(requested) = Message::from_vec(query.bytes) else { return malformed(query, out) };
         let own = requested.queries.first().map(|q| q.name().trim_to(name.len()));
         let Some(own) = own else { return malformed(query, out) };
-        let (mut records, mut additional) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut additional = Vec::new();
         for SrvTarget { port, host, addresses, ttl } in locations {
             let target = if host.is_empty() { Ok(own.clone()) } else { absolute(&host) };
             let Ok(target) = target else { continue };

@@ -284,8 +284,9 @@ async fn answer_datagrams(
         while forwards.try_join_next().is_some() {}
         answer_batch(&shared, &resolver, &socket, |question, peer| {
             // The port is to be free when the loop has ended, whoever still waits for a server.
-            let (shared, resolver, socket) =
-                (shared.clone(), resolver.clone(), Rc::downgrade(&socket));
+            let shared = shared.clone();
+            let resolver = resolver.clone();
+            let socket = Rc::downgrade(&socket);
             forwards.spawn_local(async move {
                 let answer =
                     forward::forward(&shared, &resolver, question, Transport::Datagram).await;
@@ -350,7 +351,8 @@ async fn answer_streams(
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (shared, resolver) = (shared.clone(), resolver.clone());
+        let shared = shared.clone();
+        let resolver = resolver.clone();
         connections.spawn_local(async move {
             let all = Permit::take(&shared.connections, CONNECTIONS_MAX);
             let own = Permit::take(&resolver.connections, CONNECTIONS_PER_CONTAINER_MAX);

@@ -187,7 +187,8 @@ impl Netd {
         if stream.write_all(&hello.encode(0)).await.is_err() {
             return;
         }
-        let (mut decoder, mut staged) = (Decoder::default(), PartialMessage::default());
+        let mut decoder = Decoder::default();
+        let mut staged = PartialMessage::default();
         let mut buffer = vec![0; READ_BYTES];
         loop {
             let Ok(length @ 1..) = stream.read(&mut buffer).await else { return };
@@ -618,7 +619,8 @@ mod tests {
         };
         let is_free = || UdpSocket::bind(("0.0.0.0", wanted.port)).is_ok();
         let shared = Rc::new(Shared::new(NamespaceRunner::start().unwrap()));
-        let (mut state, mut staged) = (State::new(dir), PartialMessage::default());
+        let mut state = State::new(dir);
+        let mut staged = PartialMessage::default();
         let request = Request::Tunnels { more: false, tunnels: vec![wanted.clone()] };
         state.handle_request(&shared, &mut staged, request, RequestOrigin::File).await.unwrap();
         await_start(&state, 1).await;

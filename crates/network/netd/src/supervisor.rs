@@ -362,7 +362,8 @@ impl NetdSupervisor {
             }
             (RequestKind::Status(all), Reply::Status { more, index, counters, containers }) => {
                 all.containers.extend(containers);
-                (all.index, all.counters) = (index, Counters::from_list(&counters));
+                all.index = index;
+                all.counters = Counters::from_list(&counters);
                 all.pid = self.pid;
                 if more {
                     self.waiting.insert(tag, waiting);

@@ -183,7 +183,8 @@ impl NetworkZone {
         let Ok(Some(part)) = Part::read(&bytes) else { return };
         if let Part::Network(part) = part {
             let suffix = key_of(part.name).unwrap_or_default();
-            let (name, subnets) = (part.name.to_owned(), part.subnets);
+            let name = part.name.to_owned();
+            let subnets = part.subnets;
             self.own = Some(NetworkRecord { part: bytes, name, suffix, subnets });
             return;
         }
@@ -437,7 +438,8 @@ impl<'a> NameMatch<'a> {
             let Some(port) = ports.next().map(|port| port.target) else { continue };
             if matches!(target, Target::Service(_)) && service.mode == EndpointMode::Vip {
                 let addresses = both(service.v4, service.v6).collect();
-                let (host, ttl) = (String::new(), VIRTUAL_TTL_SECS);
+                let host = String::new();
+                let ttl = VIRTUAL_TTL_SECS;
                 all.push(SrvTarget { port, host, addresses, ttl });
                 continue;
             }

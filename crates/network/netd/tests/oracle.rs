@@ -60,7 +60,7 @@ prop_compose! {
         0..6,
     )) -> Vec<ServicePart> {
         let make = |(at, (on, name, alias, is_dnsrr, has_v4, has_v6, ports))| {
-            let (on, name): (usize, &str) = (on, name);
+
             let alias: Option<&str> = alias;
             let ports: Vec<(&str, bool)> = ports;
             ServicePart {
@@ -95,8 +95,8 @@ prop_compose! {
         count,
     )) -> Vec<EndpointPart> {
         let make = |(at, (on, service, serving, has_v4, has_v6, names))| {
-            let (on, service, names): (usize, Option<u128>, Vec<&str>) = (on, service, names);
-            let (has_v4, has_v6): (bool, bool) = (has_v4, has_v6);
+
+
             EndpointPart {
                 network: network_id(on),
                 task: TaskId(Id::from_u128(1_000_000 + at as u128).unwrap()),
@@ -206,7 +206,8 @@ impl<'a> Model<'a> {
     }
 
     fn serving(&self, of: &ServicePart) -> impl Iterator<Item = &'a EndpointPart> {
-        let (service, network) = (of.service, of.network);
+        let service = of.service;
+        let network = of.network;
         self.endpoints
             .iter()
             .filter(move |part| part.service == Some(service) && part.network == network)
@@ -214,7 +215,9 @@ impl<'a> Model<'a> {
     }
 
     fn addresses(&self, targets: &[Target<'a>]) -> (Vec<IpAddr>, u32) {
-        let (mut all, mut ttl, mut is_service) = (Vec::new(), 30, false);
+        let mut all = Vec::new();
+        let mut ttl = 30;
+        let mut is_service = false;
         for target in targets {
             match target {
                 Target::Service(part) if part.mode == EndpointMode::Vip => {
@@ -222,7 +225,8 @@ impl<'a> Model<'a> {
                     all.extend(both(part.v4, part.v6));
                 }
                 Target::Service(part) | Target::Tasks(part) => {
-                    (is_service, ttl) = (true, 1);
+                    is_service = true;
+                    ttl = 1;
                     all.extend(self.serving(part).flat_map(|part| both(part.v4, part.v6)));
                 }
                 Target::Endpoint(_) => {}
@@ -296,9 +300,11 @@ impl<'a> Model<'a> {
         let parts: Vec<&str> = owner.splitn(3, '.').collect();
         let [port, protocol, name] = parts[..] else { return Reply::Foreign };
         let plain = |label: &str| label.strip_prefix('_').unwrap_or(label).to_owned();
-        let (port, protocol) = (plain(port), plain(protocol));
+        let port = plain(port);
+        let protocol = plain(protocol);
         let Some(targets) = self.find(networks, name) else { return Reply::Foreign };
-        let (mut answers, mut additional) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut additional = Vec::new();
         for target in &targets {
             let (part, of_tasks) = match target {
                 Target::Service(part) => (part, part.mode == EndpointMode::Dnsrr),
@@ -370,7 +376,8 @@ fn parse_outcome(output: &Outcome) -> (Reply, Option<Message>) {
     let reported = match answer.metadata.response_code {
         ResponseCode::NXDomain => Reply::NoName,
         ResponseCode::NoError => {
-            let (answers, additional) = (lines(&answer.answers), lines(&answer.additionals));
+            let answers = lines(&answer.answers);
+            let additional = lines(&answer.additionals);
             Reply::Records { answers, additional }
         }
         other => panic!("{other:?}"),
@@ -491,7 +498,8 @@ fn check_form(question: &Message, answer: &Message) {
 /// A UDP response is either the same, or is marked as truncated and holds only correct records.
 fn check_truncated(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8]) {
     assert!(cut.len() <= bytes_max);
-    let (of_whole, of_cut) = (Message::from_vec(whole).unwrap(), Message::from_vec(cut).unwrap());
+    let of_whole = Message::from_vec(whole).unwrap();
+    let of_cut = Message::from_vec(cut).unwrap();
     let fits = whole.len() <= bytes_max;
     // Addresses of tasks beside a location are left out first, and that is not a cut.
     if !fits && !of_whole.additionals.is_empty() && !of_cut.metadata.truncation {
@@ -499,7 +507,8 @@ fn check_truncated(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8
         return;
     }
     assert_eq!(of_cut.metadata.truncation, !fits, "{question:?}");
-    let (all, some) = (lines(&of_whole.answers), lines(&of_cut.answers));
+    let all = lines(&of_whole.answers);
+    let some = lines(&of_cut.answers);
     assert!(some.iter().all(|line| all.contains(line)));
     if fits {
         assert_eq!((some, cut.len()), (all, whole.len()));

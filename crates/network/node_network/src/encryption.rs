@@ -103,7 +103,8 @@ impl NodeNetwork {
     pub(super) async fn sync_keys(&self) -> Result<()> {
         let mut reported = self.encryption.applied.lock().await;
         let droppable = self.path.rotation().borrow().droppable.clone();
-        let (files, wanted) = (self.encryption.files.clone(), self.encryption.wanted());
+        let files = self.encryption.files.clone();
+        let wanted = self.encryption.wanted();
         let keys = tokio::task::spawn_blocking(move || files.sync(wanted, &droppable))
             .await
             .context("keys of encrypted networks")??;
@@ -118,14 +119,18 @@ impl NodeNetwork {
     /// Keeps the keys, the tunnels and their reported state up to date until shutdown.
     pub async fn run_encryption(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
-        let (mut tunnels, mut rotation) = (self.path.tunnels(), self.path.rotation());
+        let mut tunnels = self.path.tunnels();
+        let mut rotation = self.path.rotation();
         let mut informed = self.encryption.has_update.subscribe();
         tunnels.mark_changed();
         rotation.mark_changed();
-        let (mut last, mut busy_until) = (LastObservation::default(), Instant::now());
-        let (mut untold, mut unsettled) = (false, false);
+        let mut last = LastObservation::default();
+        let mut busy_until = Instant::now();
+        let mut untold = false;
+        let mut unsettled = false;
         loop {
-            let (count, is_busy) = (tunnels.borrow().len(), Instant::now() < busy_until);
+            let count = tunnels.borrow().len();
+            let is_busy = Instant::now() < busy_until;
             let pause = match count > 1 || is_busy || untold || unsettled {
                 true => BUSY_PERIOD,
                 false => POLL_PERIOD,

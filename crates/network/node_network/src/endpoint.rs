@@ -211,7 +211,8 @@ mod tests {
             parse_sysctl(good),
             Ok(("net/ipv4/conf/IFNAME/log_martians".into(), "1".into()))
         );
-        let (mut ids, pieces) = (base::IdGenerator::new(30), ["/", "..", ".", " ", "\n", "=", "x"]);
+        let mut ids = base::IdGenerator::new(30);
+        let pieces = ["/", "..", ".", " ", "\n", "=", "x"];
         for _ in 0..5_000 {
             let mut text = good.to_owned();
             for _ in 0..=ids.random_below(2) {

@@ -106,7 +106,8 @@ impl NetworkKeys {
 
     fn generate(&self, generation: u32) -> Result<TunnelKey> {
         pki::create_private_dir(&self.0)?;
-        let (key, path) = (PrivateKey::generate()?, self.file(generation));
+        let key = PrivateKey::generate()?;
+        let path = self.file(generation);
         let mut text = key.to_text();
         text.push('\n');
         pki::write_atomic(&path, text.as_bytes(), 0o600)?;

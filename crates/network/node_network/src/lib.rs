@@ -200,10 +200,12 @@ impl NodeNetwork {
         conditions: watch::Sender<Vec<NodeCondition>>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let (mut ports, mut wanted) = (self.netd.ports(), self.path.reservations());
+        let mut ports = self.netd.ports();
+        let mut wanted = self.path.reservations();
         let mut problem = self.path.conditions();
         // Whether containers of an earlier daemon are led to this very netd is not known yet.
-        let (mut missing, mut epoch) = (false, None);
+        let mut missing = false;
+        let mut epoch = None;
         ports.mark_changed();
         wanted.mark_changed();
         problem.mark_changed();

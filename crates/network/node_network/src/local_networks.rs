@@ -154,7 +154,8 @@ impl NodeNetwork {
         for network in self.local_networks.recorded().into_iter().filter(left) {
             match self.delete_local(&network).await {
                 Err(fault) if fault.code != ErrorCode::Conflict => {
-                    let (name, error) = (&network.spec.name, &fault.message);
+                    let name = &network.spec.name;
+                    let error = &fault.message;
                     tracing::warn!(name, error, "a network is not taken away");
                 }
                 _ => {}

@@ -108,7 +108,8 @@ impl NodeNetwork {
             Some(NetworkId::HOST) => netd::direct_resolv_conf(&host, &wanted.dns),
             _ => netd::resolv_conf(&host, &wanted.dns),
         };
-        let (netns, host_ports) = (self.path.netns(id), datapath::chosen_ports(&container));
+        let netns = self.path.netns(id);
+        let host_ports = datapath::chosen_ports(&container);
         Ok(NetworkSandbox { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
     }
 

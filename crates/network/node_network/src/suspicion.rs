@@ -24,7 +24,8 @@ impl NodeNetwork {
     /// Applies and lifts suspicions until shutdown.
     pub async fn run_suspicion(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
-        let (mut silence, mut contact) = (self.path.silent_peers(), self.contact.subscribe());
+        let mut silence = self.path.silent_peers();
+        let mut contact = self.contact.subscribe();
         let mut done = AppliedSuspicions::default();
         loop {
             let received = *contact.borrow_and_update();

@@ -87,7 +87,8 @@ impl Coalescer {
         if room > DATAGRAM_MAX {
             return;
         }
-        let (header, inside) = (self.header, self.offload == Offload::Tunnel);
+        let header = self.header;
+        let inside = self.offload == Offload::Tunnel;
         let Some(first) = self.slots[self.current].first else {
             let place = &mut self.scratch[header..header + room];
             if let Some(length) = open(place).filter(|length| (1..=room).contains(length)) {
@@ -106,7 +107,8 @@ impl Coalescer {
         let next = PacketLayout::parse(packet, inside);
         let next = next.filter(|next| slot.continues(&first, header, next, packet));
         if let Some(next) = next {
-            let (flags, sequence) = (next.flags(packet), next.sequence(packet));
+            let flags = next.flags(packet);
+            let sequence = next.sequence(packet);
             slot.buffer[at..slot.tail].copy_from_slice(saved);
             slot.extend(&next, flags, sequence);
             if slot.is_closed(&first, &next) {
@@ -130,7 +132,8 @@ impl Coalescer {
 
     /// Moves the packet in the scratch buffer to its flow, to a new slot, or straight out.
     fn dispatch(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
-        let (header, inside) = (self.header, self.offload == Offload::Tunnel);
+        let header = self.header;
+        let inside = self.offload == Offload::Tunnel;
         let Some(next) = PacketLayout::parse(&self.scratch[header..header + length], inside) else {
             // It may belong to any flow.
             self.flush(out);
@@ -186,7 +189,8 @@ impl Slot {
         self.buffer[header..self.tail].copy_from_slice(packet);
         self.headers[..first.length].copy_from_slice(&packet[..first.length]);
         self.next_sequence = first.sequence(packet).wrapping_add(first.payload as u32);
-        (self.count, self.closing) = (1, 0);
+        self.count = 1;
+        self.closing = 0;
         self.first = Some(first);
     }
 
@@ -213,11 +217,13 @@ impl Slot {
     /// Compares all header fields except for lengths, checksums and the IP ID, which are
     /// recomputed.
     fn headers_match(&self, first: &PacketLayout, packet: &[u8]) -> bool {
-        let (old, new) = (&self.headers[..first.length], &packet[..first.length]);
+        let old = &self.headers[..first.length];
+        let new = &packet[..first.length];
         let same = |from: usize, to: usize| old[from..to] == new[from..to];
         let is_ip4 =
             |at: usize| same(at, at + 2) && same(at + 6, at + 10) && same(at + 12, at + IP4_HEADER);
-        let (base, at) = (first.base, first.transport());
+        let base = first.base;
+        let at = first.transport();
         // Outside: ports, and from the identifier on; a checksum there is none.
         let outside = base == 0
             || (is_ip4(0) && same(IP4_HEADER, IP4_HEADER + 4) && same(IP4_HEADER + 6, VXLAN));
@@ -267,7 +273,9 @@ impl Slot {
 /// Turns the first packet's headers into those of the super-packet, and returns the work that is
 /// left to the kernel.
 fn finish(first: &PacketLayout, packet: &mut [u8], closing: u8) -> OffloadHeader {
-    let (base, transport, whole) = (first.base, first.transport(), packet.len());
+    let base = first.base;
+    let transport = first.transport();
+    let whole = packet.len();
     let length = whole - transport;
     if base > 0 {
         fix_ip4_length(&mut packet[..IP4_HEADER], whole);

@@ -157,7 +157,8 @@ impl TunnelEngine {
         let old = shared.tables.newest();
         let mut leaving: HashMap<PublicKey, &Arc<Peer>> =
             old.peers.iter().map(|peer| (peer.config.key, peer)).collect();
-        let (mut peers, mut new) = (Vec::with_capacity(wanted.len()), Vec::new());
+        let mut peers = Vec::with_capacity(wanted.len());
+        let mut new = Vec::new();
         for config in wanted {
             match leaving.get(&config.key) {
                 Some(peer) if peer.matches(config) => {

@@ -98,7 +98,8 @@ pub(crate) fn check_peers(
     if peers.len() > PEERS_MAX {
         return Err(TunnelError::TooManyPeers { most: PEERS_MAX });
     }
-    let (mut keys, mut addresses) = (HashSet::from([own_key]), HashSet::from([own_address]));
+    let mut keys = HashSet::from([own_key]);
+    let mut addresses = HashSet::from([own_address]);
     for peer in peers {
         if !keys.insert(peer.key) {
             return Err(TunnelError::SameKey { key: peer.key });

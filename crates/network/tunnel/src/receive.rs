@@ -131,7 +131,9 @@ impl Receiver<'_> {
             return shared.counters.count_drops(DropCause::UnknownPeer, count);
         };
         let mut state = peer.state();
-        let (mut packets, mut all, mut authentic) = (0, 0, false);
+        let mut packets = 0;
+        let mut all = 0;
+        let mut authentic = false;
         for message in bytes.chunks(size) {
             let Some(tunn) = state.tunn() else { break };
             let open = |place: &mut [u8]| {
@@ -253,7 +255,8 @@ impl Receiver<'_> {
             let TunnResult::WriteToNetwork(message) = tunn.decapsulate(None, &[], room) else {
                 return;
             };
-            let (kind, length) = (message[0], message.len());
+            let kind = message[0];
+            let length = message.len();
             if kind != DATA {
                 return self.answers.add_alone(to, length);
             }

@@ -71,7 +71,8 @@ pub(crate) fn run_socket_thread(shared: &Shared) -> io::Result<()> {
         }
         let sent = shared.counters.traffic().sent_packets;
         let wanted = load.should_split(Instant::now(), inbound.messages(), sent, split);
-        let (socket, device) = (shared.socket.as_fd(), shared.tun.as_fd());
+        let socket = shared.socket.as_fd();
+        let device = shared.tun.as_fd();
         if wanted != split {
             shared.turns.set_split(wanted);
         } else if !more && split {

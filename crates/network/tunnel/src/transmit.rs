@@ -71,7 +71,8 @@ fn process_frame(shared: &Shared, table: &PeerTable, frame: &mut [u8], batch: &m
     let mut state = peer.state();
     let Some(to) = state.endpoint else { return drop(DropCause::NoEndpoint) };
     let has_session = state.has_session();
-    let (mut packets, mut bytes) = (0, 0);
+    let mut packets = 0;
+    let mut bytes = 0;
     let cut = split(&header, packet, |segment| {
         if !has_session {
             if !state.may_park(&shared.parking) {
@@ -82,7 +83,8 @@ fn process_frame(shared: &Shared, table: &PeerTable, frame: &mut [u8], batch: &m
         let Some(tunn) = state.tunn() else { return drop(DropCause::NoPeer) };
         let room = batch.reserve(segment.len(), &shared.socket, &shared.counters);
         if let TunnResult::WriteToNetwork(message) = tunn.encapsulate(segment, room) {
-            let (kind, length) = (message[0], message.len());
+            let kind = message[0];
+            let length = message.len();
             if kind == DATA {
                 batch.add(peer, to, length);
             } else {

@@ -94,11 +94,13 @@ impl TaskNetworking {
         let given = assigned.network.clone().unwrap_or_default();
         let given: TaskNetwork = given.try_into()?;
         container.connected = given.connected.iter().map(|item| item.attachment).collect();
-        (container.attachments, container.mesh) = (given.attachments, given.mesh);
+        container.attachments = given.attachments;
+        container.mesh = given.mesh;
         container.hostname = hostname(task, spec, &container.attachments);
         let ports = assigned.host_ports.iter().cloned().map(TryInto::try_into);
         container.host_ports = ports.collect::<Result<_, Fault>>()?;
-        let (min, max) = (Millis(assigned.drain_min_ms), Millis(assigned.drain_max_ms));
+        let min = Millis(assigned.drain_min_ms);
+        let max = Millis(assigned.drain_max_ms);
         let drain = (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max });
         Ok(Self::of(container, drain))
     }
@@ -130,7 +132,8 @@ pub(crate) fn connected(assigned: Option<&v1::AssignedNetwork>) -> Option<Vec<At
 
 /// Returns the task's DNS names on local networks, with the container name first as in Docker.
 fn names(task: &TaskIdentity) -> Vec<String> {
-    let (id, name) = (task.id.to_string(), task.name());
+    let id = task.id.to_string();
+    let name = task.name();
     let short = id[..HOSTNAME_CHARS].to_owned();
     vec![format!("{name}.{id}"), name, short]
 }

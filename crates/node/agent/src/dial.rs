@@ -54,7 +54,8 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
         let (near, far) = SessionLink::pair(QUEUE_MAX);
         let outgoing = ReceiverStream::new(far.rx);
         let stream = client.session(outgoing).await.map_err(|status| {
-            let (address, problem) = (address.to_owned(), base::chain(&status).to_string());
+            let address = address.to_owned();
+            let problem = base::chain(&status).to_string();
             match status.code() {
                 tonic::Code::PermissionDenied => DialError::Refused { address, problem },
                 _ => DialError::Unreachable { address, problem },

@@ -67,7 +67,9 @@ type Read = (TaskId, Result<interfaces::runtime::LogLine, RuntimeError>);
 
 /// Messages of bounded size for what was read at once.
 fn messages(subscription: &LogSubscription, chunk: Vec<Read>) -> Vec<LogsPublish> {
-    let (mut messages, mut current, mut bytes) = (Vec::new(), empty(subscription), 0);
+    let mut messages = Vec::new();
+    let mut current = empty(subscription);
+    let mut bytes = 0;
     for (task, line) in chunk {
         match line {
             Ok(line) => {

@@ -126,8 +126,8 @@ mod tests {
 
     #[test]
     fn the_first_round_uses_a_short_timeout() {
-        let (mut choice, mut ids) =
-            (ManagerChoice::new(vec!["a".into(), "b".into()]), IdGenerator::new(1));
+        let mut choice = ManagerChoice::new(vec!["a".into(), "b".into()]);
+        let mut ids = IdGenerator::new(1);
         let mut patience = Vec::new();
         for _ in 0..8 {
             patience.push(choice.dial_timeout().0);
@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn the_backoff_grows_and_is_bounded() {
-        let (mut choice, mut ids) = (ManagerChoice::new(vec!["a".into()]), IdGenerator::new(1));
+        let mut choice = ManagerChoice::new(vec!["a".into()]);
+        let mut ids = IdGenerator::new(1);
         let waits: Vec<Millis> = (0..20).map(|_| choice.failed(&mut ids)).collect();
         assert!(waits[0] <= Millis(200) && waits.iter().all(|wait| *wait <= BACKOFF_CAP));
         assert!(waits[19] >= Millis(BACKOFF_CAP.0 / 2));

@@ -294,7 +294,8 @@ where
             self.connection = Connection::Waiting { until };
             return;
         };
-        let (dialer, to) = (Arc::clone(&self.dialer), address.clone());
+        let dialer = Arc::clone(&self.dialer);
+        let to = address.clone();
         let dial = async move { dialer.dial(&to).await }.boxed();
         self.connection = Connection::Dialling { address, dial, until };
     }
@@ -334,7 +335,8 @@ where
 
     fn send_hello(&mut self) {
         let description = (&*self.description.borrow_and_update()).into();
-        let (epoch, index) = (self.stored.epoch, self.stored.index);
+        let epoch = self.stored.epoch;
+        let index = self.stored.index;
         let hello = v1::Hello {
             protocol: wire::PROTOCOL_VERSION,
             description: Some(description),

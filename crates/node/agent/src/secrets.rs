@@ -40,7 +40,9 @@ pub(crate) fn apply_update(known: &watch::Sender<SecretsAndConfigs>, message: v1
         let Some(id) = SecretOrConfigId::from_bytes(&item.id) else { continue };
         let content = Arc::new(SensitiveBytes(item.data.into()));
         let is_template = item.template == "golang";
-        let (version, name, kind) = (item.version, item.name, item.kind);
+        let version = item.version;
+        let name = item.name;
+        let kind = item.kind;
         data_files.insert(id, SecretOrConfig { version, name, kind, content, is_template });
     }
     known.send_replace(Arc::new(data_files));
@@ -74,7 +76,9 @@ pub(crate) fn files(
             false => Arc::clone(&found.content),
         };
         let id = |text: &str| text.parse().unwrap_or_default();
-        let (uid, gid, mode) = (id(&wanted.uid), id(&wanted.gid), wanted.mode);
+        let uid = id(&wanted.uid);
+        let gid = id(&wanted.gid);
+        let mode = wanted.mode;
         let file = MountedSecretOrConfig { number: number as u32, uid, gid, mode, content };
         files.push((found.version, file));
     }
@@ -150,7 +154,8 @@ mod tests {
     #[test]
     fn a_task_gets_its_files_once_all_have_arrived() {
         let known = watch::Sender::new(SecretsAndConfigs::default());
-        let (secret, config) = (SecretOrConfigId::MIN, SecretOrConfigId::MAX);
+        let secret = SecretOrConfigId::MIN;
+        let config = SecretOrConfigId::MAX;
         let spec = ContainerSpec {
             secrets: vec![reference(secret, "key")],
             configs: vec![reference(config, "app.conf")],

@@ -276,7 +276,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let attached = attached?;
         self.wait_for_volumes().await;
         let hostname = &self.network.container.hostname;
-        let (task, spec) = (&self.identity, &self.spec);
+        let task = &self.identity;
+        let spec = &self.spec;
         let config = container_config(task, spec, hostname, &self.claims, attached.clone());
         self.node.runtime.create(&config).await?;
         Ok(attached)
@@ -285,7 +286,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Joins its networks, once this node knows them.
     async fn attach(&self) -> Result<NetworkSandbox, RuntimeError> {
         if self.network.needs_network_map() {
-            let (number, mut carried) = (self.network_map.0, self.network_map.1.clone());
+            let number = self.network_map.0;
+            let mut carried = self.network_map.1.clone();
             let clock = &self.node.clock;
             let until = Millis(clock.monotonic().0 + MAP_WAIT_MAX.0);
             tokio::select! {
@@ -323,7 +325,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 Ok(Some(files)) => break files,
                 Ok(None) => self.report_waiting().await,
                 Err(fault) => {
-                    let (step, problem) = ("fill in templates", fault.message);
+                    let step = "fill in templates";
+                    let problem = fault.message;
                     return StepOutcome::Failed(RuntimeError::Failed { step, problem });
                 }
             }
@@ -396,7 +399,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// within half of the time after which others may take the task for stopped. Returns `false`
     /// when the task is no longer wanted.
     async fn wait_for_lease(&mut self, isolated: Millis) -> bool {
-        let (mut responded, mut wanted) = (self.last_acknowledged.clone(), self.wanted.clone());
+        let mut responded = self.last_acknowledged.clone();
+        let mut wanted = self.wanted.clone();
         let clock = self.node.clock.clone();
         let is_fresh =
             |at: &Option<Millis>| at.is_some_and(|at| clock.monotonic().0 <= at.0 + isolated.0 / 2);

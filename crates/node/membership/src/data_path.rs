@@ -49,7 +49,8 @@ impl Membership {
 
     /// The host may have another address by now, where its user named none.
     pub(super) async fn follow_address(&self) {
-        let (settings, before) = (self.member_settings().await, self.network().address());
+        let settings = self.member_settings().await;
+        let before = self.network().address();
         let (Some(settings), Some(before)) = (settings, before) else { return };
         let address = settings.data_path.now(&interfaces(), Some(before));
         if address == before {

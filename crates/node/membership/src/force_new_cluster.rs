@@ -89,7 +89,8 @@ async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), F
 
 /// Those of before, unless others are named.
 fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
-    let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
+    let listen = &request.listen_addr;
+    let advertise = &request.advertise_addr;
     let path = &request.data_path_addr;
     let is_named = !advertise.is_empty() || !path.is_empty() || listen != LISTEN_DEFAULT;
     let mut settings = known.clone();

@@ -91,8 +91,9 @@ impl Handlers {
                     answering.join_next().await;
                 }
                 while answering.try_join_next().is_some() {}
-                let (connector, taker, peers) =
-                    (connector.clone(), taker.clone(), Arc::clone(&peers));
+                let connector = connector.clone();
+                let taker = taker.clone();
+                let peers = Arc::clone(&peers);
                 answering.spawn(async move {
                     let Some((response, _)) = taker.0.get() else { return };
                     let opened = async {

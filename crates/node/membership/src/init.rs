@@ -129,7 +129,8 @@ impl Membership {
         }
         let mut active = self.change().await;
         check_not_member(&active)?;
-        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
+        let listen = &request.listen_addr;
+        let advertise = &request.advertise_addr;
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         let advertise = addresses.advertise;
         let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;

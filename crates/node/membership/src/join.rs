@@ -27,7 +27,8 @@ impl Membership {
             Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))
         })?;
         let remotes = add_default_ports(&request.remotes)?;
-        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
+        let listen = &request.listen_addr;
+        let advertise = &request.advertise_addr;
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
         self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;

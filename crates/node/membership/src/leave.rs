@@ -46,7 +46,8 @@ impl Membership {
             active.publish();
             stop_member(member).await;
         }
-        (active.error, active.locked) = (None, false);
+        active.error = None;
+        active.locked = false;
         self.parts.image_sharing.forget_cluster();
         let graces = self.stop_graces();
         // The file that makes this node a member goes first.

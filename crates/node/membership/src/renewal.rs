@@ -127,7 +127,8 @@ pub(super) async fn run_renewal(
             }
             // The manager that this node hears may be behind the one that signs.
             if renewed.is_ok() && !node.needs_other_cas(&wanted) {
-                (failures, share) = (0, jitter());
+                failures = 0;
+                share = jitter();
             } else {
                 failures += 1;
                 let wait = pki::retry_after(failures, jitter()).as_duration();

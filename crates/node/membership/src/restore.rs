@@ -29,7 +29,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// When the key is none, or this manager does not lead.
 pub async fn export_cluster(cluster: &ClusterApi, key: &str) -> Result<Vec<u8>, Fault> {
-    let (key, now) = (parse_key(key)?, cluster.now());
+    let key = parse_key(key)?;
+    let now = cluster.now();
     let (view, freshness) = cluster.read().await?;
     if freshness != manager::Freshness::CURRENT {
         return Err(manager::not_leader(None));
@@ -115,10 +116,11 @@ impl Membership {
         view: &Snapshot,
         availability: Availability,
     ) -> Result<(Snapshot, StoredIdentity)> {
-        let (mut ids, now) = (self.parts.ids.fork(), self.clock.now());
+        let mut ids = self.parts.ids.fork();
+        let now = self.clock.now();
         let mut view = view.restored((ids.generate().as_u128() as u64).max(1), now);
-        let (id, expiry) =
-            (NodeId(ids.generate()), manager::api::cluster_record(&view)?.spec.certificate_expiry);
+        let id = NodeId(ids.generate());
+        let expiry = manager::api::cluster_record(&view)?.spec.certificate_expiry;
         let mut node = types::Node::new(id, NodeRole::Manager, now + expiry);
         node.spec.availability = availability;
         let stamp = EntryStamp { index: view.index(), time: view.time() };

@@ -374,7 +374,8 @@ impl TestManager {
 
     /// `Route { from, to }`, which is the first field of every message to Raft or of its head.
     fn route(&self, path: &str) -> Bytes {
-        let (from, to) = (self.plan.raft_id, self.plan.raft_id);
+        let from = self.plan.raft_id;
+        let to = self.plan.raft_id;
         let mut route = vec![0x08];
         put_varint(&mut route, from);
         route.push(0x10);

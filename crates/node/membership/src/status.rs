@@ -92,7 +92,8 @@ impl PublishedStatus {
             manager: member.manager.as_ref().map(|manager| manager.cluster.clone()),
             orders: member.agent.directives.clone(),
         };
-        let (member, error) = (active.member.as_ref().map(member), active.error.clone());
+        let member = active.member.as_ref().map(member);
+        let error = active.error.clone();
         Self { is_starting: false, member, error, locked: active.locked }
     }
 
@@ -205,7 +206,8 @@ impl StatusWatch {
     }
 
     fn info_of(&self, shown: PublishedStatus) -> MembershipInfo {
-        let (is_starting, error) = (shown.is_starting, shown.error.unwrap_or_default());
+        let is_starting = shown.is_starting;
+        let error = shown.error.unwrap_or_default();
         let Some(member) = shown.member else {
             let error = if shown.locked { unlock::fault().message } else { error };
             return MembershipInfo {

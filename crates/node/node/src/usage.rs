@@ -52,9 +52,11 @@ impl UsageSampler {
 
     /// Samples until it is dropped.
     pub async fn run(self: Arc<Self>) {
-        let (mut meter, mut ticks) = (UsageMeter::default(), (0, 0));
+        let mut meter = UsageMeter::default();
+        let mut ticks = (0, 0);
         for round in 1_u64.. {
-            let (at, mut containers) = (clock::SystemClock.now(), BTreeMap::new());
+            let at = clock::SystemClock.now();
+            let mut containers = BTreeMap::new();
             for facts in self.runtime.containers() {
                 containers.extend(self.counters(&facts).await.map(|read| (facts.id, read)));
             }
@@ -75,7 +77,8 @@ impl UsageSampler {
         if !std::mem::take(&mut self.state().is_dirty) {
             return;
         }
-        let (day, path) = (self.state().day.clone(), self.path.clone());
+        let day = self.state().day.clone();
+        let path = self.path.clone();
         let write =
             move || anyhow::Ok(pki::write_atomic(&path, &serde_json::to_vec(&day)?, 0o600)?);
         if let Ok(Err(error)) = spawn_blocking(write).await {

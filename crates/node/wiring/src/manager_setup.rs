@@ -123,7 +123,8 @@ impl RunningManager {
         ));
         tasks.spawn(dispatcher.run(stopped.clone()));
         follow_settings(&mut tasks, &store, parts.keys.clone(), timing, &stopped);
-        let (data_dir, reported) = (parts.data_dir.clone(), parts.conditions.clone());
+        let data_dir = parts.data_dir.clone();
+        let reported = parts.conditions.clone();
         tasks.spawn(conditions::run(store.clone(), data_dir, reported, stopped.clone()));
         tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
         open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;

@@ -58,7 +58,8 @@ impl MasterKey {
     /// Derives the master key of a new repository from the cluster's random password, so that two
     /// nodes that create a repository at the same time choose the same key.
     pub(crate) fn derive(password: &str, place: &str) -> Self {
-        let (mut key, secret) = ([0; 64], hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes()));
+        let mut key = [0; 64];
+        let secret = hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes());
         key.copy_from_slice(hmac::sign(&secret, place.as_bytes()).as_ref());
         Self(key)
     }
@@ -94,8 +95,9 @@ impl MasterKey {
             return Err(unfit());
         }
         let params = scrypt::Params::new(n.ilog2() as u8, r as u32, p as u32, 64);
-        let (mut key, params, salt) =
-            ([0; 64], params.map_err(|_| unfit())?, decode_base64(&file["salt"]));
+        let mut key = [0; 64];
+        let params = params.map_err(|_| unfit())?;
+        let salt = decode_base64(&file["salt"]);
         scrypt::scrypt(password.as_bytes(), &salt, &params, &mut key).map_err(|_| unfit())?;
         Ok(Self(key))
     }

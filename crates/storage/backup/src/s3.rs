@@ -191,7 +191,8 @@ impl S3Bucket {
 }
 
 async fn send(request: RequestBuilder) -> reqwest::Result<(u16, Vec<u8>)> {
-    let (mut response, mut body) = (request.timeout(REQUEST_TIMEOUT).send().await?, Vec::new());
+    let mut response = request.timeout(REQUEST_TIMEOUT).send().await?;
+    let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await?.filter(|_| (body.len() as u64) < FILE_BYTES_MAX)
     {
         body.extend_from_slice(&chunk);

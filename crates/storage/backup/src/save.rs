@@ -266,8 +266,8 @@ impl<'a> Saver<'a> {
         for (at, entry) in tree.entries.iter().enumerate().rev() {
             let mut node =
                 TreeNode::from_entry(entry, if at == 0 { volume.as_bytes() } else { &entry.name });
-            (node.links, node.content) =
-                (links[&entry.object], contents.get(&entry.object).cloned());
+            node.links = links[&entry.object];
+            node.content = contents.get(&entry.object).cloned();
             if entry.is_dir() {
                 node.subtree = Some(self.put_directory(inside.remove(&Some(at)))?);
             }

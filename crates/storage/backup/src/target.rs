@@ -156,7 +156,8 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 }
 
 fn read(path: &Path, part: Range<u64>) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(part.start))?;
     file.take(FILE_BYTES_MAX.min(part.end - part.start)).read_to_end(&mut bytes)?;
     Ok(bytes)

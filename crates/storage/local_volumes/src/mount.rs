@@ -25,7 +25,8 @@ impl VolumeStore {
             return Ok(());
         }
         let option = |name: &str| volume.options.get(name).map_or("", String::as_str);
-        let (kind, device) = (option("type"), option("device"));
+        let kind = option("type");
+        let device = option("device");
         let options: Vec<String> =
             option("o").split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect();
         let options = resolve_addresses(kind, device, options)

@@ -44,7 +44,9 @@ impl VolumeWorker {
         self.shared.set_local_data(self.volume.generation, ReplicaState::Open);
         {
             let mut status = self.shared.status();
-            (status.synced_at, status.primary_heard_at, status.last_sync) = (None, None, None);
+            status.synced_at = None;
+status.primary_heard_at = None;
+status.last_sync = None;
             status.problem = None;
         }
         self.host.publish();
@@ -85,7 +87,8 @@ impl VolumeWorker {
     }
 
     async fn renew_lease_on(&self, standby: NodeId, mut stream: PeerStream) -> io::Result<()> {
-        let (mut bytes, generation) = (Vec::new(), self.volume.generation);
+        let mut bytes = Vec::new();
+let generation = self.volume.generation;
         Frame::Questions(self.header()).write(&mut bytes)?;
         loop {
             // An answer would let the tasks keep writing to a disk that no longer counts.

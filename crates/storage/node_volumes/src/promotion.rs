@@ -135,7 +135,8 @@ impl VolumeWorker {
 
     /// Deletes or retains the directory of a generation that has ended.
     pub(crate) fn retire_directory(&self, source: &SyncSource) -> io::Result<()> {
-        let (runtime, name) = (&self.host.runtime, &self.shared.name);
+        let runtime = &self.host.runtime;
+let name = &self.shared.name;
         runtime.check_volume_idle(name)?;
         let _dir = self.shared.directory_lock.lock();
         let next = self.shared.status().data.as_ref().map(|found| found.generation + 1);
@@ -165,7 +166,8 @@ impl VolumeWorker {
             }
         }
         let mut status = self.shared.status();
-        (status.synced_at, status.last_sync) = (None, None);
+        status.synced_at = None;
+status.last_sync = None;
         Ok(())
     }
 
@@ -259,7 +261,8 @@ impl VolumeWorker {
         let dest = self.host.built_dir(self.shared.id);
         self.with_copy(Replica::open, &head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
         let mut volume = Volume::default();
-        (volume.name, volume.labels) = (self.shared.name.clone(), head.labels);
+        volume.name = self.shared.name.clone();
+volume.labels = head.labels;
         volume.created_at_ms = head.created_at_ms;
         Ok(Some(volume))
     }

@@ -96,7 +96,8 @@ impl VolumeHost {
         let free_bytes =
             if is_readable { replication::free_bytes(self.runtime.volumes().dir())? } else { 0 };
         self.report.send_modify(|report| {
-            let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
+            let replicas = self.replicas();
+let removed = removed.into_iter().collect();
             *report =
                 Some(NodeVolumes { free_bytes, local, replicas, removed, runs_group_jobs: true });
         });

@@ -59,20 +59,23 @@ async fn follow_orders(
     shared: &Arc<SharedVolume>,
     mut streams: mpsc::Receiver<IncomingStream>,
 ) {
-    let (mut orders, source) = (shared.orders.clone(), SyncSource::default());
+    let mut orders = shared.orders.clone();
+let source = SyncSource::default();
     while orders.has_changed().is_ok() {
         let order = orders.borrow_and_update().clone();
         let Some(VolumeOrder { volume, .. }) = order else {
             source.release().await;
             if observe(host, shared).await.is_ok_and(|found| found.is_none()) {
-                let (runtime, id) = (host.runtime.clone(), shared.id.to_string());
+                let runtime = host.runtime.clone();
+let id = shared.id.to_string();
                 let _ = blocking(move || runtime.volumes().remove_tombstone(&id)).await;
                 return;
             }
             let _ = tokio::time::timeout(2 * TICK, orders.changed()).await;
             continue;
         };
-        let (host, shared) = (Arc::clone(host), Arc::clone(shared));
+        let host = Arc::clone(host);
+let shared = Arc::clone(shared);
         let worker =
             VolumeWorker { host, shared, volume: Arc::new(volume), is_same_work: has_same_roles };
         if let Err(error) = worker.perform(&source, &mut streams).await {
@@ -80,7 +83,9 @@ async fn follow_orders(
         }
         if worker.check_current().is_err() {
             let mut status = worker.shared.status();
-            (status.problem, status.remark, status.move_step) = (None, None, None);
+            status.problem = None;
+status.remark = None;
+status.move_step = None;
         }
     }
 }
@@ -89,7 +94,8 @@ async fn observe(
     node: &Arc<VolumeHost>,
     slot: &Arc<SharedVolume>,
 ) -> io::Result<Option<LocalVolumeData>> {
-    let (node, own) = (Arc::clone(node), Arc::clone(slot));
+    let node = Arc::clone(node);
+let own = Arc::clone(slot);
     let found = blocking(move || node.find_data(own.id, &own.name)).await?;
     slot.status().observe(found.clone());
     Ok(found)
@@ -106,8 +112,8 @@ fn has_same_roles(a: &Volume, b: &Volume) -> bool {
 
 fn decide_role(me: NodeId, volume: &Volume, found: Option<&LocalVolumeData>) -> Role {
     let dir = found.filter(|item| item.state == ReplicaState::Open).map(|item| item.generation);
-    let (is_opening, is_current) =
-        (volume.phase == VolumePhase::Opening, dir == Some(volume.generation));
+    let is_opening = volume.phase == VolumePhase::Opening;
+let is_current = dir == Some(volume.generation);
     let awaits_standby =
         volume.policy().is_replicated && volume.standby.is_none() && !volume.services.is_empty();
     match volume.primary {
@@ -155,7 +161,8 @@ impl VolumeWorker {
             Role::DropCopy => self.blocking(Self::drop_copy).await?,
         }
         let mut status = self.shared.status();
-        (status.problem, status.remark) = (None, None);
+        status.problem = None;
+status.remark = None;
         Ok(())
     }
 
@@ -204,7 +211,8 @@ impl VolumeWorker {
     /// Reports an error according to how long it is likely to last, and waits before the next
     /// attempt.
     pub(crate) async fn report_and_back_off(&self, error: &io::Error) {
-        let (message, volume) = (Some(error.to_string()), &self.shared.name);
+        let message = Some(error.to_string());
+let volume = &self.shared.name;
         let (before, ticks) = match error.kind() {
             io::ErrorKind::ConnectionAborted => (message.clone(), 1),
             io::ErrorKind::ResourceBusy | io::ErrorKind::WouldBlock => {

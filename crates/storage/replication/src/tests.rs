@@ -61,7 +61,8 @@ impl Pair {
 
     fn change(&mut self, (kind, name, at, length): Change) -> io::Result<()> {
         let path = |n: usize| self.primary.join(["a", "b", "dir/c", "dir/d"][n % 4]);
-        let (path, other) = (path(name), path(at as usize));
+        let other = path(at as usize);
+        let path = path(name);
         let file = || File::options().write(true).create(true).truncate(false).open(&path);
         let written = match kind {
             0..=3 => {
@@ -85,7 +86,8 @@ impl Pair {
         if fault == Crash::PrimaryRestarts {
             self.sender = ReplicationSender::new(self.primary.clone());
         }
-        let ((mut ours, mut theirs), dir) = (UnixStream::pair()?, self.dir.path().join("copy"));
+        let (mut ours, mut theirs) = UnixStream::pair()?;
+        let dir = self.dir.path().join("copy");
         let standby = std::thread::spawn(move || {
             let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
             let mut copy = Replica::open(&dir, &head, CopyChecksums::default())?;
@@ -170,7 +172,8 @@ proptest! {
 
     #[test]
     fn a_copy_equals_its_last_committed_sync(rounds in rounds(), is_tracked: bool) {
-        let (mut pair, mut expected) = (Pair::new(is_tracked), None);
+        let mut pair = Pair::new(is_tracked);
+let mut expected = None;
         for (at, (changes, fault)) in rounds.into_iter().enumerate() {
             // Some are impossible, such as the removal of what is not there.
             changes.into_iter().for_each(|change| drop(pair.change(change)));
@@ -247,7 +250,8 @@ fn a_tree_creates_nothing_outside_its_directory() {
         target: "..".into(),
         ..TreeEntry::default()
     };
-    let (dir, link) = (0o40_755, 0o120_777);
+    let dir = 0o40_755;
+    let link = 0o120_777;
     for rest in [
         vec![entry(0, "../out", dir)],
         vec![entry(1, "own parent", dir)],

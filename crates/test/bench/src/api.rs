@@ -78,7 +78,8 @@ async fn compare(
     count: usize,
     rounds: usize,
 ) -> Result<Vec<Figure>> {
-    let (mut own, mut peers) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut peers = Vec::new();
     for _ in 0..rounds {
         own.push(ours.read(list).await?);
         if let Some(peer) = peer {

@@ -23,7 +23,9 @@ use crate::run::engine::{Engine, EngineKind};
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0, "--rounds must be at least 1");
     let lab = Lab::new(KINDS.len())?;
-    let (archive, mut sides, mut figures) = (create_archive(lab.folder())?, Vec::new(), Vec::new());
+    let archive = create_archive(lab.folder())?;
+    let mut sides = Vec::new();
+    let mut figures = Vec::new();
     let figure =
         |name: &str, unit, ours, peer| Figure { name: name.into(), unit, ours, peer, rounds };
     for (kind, host) in KINDS.into_iter().zip(lab.hosts()) {
@@ -86,7 +88,9 @@ fn round(engine: &Engine, dir: &Path) -> Result<[f64; 4]> {
         let started = Instant::now();
         engine.build(&dir.join(name)).map(|()| started.elapsed().as_secs_f64() * 1e3)
     };
-    let (step, cached, first) = (timed("steps")? / STEPS as f64, timed("steps")?, timed("files")?);
+    let step = timed("steps")? / STEPS as f64;
+    let cached = timed("steps")?;
+    let first = timed("files")?;
     fs::write(dir.join("files/0"), "changed")?;
     Ok([step, cached, first, timed("files")?])
 }
@@ -94,9 +98,12 @@ fn round(engine: &Engine, dir: &Path) -> Result<[f64; 4]> {
 fn server_round(engine: &Engine, dir: &Path) -> Result<[f64; 5]> {
     let runtime = tokio::runtime::Runtime::new()?;
     let build = |name: &str| runtime.block_on(events(&engine.socket(), &dir.join(name)));
-    let (_, cached, first) = (build("steps")?, build("steps")?, build("files")?);
+    let _ = build("steps")?;
+    let cached = build("steps")?;
+    let first = build("files")?;
     fs::write(dir.join("files/0"), "changed")?;
-    let (second, transfer) = (build("files")?, "load build context");
+    let second = build("files")?;
+    let transfer = "load build context";
     let sent_kb = |events: &[ProgressEvent]| {
         let bytes = |event: &ProgressEvent| {
             if let ProgressEvent::Status(status) = event { status.current } else { 0 }
@@ -146,7 +153,8 @@ fn span_ms(events: &[ProgressEvent], words: &str) -> Result<f64> {
 /// The megabytes that leave the building node until the image runs on six nodes.
 fn distribution_megabytes() -> Result<f64> {
     let lab = joined(1, 5)?;
-    let (builder, dir) = (lab.host(1), lab.folder().join("context"));
+    let builder = lab.host(1);
+    let dir = lab.folder().join("context");
     fs::create_dir(&dir)?;
     fs::write(dir.join("Dockerfile"), format!("FROM {WHOAMI}\nCOPY noise /"))?;
     std::io::copy(

@@ -32,7 +32,8 @@ pub(crate) async fn measure(
     tokio::time::sleep(Duration::from_secs(2)).await;
     let shims = shims(runtime).await?;
     let cpu = || shims.iter().map(|pid| cpu_ms(*pid)).sum::<Result<f64>>();
-    let (before, started) = (cpu()?, Instant::now());
+    let before = cpu()?;
+    let started = Instant::now();
     tokio::time::sleep(Duration::from_secs(SECONDS)).await;
     let checks = started.elapsed().as_secs_f64() * CONTAINERS as f64;
     let ours = (cpu()? - before) / checks;

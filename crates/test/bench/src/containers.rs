@@ -29,7 +29,8 @@ pub async fn measure(trials: usize) -> Result<Vec<Figure>> {
     let runtime = open(dir.path()).await?;
     load(&runtime, dir.path()).await?;
     let bundle = Bundle::new(dir.path())?;
-    let (mut starts, mut execs) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
+    let mut starts = (Vec::new(), Vec::new());
+    let mut execs = (Vec::new(), Vec::new());
     for trial in 0..trials {
         let id = format!("c{trial}");
         let started = Instant::now();

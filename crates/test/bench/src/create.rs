@@ -47,7 +47,8 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
         println!("create: no peer: {reason:#}");
     }
     for replicas in SIZES {
-        let (mut own, mut peers) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut peers = Vec::new();
         for round in 0..rounds {
             let name = format!("r{replicas}-{round}");
             own.push(time(&ours, &name, replicas)?);

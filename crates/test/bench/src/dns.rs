@@ -41,7 +41,8 @@ pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
         Queries::of((0..NAMES).map(|n| address_query(&format!("service-{}", n * 97 % SERVICES))));
     let theirs = Queries::of([address_query(PEER_NAME)]);
     for (name, unit, measured) in MEASUREMENTS {
-        let (mut values, mut peers) = (Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut peers = Vec::new();
         for _ in 0..rounds {
             values.push(measured(&ours.namespace, &own)?);
             if let Ok(peer) = &peer {
@@ -111,13 +112,15 @@ impl ShoalResolver {
             .await?;
         host.path.set_resolver(CONTAINER, port).await?;
         let pid = client.status().await?.pid;
-        let (namespace, idle) = (open(&netns)?, resident_mib(pid)?);
+        let namespace = open(&netns)?;
+        let idle = resident_mib(pid)?;
         Ok(Self { host, client, namespace, pid, idle })
     }
 
     /// Measures the cost of 10,000 services with 10 tasks each, and of a change beside them.
     async fn network_map(&self, rounds: usize) -> Result<Vec<Figure>> {
-        let (mut loads, mut swaps) = (Vec::new(), Vec::new());
+        let mut loads = Vec::new();
+        let mut swaps = Vec::new();
         for _ in 0..rounds {
             let full = full();
             let started = Instant::now();
@@ -180,7 +183,8 @@ fn service(number: u32) -> ServicePart {
 
 /// The task `task` in the place of `number`.
 fn endpoint(number: u32, task: u32) -> EndpointPart {
-    let (service, slot) = (number / TASKS, number % TASKS + 1);
+    let service = number / TASKS;
+    let slot = number % TASKS + 1;
     // As long as real ones are.
     let identity = u128::from(task + 1).wrapping_mul(SPREAD);
     let name = format!("service-{service}.{slot}.{}", id::<base::Id>(identity));
@@ -234,7 +238,8 @@ impl DockerResolver {
 
 /// Pins all threads of a process to one core, and raises their priority.
 fn pin_to_core(pid: u32, core: usize) -> Result<()> {
-    let (text, core) = (pid.to_string(), core.to_string());
+    let text = pid.to_string();
+    let core = core.to_string();
     let status = Command::new("taskset").args(["-a", "-c", "-p", &core, &text]).output()?.status;
     if !status.success() {
         bail!("process {pid} cannot be kept on core {core}: {status}");

@@ -150,7 +150,8 @@ impl Client {
             body.len()
         );
         self.stream.get_mut().write_all(request.as_bytes()).await?;
-        let (mut line, mut length) = (String::new(), 0);
+        let mut line = String::new();
+        let mut length = 0;
         self.stream.read_line(&mut line).await?;
         if !line.starts_with("HTTP/1.1 200") {
             bail!("etcd answers {line}");

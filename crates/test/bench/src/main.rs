@@ -216,7 +216,8 @@ async fn measure_raft(args: &Args) -> Result<Vec<Row>> {
     let time = Duration::from_secs(args.seconds);
     let mut rows = Vec::new();
     for clients in [1, 500] {
-        let (mut ours, mut peers): (Vec<Commits>, Vec<Commits>) = (Vec::new(), Vec::new());
+        let mut ours: Vec<Commits> = Vec::new();
+        let mut peers: Vec<Commits> = Vec::new();
         for _ in 0..args.rounds {
             let dir = tempfile::tempdir()?;
             ours.push(raft::commits(dir.path(), clients, time).await?);
@@ -286,7 +287,8 @@ fn append(rows: &[Row]) -> Result<()> {
     let path = Path::new("target/bench.jsonl");
     let file = OpenOptions::new().create(true).append(true).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
-    let (load, commit) = (load(), commit());
+    let load = load();
+    let commit = commit();
     for row in rows {
         let line = json!({
             "name": row.name, "unit": row.unit, "ours": row.ours,

@@ -281,7 +281,8 @@ fn compare(
     rounds: usize,
     measure: impl Fn(&traffic::TrafficPath) -> Result<f64>,
 ) -> Result<Figure> {
-    let (mut own, mut theirs) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..rounds {
         own.push(measure(ours)?);
         theirs.push(measure(peer)?);
@@ -293,7 +294,8 @@ fn compare(
 /// in each round.
 async fn crowded(lines: &traffic::TrafficPaths, rounds: usize) -> Result<Vec<Figure>> {
     let (host, line) = lines.client_side();
-    let (mut few, mut many) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
+    let mut few = (Vec::new(), Vec::new());
+    let mut many = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         few.0.push(traffic::microseconds_per_connection(line)?);
         few.1.push(traffic::microseconds_per_round_trip(line)?);

@@ -38,7 +38,8 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let baseline = cpu_shares(lab.hosts(), BASELINE)?;
     let target = format!("shoal.backup={}/backups", lab.folder().display());
     bank.set_labels(&["shoal.copies=1", &target])?;
-    let (home, holder) = (bank.primary()?, bank.standby()?);
+    let home = bank.primary()?;
+    let holder = bank.standby()?;
     let seen = pauses(home).len();
     let shares = cpu_shares(lab.hosts(), WATCH * u32::try_from(rounds)?)?;
     let mut figures = pause_figures(&pauses(home).split_off(seen))?;
@@ -55,7 +56,8 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let peer = find_program("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
     figures.push(Figure { peer, ..figure("copying, on both", SHARE, both, 1) });
     figures.push(backup(home, &data, lab.folder())?);
-    let (mut moves, mut losses) = (Vec::new(), Vec::new());
+    let mut moves = Vec::new();
+    let mut losses = Vec::new();
     // Else the first move waits for the disk behind the gigabytes of both backups.
     nix::unistd::sync();
     for _ in 0..rounds {

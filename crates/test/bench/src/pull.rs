@@ -36,12 +36,15 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     registry.add_image(&layout, "bench/large", "1")?;
     let reference = format!("127.0.0.1:{}/bench/large:1", registry.port());
     let remote = format!("docker://{reference}");
-    let (mut ours, mut peers, mut memory) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut peers = Vec::new();
+    let mut memory = Vec::new();
     for round in 0..rounds {
         let (seconds, bytes) = pull_in_subprocess(&reference, &dir.path().join("ours"))?;
         ours.push(seconds);
         memory.push(bytes);
-        let (copy, files) = (dir.path().join("copy"), dir.path().join("files"));
+        let copy = dir.path().join("copy");
+        let files = dir.path().join("files");
         let started = Instant::now();
         let to = format!("oci:{}:1", copy.display());
         run("skopeo", &["copy", "--quiet", "--src-tls-verify=false", &remote, &to])?;

@@ -80,7 +80,8 @@ fn round(engine: &mut Engine, trials: usize) -> Result<[Option<Cost>; 3]> {
 
 fn cost(work: impl FnOnce() -> Result<()>) -> Result<Cost> {
     std::thread::sleep(SETTLE * 4);
-    let (busy, started) = (busy_ms()?, Instant::now());
+    let busy = busy_ms()?;
+    let started = Instant::now();
     work()?;
     let took = started.elapsed();
     std::thread::sleep(SETTLE);

@@ -81,8 +81,10 @@ fn host_to_host(
     senders: &[StreamSender],
     peer: Option<&PathBuf>,
 ) -> Result<Vec<Figure>> {
-    let (mut ours, mut theirs): (Vec<Vec<Flow>>, Vec<Vec<Flow>>) = (Vec::new(), Vec::new());
-    let (mut added, mut added_theirs) = (Vec::new(), Vec::new());
+    let mut ours: Vec<Vec<Flow>> = Vec::new();
+    let mut theirs: Vec<Vec<Flow>> = Vec::new();
+    let mut added = Vec::new();
+    let mut added_theirs = Vec::new();
     for _ in 0..rounds {
         let hosts = Hosts::set_up(&TunnelKind::Ours, wire)?;
         ours.push(senders.iter().map(|sender| hosts.stream(*sender)).collect::<Result<_>>()?);

@@ -122,11 +122,13 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
 
 /// A frame with three and a half segments of TCP, perhaps with headers of a tunnel around it.
 fn super_packet(outer: &[u8]) -> Vec<u8> {
-    let (size, payload) = (40_u16, [7; 140]);
+    let size = 40_u16;
+    let payload = [7; 140];
     let mut packet = outer.to_vec();
     packet.extend(IP_TCP);
     packet.extend(payload);
-    let (inner, whole) = (packet.len() - outer.len(), packet.len());
+    let inner = packet.len() - outer.len();
+    let whole = packet.len();
     let mut length = |at: usize, value: usize| {
         packet[at..at + 2].copy_from_slice(&(value as u16).to_be_bytes());
     };
@@ -149,7 +151,8 @@ fn super_packet(outer: &[u8]) -> Vec<u8> {
 /// Splits a frame into the segments that it becomes on the way, each behind its length.
 fn segments(frame: &[u8]) -> Vec<u8> {
     let header = OffloadHeader::parse(frame, 24).expect("a header");
-    let (mut packet, mut all) = (frame[24..].to_vec(), Vec::new());
+    let mut packet = frame[24..].to_vec();
+    let mut all = Vec::new();
     let cut = tunnel::split(&header, &mut packet, |segment| {
         all.extend((segment.len() as u16).to_be_bytes());
         all.extend(segment);
@@ -268,8 +271,8 @@ fn copy_frame() -> Vec<u8> {
         mode: 0o40_755,
         ..Default::default()
     };
-    let (tree, mut bytes) =
-        (replication::FileTree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
+    let tree = replication::FileTree { entries: [0, 0, 1].map(dir).into() };
+    let mut bytes = Vec::new();
     replication::frame::Frame::End(replication::frame::CopyState { tree, ..Default::default() })
         .encode(&mut bytes);
     bytes

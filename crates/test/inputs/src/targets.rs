@@ -88,7 +88,8 @@ fn api_body(bytes: &[u8]) {
 /// The bytes before a NUL are `.env`, and those after it every other file.
 fn compose_file(bytes: &[u8]) {
     let mut parts = bytes.rsplit(|byte| *byte == 0);
-    let (file, variables) = (parts.next(), parts.next());
+    let file = parts.next();
+    let variables = parts.next();
     let read = |path: &str| Ok(if path == "/p/.env" { variables } else { file }.map(Vec::from));
     let options = compose::LoadOptions { files: vec!["/p/c.yml".into()], ..Default::default() };
     let Ok(project) = compose::load(&options, &read) else { return };
@@ -112,7 +113,8 @@ fn dockerfile(bytes: &[u8]) {
         Dockerfile, IgnorePatterns, PlanInputs, PlanOutcome, PlannerOptions, parse_ignore_file,
         plan_build,
     };
-    let (options, mut checks) = (PlannerOptions::default(), dockerfile::Linter::default());
+    let options = PlannerOptions::default();
+    let mut checks = dockerfile::Linter::default();
     let ignored = IgnorePatterns::new(&parse_ignore_file(bytes)).unwrap_or_default();
     let Ok(file) = Dockerfile::parse(&String::from_utf8_lossy(bytes), &options.args, &mut checks)
     else {
@@ -231,7 +233,8 @@ fn backup_documents(bytes: &[u8]) {
 fn shim_frames(bytes: &[u8]) {
     // In two pieces: a frame may be cut anywhere.
     let (first, second) = bytes.split_at(bytes.len() / 2);
-    let (mut requests, mut reports) = (FrameDecoder::default(), FrameDecoder::default());
+    let mut requests = FrameDecoder::default();
+    let mut reports = FrameDecoder::default();
     for piece in [first, second] {
         requests.push(piece);
         reports.push(piece);
@@ -245,7 +248,8 @@ fn shim_frames(bytes: &[u8]) {
 }
 
 fn netd_question(bytes: &[u8]) {
-    let (mut resolver, network_map) = (netd::fuzzing::Resolver::default(), network_map());
+    let mut resolver = netd::fuzzing::Resolver::default();
+    let network_map = network_map();
     resolver.apply(&network_map);
     let networks: Vec<_> = network_map.networks.iter().map(|part| part.id).collect();
     netd::fuzzing::query(bytes, &mut resolver, &networks);
@@ -265,7 +269,9 @@ fn layer(bytes: &[u8]) {
         std::fs::create_dir(&path).expect("a new folder");
         path
     };
-    let (first, second, beside) = (part("first"), part("second"), part("beside"));
+    let first = part("first");
+    let second = part("second");
+    let beside = part("beside");
     images::fuzzing::layer(bytes, &first, &[]);
     let count = |path: &Path| std::fs::read_dir(path).expect("it is there").count();
     let before = count(&first);
@@ -278,7 +284,8 @@ fn layer(bytes: &[u8]) {
 /// Extracts an archive into a container whose file system has a symlink that leads outside.
 fn copied_in(bytes: &[u8]) {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let (inside, outside) = (dir.path().join("inside"), dir.path().join("outside"));
+    let inside = dir.path().join("inside");
+    let outside = dir.path().join("outside");
     for path in [&inside, &outside] {
         std::fs::create_dir(path).expect("a new folder");
     }
@@ -342,7 +349,9 @@ fn join_token(bytes: &[u8]) {
 fn tunnel_split(bytes: &[u8]) {
     let Some(header) = OffloadHeader::parse(bytes, TUNNEL_HEADER) else { return };
     let mut packet = bytes[TUNNEL_HEADER..].to_vec();
-    let (length, mut count, mut longest) = (packet.len(), 0, 0);
+    let length = packet.len();
+    let mut count = 0;
+    let mut longest = 0;
     let cut = tunnel::split(&header, &mut packet, |segment| {
         count += 1;
         longest = longest.max(segment.len());
@@ -354,7 +363,8 @@ fn tunnel_split(bytes: &[u8]) {
 /// Length-prefixed packets. Each of their bytes must come out exactly once.
 fn tunnel_join(bytes: &[u8]) {
     let mut coalescer = Coalescer::new(Offload::Tunnel);
-    let (mut payload_in, mut payload_out) = (0, 0);
+    let mut payload_in = 0;
+    let mut payload_out = 0;
     let mut out = |frame: &mut [u8]| {
         let header = OffloadHeader::parse(frame, TUNNEL_HEADER).expect("a frame has a header");
         let mut packet = frame[TUNNEL_HEADER..].to_vec();

@@ -42,7 +42,9 @@ pub(crate) struct SimNetwork {
 
 impl SimNetwork {
     pub(crate) fn new(random: IdGenerator, gates: Vec<SuspendGate>) -> Self {
-        let (cut, managers, open) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        let cut = BTreeSet::new();
+        let managers = BTreeMap::new();
+        let open = Vec::new();
         let inner = Inner { cut, managers, open, dialled: BTreeMap::new(), random, gates };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }

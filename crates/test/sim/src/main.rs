@@ -50,7 +50,8 @@ fn main() -> ExitCode {
         let filter = tracing_subscriber::EnvFilter::new(log);
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).init();
     }
-    let (next, failed) = (AtomicU64::new(args.seed), AtomicU64::new(0));
+    let next = AtomicU64::new(args.seed);
+    let failed = AtomicU64::new(0);
     let end = args.seed.saturating_add(args.count);
     // A log of several worlds at once could not be read.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

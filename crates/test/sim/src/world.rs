@@ -227,7 +227,8 @@ impl World {
 
     fn start_manager(&mut self, seat: usize) {
         self.group.set_alive(seat, true);
-        let (store, timing) = (self.group.store(seat), ManagerTiming::default());
+        let store = self.group.store(seat);
+        let timing = ManagerTiming::default();
         let clock = self.hosts[seat].clock.clone();
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock.clone(), timing);
         let reconcile =
@@ -434,10 +435,8 @@ impl World {
 
     /// Makes one random change to a service, or injects one fault.
     async fn act(&mut self) {
-        let (host, span) = (
-            self.random.random_below(self.plan.hosts as u64) as usize,
-            Millis(1_000 + self.random.random_below(25_000)),
-        );
+        let host = self.random.random_below(self.plan.hosts as u64) as usize;
+        let span = Millis(1_000 + self.random.random_below(25_000));
         let until = Some(Millis(self.clock.monotonic().0 + span.0));
         self.faults += 1;
         match self.random.random_below(20) {

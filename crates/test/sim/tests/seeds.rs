@@ -47,11 +47,13 @@ fn maintenance_survives_the_loss_of_its_leader_after_each_entry() {
 
 #[test]
 fn volumes_never_have_two_writers() {
-    let (mut failovers, mut moves) = (0, 0);
+    let mut failovers = 0;
+    let mut moves = 0;
     for seed in 1..=24 {
         let outcome = run(SimPlan::for_volumes(seed));
         assert_eq!(outcome.violation, None, "sim --volumes --seed {seed}\n{}", outcome.state);
-        (failovers, moves) = (failovers + outcome.openings.0, moves + outcome.openings.1);
+        failovers = failovers + outcome.openings.0;
+        moves = moves + outcome.openings.1;
     }
     println!("{failovers} failovers, {moves} moves");
     assert!(failovers >= 12 && moves >= 6, "too little has happened");

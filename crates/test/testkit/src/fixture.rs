@@ -174,7 +174,8 @@ impl Builder {
     fn status(&mut self, kind: &str, words: &[&str]) -> Option<()> {
         let pairs = pairs(&words[1..]);
         let at = |name: &str| pairs.get(name).map_or(Some(Timestamp::ZERO), |text| clock(text));
-        let (since, ended) = (at("since")?, at("ended")?);
+        let since = at("since")?;
+        let ended = at("ended")?;
         let service = self.services.get_mut(&service_id(words.first()?))?;
         match kind {
             "update" => {
@@ -184,7 +185,8 @@ impl Builder {
                     Some(UpdateStatus { state, started: since, completed: ended, message });
             }
             "run" => {
-                let (revision, completed) = (service.revision, 0);
+                let revision = service.revision;
+                let completed = 0;
                 service.run = Some(JobRun { revision, started: since, ended, completed });
             }
             _ => {
@@ -490,7 +492,9 @@ fn pairs<'a>(words: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
 
 fn clock(text: &str) -> Option<Timestamp> {
     let mut parts = text.split(':').map(str::parse::<u64>);
-    let (h, m, s) = (parts.next()?.ok()?, parts.next()?.ok()?, parts.next()?.ok()?);
+    let h = parts.next()?.ok()?;
+    let m = parts.next()?.ok()?;
+    let s = parts.next()?.ok()?;
     Some(Timestamp((86_400 + h * 3_600 + m * 60 + s) * 1_000))
 }
 

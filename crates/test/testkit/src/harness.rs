@@ -24,7 +24,8 @@ pub fn run_tests(args: &[String], tests: &[Test], before: fn(), after: fn()) -> 
     let selected = tests
         .iter()
         .filter(|(name, _)| wanted.is_empty() || wanted.iter().any(|w| name.contains(*w)));
-    let (mut passed, mut failed) = (0, Vec::new());
+    let mut passed = 0;
+    let mut failed = Vec::new();
     let mut skipped = 0;
     for (name, test) in selected {
         skip::begin_test(name);

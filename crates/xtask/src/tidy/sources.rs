@@ -170,7 +170,8 @@ fn functions(code: &str) -> Vec<Function> {
             continue;
         }
         if let Some(end) = body_end(rest) {
-            let (first, last) = (line_of(code, at), line_of(code, at + 3 + end));
+            let first = line_of(code, at);
+            let last = line_of(code, at + 3 + end);
             found.push(Function { name, first, last });
         }
     }
@@ -179,7 +180,8 @@ fn functions(code: &str) -> Vec<Function> {
 
 /// Offset of the brace that closes the body; `None` for a declaration without one.
 fn body_end(signature: &str) -> Option<usize> {
-    let (mut round, mut curly) = (0_usize, 0_usize);
+    let mut round = 0_usize;
+    let mut curly = 0_usize;
     for (at, c) in signature.char_indices() {
         match c {
             '(' | '[' => round += 1,

@@ -171,7 +171,8 @@ fn every_request_gets_a_response_with_a_reason() {
     let host = lab.host(1);
     host.shoal(&["service", "create", "--name", "web", "-q", IMAGE]).unwrap().ok().unwrap();
     Runtime::new().unwrap().block_on(async {
-        let (mut dice, mut line) = (Rng(0x5eed), open(host).await);
+        let mut dice = Rng(0x5eed);
+        let mut line = open(host).await;
         for _ in 0..REQUESTS {
             let (shown, request) = request(&mut dice);
             if !line.ready().await {

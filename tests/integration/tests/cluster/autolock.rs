@@ -5,7 +5,8 @@ use integration::{CommandOutput, Host, IMAGE, LONG, containers, joined, program,
 /// As a script would give it.
 fn unlock(host: &Host, key: &str) -> CommandOutput {
     let program = program("shoal", "SHOAL_BIN", false).unwrap();
-    let (program, socket) = (program.display(), host.socket().display().to_string());
+    let program = program.display();
+    let socket = host.socket().display().to_string();
     let line = format!("echo {key} | {program} -H unix://{socket} swarm unlock");
     host.inside("bash", &["-c", &line]).unwrap()
 }

@@ -5,7 +5,8 @@ use integration::{IMAGE, LONG, SHORT, booted, joined, wait_for, wait_until};
 #[test]
 fn errors_name_the_invalid_field() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     for (args, names) in [
         (&["service", "create", "--constraint", "node.rol==x", IMAGE][..], "--constraint"),
         (&["service", "create", "--limit-memory", "5x", IMAGE], "--limit-memory"),
@@ -73,7 +74,9 @@ fn an_image_that_nobody_has_is_rejected_with_its_name() {
 #[test]
 fn invalid_and_foreign_tokens_are_rejected() {
     let lab = booted(3).unwrap();
-    let (first, other, joiner) = (lab.host(1), lab.host(2), lab.host(3));
+    let first = lab.host(1);
+    let other = lab.host(2);
+    let joiner = lab.host(3);
     for host in [first, other] {
         host.shoal(&["swarm", "init", "--advertise-addr", host.address()]).unwrap().ok().unwrap();
     }

@@ -30,7 +30,8 @@ fn script(site: &Project<'_>, line: &str) -> CommandOutput {
 #[test]
 fn options_of_a_build_reach_its_steps_and_its_results() {
     let lab = booted(1).unwrap();
-    let (site, _registry) = (Project::new(&lab), Registry::serve(&lab, None).unwrap());
+    let site = Project::new(&lab);
+    let _registry = Registry::serve(&lab, None).unwrap();
     let read = |file: &str| fs::read_to_string(site.dir.join(file)).unwrap();
     site.write("Dockerfile", DOCKERFILE);
     site.write("src/page", "page");
@@ -132,7 +133,8 @@ secrets: {token: {environment: TOKEN}}
 #[test]
 fn compose_builds_what_is_missing_or_asked_for() {
     let lab = booted(1).unwrap();
-    let (site, _registry) = (Project::new(&lab), Registry::serve(&lab, None).unwrap());
+    let site = Project::new(&lab);
+    let _registry = Registry::serve(&lab, None).unwrap();
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     site.write("compose.yml", PROJECT);
     site.write("Dockerfile", DOCKERFILE);

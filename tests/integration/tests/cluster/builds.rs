@@ -24,7 +24,8 @@ const OTHER_NOISE: &str = "head -c 3000 /dev/urandom >noise";
 #[test]
 fn a_node_takes_the_cache_of_a_manager_until_it_is_pruned() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let of_worker = build(worker, NOISE).unwrap();
     let of_manager = build(manager, NOISE).unwrap();
     assert_ne!(of_manager, of_worker, "a worker's image is no cache for others");
@@ -85,7 +86,8 @@ fn the_cache_outlives_a_crash_and_keeps_its_limit() {
 
     run(host, "image rm my/app");
     host.stop().unwrap();
-    let (config, layers) = (host.folder().join("small.toml"), count("layers"));
+    let config = host.folder().join("small.toml");
+    let layers = count("layers");
     std::fs::write(&config, "build_cache_size = \"4MB\"").unwrap();
     host.set_daemon_options(&["--config", &config.to_string_lossy()]);
     host.start().unwrap();

@@ -26,7 +26,9 @@ fn wait_for_ready(manager: &Host, count: usize) {
 #[test]
 fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     let lab = booted(4).unwrap();
-    let (first, away, late) = (lab.host(1), lab.host(3), lab.host(4));
+    let first = lab.host(1);
+    let away = lab.host(3);
+    let late = lab.host(4);
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();
     shoal(&["swarm", "init", "--advertise-addr", first.address()]);
     lab.host(2).join(first, "manager").unwrap();
@@ -35,7 +37,8 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     wait_for_ready(first, 3);
     shoal(&["service", "create", "-d", "--name", "web", "--mode", "global", IMAGE]);
     let tasks = first.wait_for_running("web", 3, LONG).unwrap();
-    let (old, before) = (token(first), shoal(&["swarm", "ca"]));
+    let old = token(first);
+    let before = shoal(&["swarm", "ca"]);
 
     // A node that is away would be locked out: it is waited for, and both authorities count.
     away.kill().unwrap();
@@ -73,7 +76,8 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     assert!(tasks.iter().all(|task| kept.iter().any(|now| now.id == task.id)), "{kept:?}");
 
     // Docker's own command waits until it is done, and shows the next one.
-    let (between, dir) = (shoal(&["swarm", "ca"]), lab.folder());
+    let between = shoal(&["swarm", "ca"]);
+    let dir = lab.folder();
     let shown = first.docker(dir, &["swarm", "ca", "--rotate"]).unwrap().ok().unwrap();
     let now = shoal(&["swarm", "ca"]);
     assert!(now != between && shown.trim_end().ends_with(now.trim_end()), "{shown}");

@@ -53,7 +53,8 @@ fn an_expired_certificate_is_refused_with_the_reason() {
 fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
     let lab = booted(2).unwrap();
     init(&lab);
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let expires = || {
         let args = ["node", "inspect", "--format", "{{.CertificateExpiresAt}}", "h1"];
         manager.shoal(&args)?.ok()

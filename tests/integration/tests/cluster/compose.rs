@@ -117,10 +117,12 @@ impl<'a> Project<'a> {
 #[test]
 fn both_tools_manage_one_project() {
     let lab = booted(1).unwrap();
-    let (site, other) = (Project::new(&lab), other_tool());
+    let site = Project::new(&lab);
+    let other = other_tool();
     let ids = |services: &str| site.shoal(&format!("compose ps -aq {services}"));
     site.shoal("compose up --wait");
-    let (db, mut web) = (ids("db migrate"), ids("web side"));
+    let db = ids("db migrate");
+    let mut web = ids("web side");
     site.shoal("compose exec web touch /scratch/kept");
     assert_eq!(site.token(), "one");
     assert_eq!(site.shoal("compose exec web stat -c %u:%a /run/secrets/token"), "7:440");
@@ -243,8 +245,10 @@ fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
         if service.get("build").is_some() {
             return None;
         }
-        (service["image"], service["init"]) = (json!("box:1"), json!(true));
-        (service["entrypoint"], service["command"]) = (Value::Null, json!(["sleep", "600"]));
+        service["image"] = json!("box:1");
+        service["init"] = json!(true);
+        service["entrypoint"] = Value::Null;
+        service["command"] = json!(["sleep", "600"]);
         if let Some(check) = service.get_mut("healthcheck") {
             *check = json!({ "test": ["CMD", "true"], "interval": "200ms" });
         }
@@ -262,7 +266,8 @@ fn public_examples_come_up_with_all_three_commands() {
         return testkit::skip("COMPOSE_FILES is not set");
     };
     let lab = joined(1, 2).unwrap();
-    let (site, mut count) = (Project::new(&lab), 0);
+    let site = Project::new(&lab);
+    let mut count = 0;
     fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
     let examples = fs::read_dir(Path::new(&dir).join("awesome-compose")).unwrap();
     for example in examples.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {

@@ -65,7 +65,8 @@ fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
 #[test]
 fn one_of_three_managers_on_a_full_disk_does_not_stop_the_cluster() {
     let lab = Lab::new(3).unwrap();
-    let (first, full) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let full = lab.host(2);
     let disk = SmallDisk::below(full, 256);
     for host in lab.hosts() {
         host.start().unwrap();

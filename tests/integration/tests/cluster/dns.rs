@@ -100,7 +100,8 @@ struct UpstreamServer {
 impl UpstreamServer {
     fn start(host: &Host, address: IpAddr) -> Self {
         let requested = Arc::<AtomicUsize>::default();
-        let (by_datagram, by_stream) = (Arc::clone(&requested), Arc::clone(&requested));
+        let by_datagram = Arc::clone(&requested);
+        let by_stream = Arc::clone(&requested);
         let sockets = in_namespace(&host.netns(), move || {
             Ok((UdpSocket::bind((address, 53))?, TcpListener::bind((address, 53))?))
         });
@@ -179,7 +180,8 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
     let tasks = manager.wait_for_running("db", 3, LONG).unwrap();
     let by_turns = manager.wait_for_running("turns", 2, LONG).unwrap();
     for task in [&tasks[0], &by_turns[0]] {
-        let (host, netns) = (lab.host_of(task), lab.host_of(task).task_netns(&task.id));
+        let host = lab.host_of(task);
+        let netns = lab.host_of(task).task_netns(&task.id);
         answers_of(&netns, &tasks, task == &tasks[0]);
         let text = file_of(host, task, "resolv.conf");
         assert!(text.starts_with("nameserver 127.0.0.11\n"), "{text}");
@@ -253,7 +255,8 @@ fn answers_of(netns: &Path, tasks: &[Task], of_its_own: bool) {
     assert_eq!((none.metadata.response_code, none.answers.len()), (ResponseCode::NoError, 0));
 
     for task in tasks {
-        let (full, short) = (format!("{}.{}", task.name, task.id), &task.id[..12]);
+        let full = format!("{}.{}", task.name, task.id);
+        let short = &task.id[..12];
         let (own, ttl) = found(netns, &full, RecordType::A).unwrap();
         assert!(own.is_subset(&each) && own.len() == 1 && ttl == 1, "{own:?} for {ttl} s");
         assert_eq!(found(netns, &task.name, RecordType::A).unwrap().0, own);
@@ -280,7 +283,8 @@ fn name_of(netns: &Path, address: IpAddr) -> String {
 fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     let mut lab = joined(1, 1).unwrap();
     lab.add_client().unwrap();
-    let (manager, client) = (lab.host(1), lab.client());
+    let manager = lab.host(1);
+    let client = lab.client();
     let server = UpstreamServer::start(client, client.address().parse().unwrap());
     done(manager, &["network", "create", "-d", "overlay", "back"]);
     done(manager, &["network", "create", "-d", "overlay", "--internal", "inner"]);
@@ -383,7 +387,8 @@ impl Follower {
         let stop = Arc::<AtomicBool>::default();
         let ended = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let (mut responded, mut failed) = (0, Vec::new());
+            let mut responded = 0;
+            let mut failed = Vec::new();
             while !ended.load(Relaxed) && failed.len() < 10 {
                 let (all, _) = match found(&netns, "tasks.db", RecordType::A) {
                     Ok(found) => found,

@@ -121,7 +121,8 @@ fn only_reads(case: &Case) -> bool {
 fn the_docker_cli_drives_a_cluster() {
     let lab = joined(3, 0).unwrap();
     std::fs::write(lab.folder().join("stack.yml"), STACK).unwrap();
-    let (mut wrong, cases) = (String::new(), read(LINES));
+    let mut wrong = String::new();
+    let cases = read(LINES);
     assert!(cases.len() >= 120, "{} command lines", cases.len());
     let current = current();
     for (number, case) in cases.iter().enumerate() {
@@ -129,7 +130,8 @@ fn the_docker_cli_drives_a_cluster() {
         let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
         let host = lab.host(case.host);
         // Both ask, and change things by turns.
-        let (asks, turn) = (only_reads(case), number % 2 == 0);
+        let asks = only_reads(case);
+        let turn = number % 2 == 0;
         let old = current.is_none() || asks || turn;
         let new = current.as_ref().filter(|_| asks || !turn);
         let answers = old.then(|| host.docker(lab.folder(), &args));

@@ -59,7 +59,8 @@ impl Nets {
     fn crosses(&self, network: &str, from: usize, to: usize) -> anyhow::Result<()> {
         let (tasks, word) =
             if network == "secret" { (&self.secret, SECRET) } else { (&self.plain, PLAIN) };
-        let (near, there) = (self.task_netns(tasks, from), self.task_on(tasks, to));
+        let near = self.task_netns(tasks, from);
+        let there = self.task_on(tasks, to);
         let target = SocketAddr::new(address_on(&self.lab, there), 80);
         let seen = in_namespace(&near, move || whoami_with_marker(target, word))?;
         anyhow::ensure!(seen.task == there.name, "{} answered", seen.task);
@@ -169,12 +170,14 @@ impl Sandbox {
         on_host(host, &format!("ip link set vx netns {}", self.path.display()));
         self.run("ip link set vx up");
         for (other, at) in others {
-            let (to, dst) = (other.mac_address(), at.address());
+            let to = other.mac_address();
+            let dst = at.address();
             self.run(&format!("bridge fdb replace {to} dev vx dst {dst} self permanent"));
         }
         for line in neighbours.lines().filter(|line| line.contains("PERMANENT")) {
             let words: Vec<&str> = line.split_whitespace().collect();
-            let (hop, to) = (words[0], words[2]);
+            let hop = words[0];
+            let to = words[2];
             self.run(&format!("ip -6 neigh replace {hop} lladdr {to} dev vx nud permanent"));
         }
         for line in routes.lines().filter(|line| line.contains("via")) {
@@ -246,9 +249,11 @@ fn a_wrong_forwarding_entry_leaks_nothing_and_is_repaired() {
     let nets = Nets::new();
     let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
-    let (second, third) = (nets.lab.host(2), nets.lab.host(3));
+    let second = nets.lab.host(2);
+    let third = nets.lab.host(3);
     let vni = nets.vnis.0;
-    let (here, there) = (Sandbox::new(second, vni), Sandbox::new(third, vni));
+    let here = Sandbox::new(second, vni);
+    let there = Sandbox::new(third, vni);
     // Nobody mends it meanwhile.
     second.freeze().unwrap();
     let to = there.mac_address();
@@ -308,7 +313,8 @@ fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
     let mut lab = joined(1, 2).unwrap();
     lab.add_client().unwrap();
     let nets = Nets::on(lab);
-    let (second, third) = (nets.lab.host(2), nets.lab.host(3));
+    let second = nets.lab.host(2);
+    let third = nets.lab.host(3);
     let forge = |vni: u32, tasks: &[Task]| {
         let ends = [2, 3].map(|number| address_on(&nets.lab, nets.task_on(tasks, number)));
         let [from, to] = [second, third].map(|host| Sandbox::new(host, vni).mac_address());
@@ -323,14 +329,17 @@ fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
         socket
     };
     let send = |from: &Host, packet: &[u8]| {
-        let (packet, to) = (packet.to_vec(), third.port_v4(4789));
+        let packet = packet.to_vec();
+        let to = third.port_v4(4789);
         // The belt says to the sender that it may not.
         let _ = in_namespace(&from.netns(), move || {
             Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(&packet, to)?)
         });
     };
-    let (secret, plain) = (listen(&nets.secret), listen(&nets.plain));
-    let (of_secret, of_plain) = (forge(nets.vnis.0, &nets.secret), forge(nets.vnis.1, &nets.plain));
+    let secret = listen(&nets.secret);
+    let plain = listen(&nets.plain);
+    let of_secret = forge(nets.vnis.0, &nets.secret);
+    let of_plain = forge(nets.vnis.1, &nets.plain);
     for from in [second, nets.lab.client()] {
         for _ in 0..5 {
             send(from, &of_secret);
@@ -368,7 +377,8 @@ fn keys_rotate_under_load_without_packet_loss() {
     // A tunnel in user space on busy cores loses packets, whatever its keys.
     let _alone = alone();
     let nets = Nets::new();
-    let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
+    let manager = nets.lab.host(1);
+    let third = nets.lab.host(3);
     let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     for generation in 2..=3 {
         let before = encryption_status(manager, "h3");
@@ -416,7 +426,8 @@ const RATE: u32 = 1_923;
 #[test]
 fn a_removed_node_stops_being_a_peer_at_once() {
     let nets = Nets::new();
-    let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
+    let manager = nets.lab.host(1);
+    let third = nets.lab.host(3);
     third.freeze().unwrap();
     nets.crosses("secret", 3, 1).unwrap();
     wait_until("h3 to be down", LONG, || {
@@ -507,7 +518,8 @@ fn two_encrypted_networks_with_the_same_subnet_are_isolated() {
 #[test]
 fn network_check_reports_a_closed_port() {
     let nets = Nets::new();
-    let (manager, third) = (nets.lab.host(1), nets.lab.host(3));
+    let manager = nets.lab.host(1);
+    let third = nets.lab.host(3);
     let check = || {
         let answer = manager.shoal(&["network", "check", "secret"]).unwrap();
         format!("{}{}", answer.out, answer.err)
@@ -544,7 +556,9 @@ fn network_check_reports_a_closed_port() {
 fn a_node_behind_nat_joins_encrypted_networks() {
     let mut lab = booted(3).unwrap();
     lab.add_client().unwrap();
-    let (manager, third, router) = (lab.host(1), lab.host(3), lab.client());
+    let manager = lab.host(1);
+    let third = lab.host(3);
+    let router = lab.client();
     for line in [
         "ip addr flush dev eth0",
         "ip link set eth0 down",

@@ -8,7 +8,8 @@ use integration::Lab;
 #[test]
 fn hosts_reach_each_other_until_a_link_is_cut() {
     let lab = Lab::new(2).unwrap();
-    let (a, b) = (lab.host(1), lab.host(2));
+    let a = lab.host(1);
+    let b = lab.host(2);
     let reaches = || {
         let listener = format!("exec 3<>/dev/tcp/{}/1", b.address());
         // Nobody listens: a reachable host refuses, an unreachable one lets the time run out.

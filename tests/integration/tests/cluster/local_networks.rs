@@ -76,7 +76,8 @@ fn a_node_has_local_networks_even_outside_a_cluster() {
 #[test]
 fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let place = ["--constraint", "node.hostname==h2", "--network", "bridge"];
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "2"];
     done(manager, &[&create[..], &place, &[IMAGE]].concat());
@@ -160,7 +161,8 @@ fn each_node_creates_a_network_from_its_own_configuration() {
         let parent = ["-o", "parent=eth0", "parts"];
         done(lab.host(number), &[&create[..], &words, &parent].concat());
     }
-    let (second, third) = (lab.host(2), lab.host(3));
+    let second = lab.host(2);
+    let third = lab.host(3);
     assert!(listed(second).contains(&"parts null local".to_owned()));
     done(
         manager,
@@ -190,7 +192,8 @@ fn each_node_creates_a_network_from_its_own_configuration() {
     .unwrap();
     let tasks = manager.wait_for_running("web", 2, LONG).unwrap();
     let on = |host: &str| tasks.iter().find(|task| task.node == host).unwrap();
-    let (two, three) = (on("h2"), on("h3"));
+    let two = on("h2");
+    let three = on("h3");
     let address = |host: &Host, task: &Task| -> IpAddr {
         let shown = host.shoal(&["network", "inspect", "wire"]).unwrap().json().unwrap();
         assert_eq!((&shown[0]["Scope"], &shown[0]["Driver"]), (&"swarm".into(), &"macvlan".into()));
@@ -198,7 +201,8 @@ fn each_node_creates_a_network_from_its_own_configuration() {
         let there = shown[0]["Containers"][&task.id]["IPv4Address"].as_str().unwrap().to_owned();
         there.split('/').next().unwrap().parse().unwrap()
     };
-    let (at_two, at_three) = (address(second, two), address(third, three));
+    let at_two = address(second, two);
+    let at_three = address(third, three);
     assert_eq!(
         (at_two.to_string(), at_three.to_string()),
         ("10.254.0.64".to_owned(), "10.254.0.96".to_owned())
@@ -249,7 +253,8 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     }
     let item = manager.wait_for_running("one", 1, LONG).unwrap().remove(0);
     let two = manager.wait_for_running("two", 1, LONG).unwrap().remove(0);
-    let (second, third) = (lab.host(2), lab.host(3));
+    let second = lab.host(2);
+    let third = lab.host(3);
 
     // A worker knows the name, though none of its tasks is on the network.
     refused(second, &["network", "create", "side"], "network with name side already exists");
@@ -312,7 +317,8 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
 #[test]
 fn a_connect_that_times_out_leaves_the_container_disconnected() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     done(manager, &["network", "create", "-d", "overlay", "--attachable", "side"]);
     let place = ["--constraint", "node.hostname==h2"];
     done(manager, &[&["service", "create", "-d", "--name", "web"], &place[..], &[IMAGE]].concat());

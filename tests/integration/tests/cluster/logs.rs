@@ -32,7 +32,8 @@ fn lines_of_all_tasks_are_shown_with_their_source() {
 #[test]
 fn following_logs_continues_after_a_daemon_restart() {
     let lab = running(1, 1, "web", 2).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let tasks = manager.running_tasks("web").unwrap();
     let task = tasks.iter().find(|task| task.node == worker.name()).unwrap();
     let netns = worker.task_netns(&task.id);

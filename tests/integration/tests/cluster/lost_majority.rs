@@ -6,7 +6,8 @@ use integration::{IMAGE, LONG, joined, running, wait_until};
 #[test]
 fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
     let lab = integration::booted(2).unwrap();
-    let (first, second) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let second = lab.host(2);
     first.shoal(&["swarm", "init", "--advertise-addr", first.address()]).unwrap().ok().unwrap();
     first.shoal(&["node", "ls"]).unwrap().ok().unwrap();
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "0", IMAGE];
@@ -25,7 +26,8 @@ fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
 #[test]
 fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     let lab = running(3, 1, "web", 4).unwrap();
-    let (left, lost) = (lab.host(1), lab.host(2));
+    let left = lab.host(1);
+    let lost = lab.host(2);
     let rejected =
         left.shoal(&["swarm", "init", "--force-new-cluster"]).unwrap().failure().unwrap();
     assert!(rejected.contains("the swarm has a leader"), "{rejected}");
@@ -76,7 +78,8 @@ fn only_a_manager_can_force_a_new_cluster() {
 #[test]
 fn published_ports_avoid_dead_nodes_even_without_a_leader() {
     let lab = joined(3, 1).unwrap();
-    let (left, worker) = (lab.host(1), lab.host(4));
+    let left = lab.host(1);
+    let worker = lab.host(4);
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "4", "-p", "8080:80"];
     left.shoal(&[&create[..], &[IMAGE]].concat()).unwrap().ok().unwrap();
     assert_eq!(left.spread("web").unwrap().len(), 4);

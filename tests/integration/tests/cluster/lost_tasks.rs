@@ -6,7 +6,8 @@ use integration::{LONG, running, wait_for, wait_until};
 #[test]
 fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
     let lab = running(1, 1, "web", 2).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let before = manager.running_tasks("web").unwrap();
     let lost = before.iter().find(|task| task.node == "h2").unwrap();
     let kept = before.iter().find(|task| task.node == "h1").unwrap();

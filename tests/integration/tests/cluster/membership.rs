@@ -9,7 +9,8 @@ use integration::{Host, IMAGE, LONG, booted, in_namespace, joined, wait_until};
 #[test]
 fn a_manager_with_an_empty_disk_catches_up_with_a_thousand_services() {
     let lab = booted(2).unwrap();
-    let (first, second) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let second = lab.host(2);
     first.shoal(&["swarm", "init", "--advertise-addr", first.address()]).unwrap().ok().unwrap();
     (0..1_000).for_each(|number| create_service(first, number));
     second.join(first, "manager").unwrap();
@@ -114,7 +115,8 @@ fn hosts_without_ipv4_become_a_cluster() {
 #[test]
 fn leaving_needs_force_on_a_manager_and_not_on_a_worker() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let rejected = manager.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
     assert!(rejected.contains("--force"), "{rejected}");
     let text = worker.shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
@@ -129,7 +131,8 @@ fn leaving_needs_force_on_a_manager_and_not_on_a_worker() {
 #[test]
 fn a_host_whose_udp_ports_are_in_use_cannot_join() {
     let lab = booted(2).unwrap();
-    let (first, second) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let second = lab.host(2);
     let take = |host: &integration::Host, port: u16| {
         let taken = in_namespace(&host.netns(), move || Ok(UdpSocket::bind(("0.0.0.0", port))?));
         taken.unwrap()

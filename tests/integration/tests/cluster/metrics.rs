@@ -95,7 +95,8 @@ fn connected(lab: &Lab) -> Vec<Task> {
     run(manager, &[&["service", "create", "-d"], &words[..], &[IMAGE]].concat());
     let tasks = manager.wait_for_running("db", 2, LONG).unwrap();
     for (from, to) in [(1, 2), (2, 1)] {
-        let (from, to) = (lab.host(from), lab.host(to));
+        let from = lab.host(from);
+        let to = lab.host(to);
         wait_until("a handshake is told", LONG, || {
             let scrape = Scrape::of(to, from)?;
             let labels = [("peer", to.name()), ("generation", "1")];
@@ -109,7 +110,8 @@ fn connected(lab: &Lab) -> Vec<Task> {
 }
 
 fn traffic(lab: &Lab, from: usize, to: usize) -> (f64, f64) {
-    let (from, to) = (lab.host(from), lab.host(to));
+    let from = lab.host(from);
+    let to = lab.host(to);
     let scrape = Scrape::of(to, from).unwrap();
     let labels = [("peer", to.name()), ("generation", "1")];
     let of = |name: &str| scrape.value(name, &labels).unwrap();
@@ -119,7 +121,8 @@ fn traffic(lab: &Lab, from: usize, to: usize) -> (f64, f64) {
 #[test]
 fn a_scrape_has_tunnel_and_cluster_metrics() {
     let lab = measured();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let alone = Scrape::of(manager, worker).unwrap();
     assert!(!alone.has_any("shoal_tunnel_"), "{}", alone.0);
     assert!(!alone.has_any("swarm_manager_"), "a worker knows nothing of it: {}", alone.0);
@@ -189,7 +192,8 @@ fn send(from: &Host, to: SocketAddr, packet: Vec<u8>) {
 #[test]
 fn drops_are_counted_by_cause_and_cleartext_packets_by_direction() {
     let lab = measured();
-    let (near, far) = (lab.host(1), lab.host(2));
+    let near = lab.host(1);
+    let far = lab.host(2);
     connected(&lab);
     let to = |port: u16| SocketAddr::new(far.address().parse().unwrap(), port);
     for port in [4793, 4794] {
@@ -224,7 +228,8 @@ fn network_inspect_shows_the_tunnels_of_the_local_node() {
     let lab = measured();
     connected(&lab);
     for (own, peer) in [(1, 2), (2, 1)] {
-        let (own, peer) = (lab.host(own), lab.host(peer));
+        let own = lab.host(own);
+        let peer = lab.host(peer);
         // Nodes look at their paths to each other by themselves.
         let shown = wait_for("bytes are counted", SHORT, || {
             let shown = inspect(own, "back");

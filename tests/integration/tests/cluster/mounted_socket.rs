@@ -12,7 +12,8 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 fn left_with(manager: &UnixDatagram) -> RawFd {
     manager.set_read_timeout(Some(SHORT)).unwrap();
     loop {
-        let (mut text, mut control) = ([0; 64], nix::cmsg_space!([i32; 1]));
+        let mut text = [0; 64];
+        let mut control = nix::cmsg_space!([i32; 1]);
         let mut parts = [IoSliceMut::new(&mut text)];
         let from = manager.as_raw_fd();
         let got = recvmsg::<()>(from, &mut parts, Some(&mut control), MsgFlags::empty()).unwrap();

@@ -44,7 +44,8 @@ impl Poller {
         let stop = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+            let mut last = Instant::now();
+            let mut longest = Duration::ZERO;
             while !flag.load(Relaxed) {
                 if ask() {
                     longest = longest.max(last.elapsed());
@@ -67,9 +68,11 @@ impl Poller {
 /// Names and new connections of one container, and published ports of its node.
 fn check_connectivity(lab: &Lab, host: &Host, task: &Task) -> Vec<(&'static str, Poller)> {
     let vip = SocketAddr::new(host.address_of(task, "db").unwrap(), 80);
-    let (inside, client) = (host.task_netns(&task.id), lab.client().netns());
+    let inside = host.task_netns(&task.id);
+    let client = lab.client().netns();
     let mesh = host.port_v4(8080);
-    let (names, services) = (inside.clone(), inside);
+    let names = inside.clone();
+    let services = inside;
     vec![
         ("names", Poller::begin(move || in_namespace(&names, look_up).is_ok())),
         (
@@ -96,7 +99,8 @@ fn look_up() -> anyhow::Result<()> {
 fn another_build_of_the_daemon_takes_over_without_a_gap() {
     let _alone = alone();
     let (lab, tasks) = cluster();
-    let (manager, third) = (lab.host(1), lab.host(3));
+    let manager = lab.host(1);
+    let third = lab.host(3);
     let task = task_on(&tasks, third);
     let before = third.netd().unwrap();
     let ways = check_connectivity(&lab, third, task);
@@ -140,7 +144,8 @@ fn netd_that_is_killed_is_back_within_a_second() {
 #[test]
 fn a_node_is_reached_when_its_host_has_another_address() {
     let lab = booted(3).unwrap();
-    let (manager, third) = (lab.host(1), lab.host(3));
+    let manager = lab.host(1);
+    let third = lab.host(3);
     manager.shoal(&["swarm", "init", "--advertise-addr", manager.address()]).unwrap().ok().unwrap();
     // One names a link, the other nothing at all; the third keeps its address.
     third.join_with(manager, "worker", &["--data-path-addr", "eth0"]).unwrap();
@@ -154,7 +159,8 @@ fn a_node_is_reached_when_its_host_has_another_address() {
 
 /// Replaces all of a host's IPv4 addresses with another one.
 fn change_address(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
-    let (here, there) = (task_on(tasks, manager), task_on(tasks, third));
+    let here = task_on(tasks, manager);
+    let there = task_on(tasks, third);
     let far = SocketAddr::new(manager.address_of(here, &there.name).unwrap(), 80);
     let inside = manager.task_netns(&here.id);
     let reaches = move |to| in_namespace(&inside, move || whoami_tcp(to)).is_ok();

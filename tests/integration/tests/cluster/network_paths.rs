@@ -39,7 +39,8 @@ fn with_services(managers: usize, workers: usize) -> (Lab, Vec<Task>, Vec<Task>)
 #[test]
 fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_answer() {
     let (lab, servers, clients) = with_services(1, 2);
-    let (cut, dead) = (lab.host(2), lab.host(3));
+    let cut = lab.host(2);
+    let dead = lab.host(3);
     let client = of(&clients, cut);
     let vip = SocketAddr::new(addresses(&lab, client, "db")[0], 80);
     let [own, gone] = [cut, dead].map(|host| of(&servers, host).name.clone());
@@ -108,7 +109,8 @@ fn network_check_explains_problems_between_nodes() {
     assert_eq!(code, 1);
     assert!(error.contains("nonesuch"), "{error}");
 
-    let (narrow, deaf) = (lab.host(3), lab.host(2));
+    let narrow = lab.host(3);
+    let deaf = lab.host(2);
     narrow.limit_mtu(1_400).unwrap();
     let (code, json, error) = check(manager, &["--format", "json", "back"]);
     assert_eq!(code, 1, "{json}");
@@ -162,7 +164,8 @@ fn network_check_explains_problems_between_nodes() {
 fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
     let mut lab = joined(1, 2).unwrap();
     lab.add_client().unwrap();
-    let (manager, taken) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let taken = lab.host(2);
     let held = in_namespace(&taken.netns(), || Ok(TcpListener::bind("0.0.0.0:8080")?)).unwrap();
     create(manager, &["--name", "web", "-p", "8080:80", "--replicas", "3"]);
     create(manager, &["--name", "quiet", "--replicas", "1"]);

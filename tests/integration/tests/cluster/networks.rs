@@ -143,10 +143,12 @@ impl Clients {
     const FAILURES_MAX: usize = 20;
 
     fn begin(lab: &Lab, target: SocketAddr) -> Self {
-        let (stop, responded) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let responded = Arc::<AtomicU64>::default();
         let thread = |_| {
-            let (stop, responded, path) =
-                (Arc::clone(&stop), Arc::clone(&responded), lab.client().netns());
+            let stop = Arc::clone(&stop);
+            let responded = Arc::clone(&responded);
+            let path = lab.client().netns();
             std::thread::spawn(move || {
                 in_namespace(&path, move || {
                     let mut failed = Vec::new();
@@ -333,7 +335,8 @@ fn adding_a_port_replaces_no_task_and_adding_a_network_only_its_services() {
         let tasks = manager.wait_for_running(service, 2, LONG).unwrap();
         tasks.into_iter().map(|task| task.id).collect()
     };
-    let (first, others) = (ids("web"), ids("other"));
+    let first = ids("web");
+    let others = ids("other");
     let update = |words: &[&str], service: &str| {
         let args = [&["service", "update", "-q"], words, &[service]].concat();
         manager.shoal(&args).unwrap().ok().unwrap();

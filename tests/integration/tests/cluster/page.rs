@@ -30,7 +30,8 @@ fn chromium_drives_the_dashboard() {
 #[test]
 fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let shoal = |line: &str| manager.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap();
     for options in ["web -p 8080:80 --constraint node.role==worker", "idle --mode global"] {
         shoal(&format!("service create -d --name {options} {IMAGE}")).ok().unwrap();

@@ -11,7 +11,8 @@ const APP: &str = "127.0.0.1:5000/team/app";
 #[test]
 fn a_pushed_image_runs_on_another_node() {
     let lab = joined(1, 1).unwrap();
-    let (first, second) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let second = lab.host(2);
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let dir = lab.folder().join("registry");
     fs::create_dir(&dir).unwrap();

@@ -27,10 +27,8 @@ fn nodes_pull_the_pinned_image_with_the_users_login() {
     let digest = registry.add_image(&layout, "team/app", "1").unwrap();
 
     let dir = format!("DOCKER_CONFIG={}", lab.folder().join("docker").display());
-    let (shoal, socket) = (
-        program("shoal", "SHOAL_BIN", false).unwrap(),
-        format!("unix://{}", manager.socket().display()),
-    );
+    let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
+    let socket = format!("unix://{}", manager.socket().display());
     let as_user = |args: &[&str]| {
         let begin = [dir.as_str(), shoal.to_str().unwrap(), "-H", &socket];
         manager.inside("env", &[&begin[..], args].concat()).unwrap()

@@ -52,7 +52,9 @@ fn wait_for_services(host: &Host, wanted: &str) {
 #[test]
 fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     let lab = cluster(3);
-    let (manager, worker, newer) = (lab.host(1), lab.host(2), lab.host(3));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    let newer = lab.host(3);
     run(manager, "secret create word /etc/passwd");
     run(manager, &format!("{CREATE} --name web --secret word -p 8080:80 {IMAGE}"));
     run(manager, &format!("{CREATE} --name changed {IMAGE}"));
@@ -69,7 +71,8 @@ fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     run(manager, "service scale web=3");
     run(manager, &format!("{CREATE} --name later --replicas 2 {IMAGE}"));
     let running = || [worker, newer].map(|host| containers(host).unwrap());
-    let (services, before) = (run(manager, SERVICES), running());
+    let services = run(manager, SERVICES);
+    let before = running();
     run(manager, &format!("{CREATE} --name unwanted {IMAGE}"));
 
     manager.kill().unwrap();
@@ -119,7 +122,8 @@ fn a_node_follows_only_one_of_two_restores() {
     run(old, &format!("{CREATE} --name web {IMAGE}"));
     follower.join(old, "manager").unwrap();
     backup(&lab, follower);
-    let (services, before) = (run(old, SERVICES), containers(worker).unwrap());
+    let services = run(old, SERVICES);
+    let before = containers(worker).unwrap();
     assert!(restore(&lab, first).failure().unwrap().contains("the swarm has a leader"));
     assert!(restore(&lab, worker).failure().unwrap().contains("already part of a swarm"));
     for host in [old, follower] {
@@ -170,7 +174,8 @@ fn a_node_follows_only_one_of_two_restores() {
 #[test]
 fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty_host() {
     let lab = booted(2).unwrap();
-    let (first, second) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let second = lab.host(2);
     let shoal = |host: &Host, line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap();
     run(first, &format!("swarm init --advertise-addr {}", first.address()));
     run(first, "secret create before /etc/passwd");
@@ -206,7 +211,9 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     second.stop().unwrap();
     second.set_clock_offset("+1d");
     second.start().unwrap();
-    let (address, key, share) = (second.address(), key.display(), share.display());
+    let address = second.address();
+    let key = key.display();
+    let share = share.display();
     let output =
         run(second, &format!("swarm restore --advertise-addr {address} --key-file {key} {share}"));
     assert!(output.starts_with(&format!("Restored from {share}/swarm-")), "{output}");

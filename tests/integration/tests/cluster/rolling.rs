@@ -19,7 +19,8 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
     manager.shoal(&create).unwrap().ok().unwrap();
     manager.wait_for_running("web", 50, LONG).unwrap();
 
-    let (created, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let created = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let ports: Vec<_> = lab.hosts().iter().map(|host| host.port_v4(8080)).collect();
     for port in &ports {
         wait_until("the published port", LONG, || {
@@ -31,7 +32,9 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
     thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| {
-                let (created, is_over, ports) = (&created, &is_over, &ports);
+                let created = &created;
+                let is_over = &is_over;
+                let ports = &ports;
                 let netns = lab.client().netns();
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {

@@ -28,7 +28,8 @@ impl Node {
     /// A shell script in the lab's folder, whose `shoal` asks this node.
     fn script(&self, line: &str) -> String {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap().canonicalize().unwrap();
-        let (dir, socket) = (self.0.folder(), self.0.host(1).socket());
+        let dir = self.0.folder();
+        let socket = self.0.host(1).socket();
         format!(
             "cd {dir:?}; export PATH={:?}:$PATH DOCKER_CONFIG=$PWD \
              SHOAL_HOST=unix://{socket:?}; {line}",
@@ -130,7 +131,8 @@ fn signals_and_keys_reach_the_program_and_detach_keys_leave_it_running() {
 
     let pty =
         openpty(&Winsize { ws_row: 31, ws_col: 97, ws_xpixel: 0, ws_ypixel: 0 }, None).unwrap();
-    let (mut keyboard, terminal) = (File::from(pty.master), pty.slave);
+    let mut keyboard = File::from(pty.master);
+    let terminal = pty.slave;
     let mode = || tcgetattr(&terminal).unwrap().local_flags;
     let usual = mode();
     let in_terminal = |line: &str| {

@@ -80,7 +80,9 @@ fn transmitted(host: &Host) -> u64 {
 #[test]
 fn an_image_outlives_the_node_that_made_it() {
     let lab = cluster(4, 2);
-    let (manager, builder, late) = (lab.host(1), lab.host(3), lab.host(4));
+    let manager = lab.host(1);
+    let builder = lab.host(3);
+    let late = lab.host(4);
     load(builder);
     let id = create_image(builder, IMAGE, APP, 1_000);
     builder.join(manager, "worker").unwrap();
@@ -125,7 +127,8 @@ fn the_building_node_sends_an_image_once_and_only_missing_layers_travel() {
     run(builder, &format!("service create -d --name web --replicas 6 {APP}"));
     builder.wait_for_running("web", 6, LONG).unwrap();
     assert_eq!(builder.spread("web").unwrap().len(), 6);
-    let (sent, wire) = (counted(builder, "sent"), transmitted(builder));
+    let sent = counted(builder, "sent");
+    let wire = transmitted(builder);
     println!("a layer of {bytes} bytes: {sent} of layers sent, {wire} on the wire");
     assert!(bytes <= sent && sent <= wire && wire <= bytes * 3 / 2, "{sent}, {wire}");
 
@@ -138,7 +141,8 @@ fn the_building_node_sends_an_image_once_and_only_missing_layers_travel() {
 #[test]
 fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
     let lab = cluster(3, 3);
-    let (manager, loader) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let loader = lab.host(2);
     // So that the other worker keeps the spare copy.
     run(manager, "node update --availability drain h1");
     let wall = "add table inet wall; add chain inet wall in { type filter hook input \
@@ -166,7 +170,8 @@ fn a_registry_ranks_below_built_images_and_above_loaded_ones_and_may_be_down() {
     const NAME: &str = "127.0.0.1:5000/team/app:1";
     let lab = cluster(4, 3);
     let registry = Registry::serve(&lab, None).unwrap();
-    let (manager, outsider) = (lab.host(1), lab.host(4));
+    let manager = lab.host(1);
+    let outsider = lab.host(4);
     load(outsider);
     let pushed = create_image(outsider, IMAGE, NAME, 10);
     run(outsider, &format!("image push {NAME}"));

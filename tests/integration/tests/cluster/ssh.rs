@@ -21,7 +21,8 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
         return;
     }
     let lab = booted(2).unwrap();
-    let (far, near) = (lab.host(1), lab.host(2));
+    let far = lab.host(1);
+    let near = lab.host(2);
     let ssh = Ssh::start(&lab, far);
 
     // Everything goes over it: writes, texts, and an image's megabytes.
@@ -97,7 +98,8 @@ impl Ssh {
             far.socket().display(),
         );
         fs::write(folder.join("authorized"), line).unwrap();
-        let (dir, address) = (folder.display(), far.address());
+        let dir = folder.display();
+        let address = far.address();
         let config = format!(
             "Port {PORT}\nListenAddress {address}\nHostKey {dir}/host\nPidFile none\n\
              AuthorizedKeysFile {dir}/authorized\nPermitRootLogin prohibit-password\n\

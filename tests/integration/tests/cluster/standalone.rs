@@ -106,7 +106,8 @@ fn containers_stop_and_start_in_dependency_order() {
     };
     let until_order =
         |text: &str| wait_until(text, LONG, || Ok(written(host, "order") == text)).unwrap();
-    let (policy, label) = ("--restart unless-stopped", "-l com.docker.compose");
+    let policy = "--restart unless-stopped";
+    let label = "-l com.docker.compose";
     let health = "--health-cmd cat</dev/shm/ready --health-interval 100ms";
     run(host, &format!("{policy} {label}.service=db {health}"), &script("db", (0.5, 0.0)));
     until_order("+db");
@@ -159,10 +160,12 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
     let lab = lab();
     let host = lab.host(1);
     run(host, "--name stays", SERVER);
-    let (pid, before) = (field(host, "stays", ".State.Pid"), Leftovers::baseline(host).unwrap());
+    let pid = field(host, "stays", ".State.Pid");
+    let before = Leftovers::baseline(host).unwrap();
     let started = std::time::Instant::now();
     assert_eq!(live(host), 6);
-    let (length, mut random) = (started.elapsed().as_millis() as u64, 3);
+    let length = started.elapsed().as_millis() as u64;
+    let mut random = 3;
     // The state after each command. The one that was cut off may or may not have happened.
     let states =
         ["", "one:running", "one:running", "two:running", "two:exited", "two:running", "", ""];

@@ -34,7 +34,8 @@ fn call(host: &Host, from: &str, name: &str) -> anyhow::Result<IpAddr> {
 #[test]
 fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     done(manager, "network create -d overlay --attachable --subnet 10.7.0.0/24 shop");
     done(manager, "network create -d overlay closed");
     let place = "--constraint node.hostname==h1 --network shop";
@@ -95,7 +96,8 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
 fn a_container_keeps_its_port_and_names_through_a_clusters_life() {
     let lab = booted(2).unwrap();
     load_image(&lab).unwrap();
-    let (manager, host) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let host = lab.host(2);
     run(host, "--name first -p 8080:80 -p [::1]:8081:80");
     let other = run(host, "--link first:friend");
     let before = manager.whoami(host.port_v4(8080)).unwrap().task;

@@ -22,14 +22,16 @@ pub(crate) fn below(state: &mut u64, limit: u64) -> u64 {
 
 fn create(host: &Host, name: &str, replicas: &str) {
     let mount = format!("type=bind,source={BUSYBOX},target={BUSYBOX},readonly");
-    let (begin, rest) = (["service", "create", "-d", "--name", name], ["--replicas", replicas]);
+    let begin = ["service", "create", "-d", "--name", name];
+    let rest = ["--replicas", replicas];
     let options = ["--constraint", "node.role==worker", "--mount", &mount, IMAGE];
     host.shoal(&[&begin[..], &rest, &options].concat()).unwrap().ok().unwrap();
 }
 
 /// An image whose pull takes a while, in a registry that every host reaches.
 fn with_large_image(lab: &Lab) -> Registry {
-    let (files, layout) = (lab.folder().join("large"), lab.folder().join("layout"));
+    let files = lab.folder().join("large");
+    let layout = lab.folder().join("layout");
     std::fs::create_dir_all(&files).unwrap();
     let mut random = 11;
     let layers = ["one", "two", "three"].map(|name| {
@@ -47,7 +49,8 @@ fn with_large_image(lab: &Lab) -> Registry {
 fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled() {
     let rounds = std::env::var("SHOAL_ROUNDS").ok().and_then(|text| text.parse().ok());
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     let before = Leftovers::baseline(worker).unwrap();
     let _registry = with_large_image(&lab);
     create(manager, "grows", "3");

@@ -13,7 +13,8 @@ const BUSYBOX: &str = "/bin/busybox";
 /// A service on the worker whose containers have a shell of the host's.
 fn create(host: &Host, name: &str, options: &[&str]) {
     let shell = |target| format!("type=bind,source={BUSYBOX},target={target},readonly");
-    let (busybox, sh) = (shell(BUSYBOX), shell("/bin/sh"));
+    let busybox = shell(BUSYBOX);
+    let sh = shell("/bin/sh");
     let begin = ["service", "create", "-d", "--name", name, "--constraint", "node.role==worker"];
     let mounts = ["--mount", &busybox, "--mount", &sh];
     let args = [&begin[..], &mounts, options, &[IMAGE]].concat();
@@ -30,7 +31,8 @@ fn inside(host: &Host, container: &str, program: &[&str]) -> String {
 fn files_containing(dir: &Path, text: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let (path, kind) = (entry.path(), entry.file_type().unwrap());
+        let path = entry.path();
+        let kind = entry.file_type().unwrap();
         if kind.is_dir() {
             found.extend(files_containing(&path, text));
         } else if kind.is_file() {
@@ -120,7 +122,8 @@ fn secrets_reach_their_tasks_and_are_not_on_disk_in_cleartext() {
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let (item, two) = (write("one", "correct horse"), write("two", "battery staple"));
+    let item = write("one", "correct horse");
+    let two = write("two", "battery staple");
     manager.shoal(&["secret", "create", "password", &item]).unwrap().ok().unwrap();
     let template = write("template", "name={{.Service.Name}} slot={{.Task.Slot}}");
     let args = ["config", "create", "--template-driver", "golang", "app.conf", &template];

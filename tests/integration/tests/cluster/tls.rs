@@ -31,7 +31,8 @@ fn ask(lab: &Lab, program: &str, certificates: &Path, args: &[&str]) -> integrat
 fn clients_over_tcp_need_a_certificate_from_the_administrators_ca() {
     let lab = booted(1).unwrap();
     let host = lab.host(1);
-    let (ours, theirs) = (lab.folder().join("ours"), lab.folder().join("theirs"));
+    let ours = lab.folder().join("ours");
+    let theirs = lab.folder().join("theirs");
     create_certificates(&ours, host.address());
     create_certificates(&theirs, host.address());
     let file = |name: &str| ours.join(name).display().to_string();

@@ -103,7 +103,8 @@ fn wait_for_column(manager: &Host, column: &str, words: &str) {
 #[test]
 fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
     let lab = joined(1, 1).unwrap();
-    let (holder, home) = (lab.host(1), lab.host(2));
+    let holder = lab.host(1);
+    let home = lab.host(2);
     ok(home, "volume create data");
     fs::write(file(home, "data", "precious"), "all there").unwrap();
     create(&lab, home, &["shoal.copies=1"]);
@@ -129,7 +130,8 @@ fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
 #[test]
 fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metrics() {
     let lab = joined(1, 1).unwrap();
-    let (manager, worker) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let worker = lab.host(2);
     manager.stop().unwrap();
     manager.set_daemon_options(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
     manager.start().unwrap();
@@ -141,7 +143,8 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
     ok(worker, &format!("volume create {labels}={}/backups data", lab.folder().display()));
     wait_for_column(manager, "Copy", "old");
     assert_eq!((metric("backup_age_seconds", "h2"), metric("loss_seconds", "h2")), (None, None));
-    let (started, mut count) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut count = 0;
     ok(manager, "volume backup data");
     wait_until("a round with the file", LONG, || {
         count += 1;
@@ -176,7 +179,8 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
 #[test]
 fn a_full_standby_says_so_and_catches_up_later() {
     let lab = joined(1, 1).unwrap();
-    let (home, holder) = (lab.host(1), lab.host(2));
+    let home = lab.host(1);
+    let holder = lab.host(2);
     let disk = holder.data_dir().join("volumes").display().to_string();
     holder.inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk]).unwrap().ok().unwrap();
     create(&lab, home, &["shoal.copies=1", "shoal.max-loss=3s"]);
@@ -208,7 +212,8 @@ pub(crate) fn serve_s3(lab: &Lab, host: &Host) -> bool {
 #[test]
 fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     let lab = joined(1, 1).unwrap();
-    let (manager, home) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let home = lab.host(2);
     let dir = format!("shoal.backup={}/backups", lab.folder().display());
     let (mut labels, repository) = match serve_s3(&lab, home) {
         true => (

@@ -43,7 +43,8 @@ fn a_task_gets_traffic_once_it_listens_and_says_when_it_does_not() {
 #[test]
 fn a_node_leaves_within_the_time_of_its_slowest_task() {
     let lab = joined(1, 1).unwrap();
-    let (first, leaving) = (lab.host(1), lab.host(2));
+    let first = lab.host(1);
+    let leaving = lab.host(2);
     // A signal that ends nothing: each of them takes its whole grace.
     let args = ["service", "create", "-d", "--name", "slow", "--replicas", "8", "--constraint"];
     let slow = ["node.hostname==h2", "--stop-signal", "CONT", "--stop-grace-period", "3s", IMAGE];

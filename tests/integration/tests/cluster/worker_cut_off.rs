@@ -8,7 +8,8 @@ use integration::{IMAGE, LONG, containers, running, wait_until};
 #[test]
 fn tasks_of_a_host_that_is_cut_off_run_elsewhere() {
     let lab = running(1, 2, "web", 6).unwrap();
-    let (manager, cut) = (lab.host(1), lab.host(3));
+    let manager = lab.host(1);
+    let cut = lab.host(3);
     assert_eq!(manager.spread("web").unwrap().get("h3"), Some(&2));
     let place = ["--constraint", "node.hostname==h3"];
     let create = ["service", "create", "-d", "--name", "ledger", place[0], place[1], IMAGE];

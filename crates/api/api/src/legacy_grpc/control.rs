@@ -148,7 +148,9 @@ impl ControlApi {
 
     async fn tokens(&self) -> Result<v1::JoinTokens, Fault> {
         let tokens = self.cluster.join_tokens(&self.read().await?.0)?;
-        let (worker, manager, address) = (tokens.worker, tokens.manager, tokens.address);
+        let worker = tokens.worker;
+        let manager = tokens.manager;
+        let address = tokens.address;
         Ok(v1::JoinTokens { worker, manager, address })
     }
 
@@ -283,7 +285,8 @@ impl Control for ControlApi {
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> GrpcResult<v1::Empty> {
-        let (turn, request) = (self.request(), request.into_inner());
+        let turn = self.request();
+        let request = request.into_inner();
         let node =
             find::node(&turn.view, &request.r#ref).map_err(|fault| fault_to_status(&fault))?;
         to_response(turn.remove_node(node, request.force).await.map(|()| v1::Empty {}))
@@ -309,7 +312,8 @@ impl Control for ControlApi {
     ) -> GrpcResult<v1::ServiceList> {
         let request = request.into_inner();
         to_response(self.read_request().await.map(|(turn, freshness)| {
-            let (view, hindrances) = (&turn.view, turn.reachability_problems());
+            let view = &turn.view;
+            let hindrances = turn.reachability_problems();
             let services = view.services().filter(|item| views::is_service_listed(&request, item));
             let services = services.map(|item| views::service(view, &hindrances, item)).collect();
             v1::ServiceList { services, freshness: Some(freshness) }

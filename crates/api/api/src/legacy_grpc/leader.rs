@@ -45,7 +45,8 @@ impl LegacyLeaderClient {
                 wire::id(&created.id, "id").map(Some)
             }
             Change::UpdateService { id, expect, spec } => {
-                let (id, spec) = (id_bytes(id.0), Some((&*spec).into()));
+                let id = id_bytes(id.0);
+                let spec = Some((&*spec).into());
                 let request = v1::UpdateServiceRequest { id, spec_version: expect, spec };
                 done(client.update_service(request).await).map(|_| None)
             }
@@ -53,7 +54,8 @@ impl LegacyLeaderClient {
                 done(client.remove_service(named(&id)).await).map(|_| None)
             }
             Change::UpdateNode { id, expect, spec } => {
-                let (id, spec) = (id_bytes(id.0), Some((&spec).into()));
+                let id = id_bytes(id.0);
+                let spec = Some((&spec).into());
                 let request = v1::UpdateNodeRequest { id, spec_version: expect, spec };
                 done(client.update_node(request).await).map(|_| None)
             }

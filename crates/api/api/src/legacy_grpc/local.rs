@@ -61,7 +61,8 @@ fn event(item: Result<PullItem, RuntimeError>) -> Result<v1::ImageEvent, Status>
 
 impl LocalApi {
     async fn describe(&self) -> v1::InfoResponse {
-        let (node, facts) = (&self.node, self.node.status.info().await);
+        let node = &self.node;
+        let facts = self.node.status.info().await;
         let running = node.runtime.observe().await.unwrap_or_default();
         let is_running = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
         let state = match () {
@@ -150,7 +151,8 @@ impl Local for LocalApi {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<v1::InitResponse>, Status> {
-        let (node, request) = (Arc::clone(&self.node), request.into_inner());
+        let node = Arc::clone(&self.node);
+        let request = request.into_inner();
         let options = InitOptions {
             listen_addr: request.listen_addr,
             advertise_addr: request.advertise_addr,
@@ -176,7 +178,8 @@ impl Local for LocalApi {
         &self,
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::JoinResponse>, Status> {
-        let (node, request) = (Arc::clone(&self.node), request.into_inner());
+        let node = Arc::clone(&self.node);
+        let request = request.into_inner();
         let options = JoinOptions {
             token: request.token,
             remotes: request.remotes,
@@ -318,7 +321,8 @@ impl Local for LocalApi {
         &self,
         request: Request<v1::PruneNetworksRequest>,
     ) -> Result<Response<v1::PruneNetworksResponse>, Status> {
-        let (node, filter) = (Arc::clone(&self.node), prune_filter(request.into_inner()));
+        let node = Arc::clone(&self.node);
+        let filter = prune_filter(request.into_inner());
         let names = run_to_completion(async move { node.network.prune(&filter).await });
         to_response(names.await.map(|names| v1::PruneNetworksResponse { names }))
     }
@@ -400,6 +404,7 @@ fn registry_auth(request: v1::PullImageRequest) -> Option<RegistryAuth> {
     if given(&request.identity_token) {
         return Some(RegistryAuth::IdentityToken(request.identity_token));
     }
-    let (username, password) = (request.username, request.password);
+    let username = request.username;
+    let password = request.password;
     given(&username).then_some(RegistryAuth::Password { username, password })
 }

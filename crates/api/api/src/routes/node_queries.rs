@@ -59,7 +59,8 @@ pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiRes
 pub(crate) async fn volumes(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
     let path = "/shoal/node/volumes".to_owned();
     let mut answers = ask_nodes::<Vec<Json>>(&turn, request.query.get("node"), path)?;
-    let (mut nodes, mut missing) = (serde_json::Map::new(), Vec::new());
+    let mut nodes = serde_json::Map::new();
+    let mut missing = Vec::new();
     while let Some(response) = answers.next().await {
         match response {
             Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes.into())),
@@ -88,9 +89,13 @@ pub(crate) fn ask_nodes<T: DeserializeOwned>(
         "" => turn.view.nodes().map(|node| node.id).collect(),
         name => vec![find::node(&turn.view, name)?.id],
     };
-    let (api, view, end) = (turn.api.clone(), turn.view.clone(), Instant::now() + TOTAL_TIMEOUT);
+    let api = turn.api.clone();
+    let view = turn.view.clone();
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let answers = futures::stream::iter(nodes).map(move |node| {
-        let (api, path, name) = (api.clone(), path.clone(), view.node_name(node));
+        let api = api.clone();
+        let path = path.clone();
+        let name = view.node_name(node);
         async move {
             match timeout_at(end.min(Instant::now() + NODE_TIMEOUT), ask(&api, node, &path)).await {
                 Ok(Ok(response)) => Ok((node, response)),

@@ -104,7 +104,8 @@ impl ContainerStats {
     /// CPU usage between the two readings, where 100 is one core.
     #[must_use]
     pub fn cpu_percent(&self) -> f64 {
-        let (now, before) = (&self.cpu_stats, &self.precpu_stats);
+        let now = &self.cpu_stats;
+        let before = &self.precpu_stats;
         let used = now.cpu_usage.total_usage.saturating_sub(before.cpu_usage.total_usage);
         let passed = now.system_cpu_usage.saturating_sub(before.system_cpu_usage);
         if passed == 0 {

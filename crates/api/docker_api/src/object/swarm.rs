@@ -178,7 +178,8 @@ impl SwarmSpec {
             let fault = Fault::invalid(field, format!("{message} not supported by this version"));
             Err(Fault { code: ErrorCode::Unimplemented, ..fault })
         };
-        let (ca, raft) = (&self.ca_config, &self.raft);
+        let ca = &self.ca_config;
+        let raft = &self.raft;
         if !ca.external_cas.is_empty() {
             return absent("--external-ca", "external certificate authorities are");
         }

@@ -68,8 +68,10 @@ fn has(text: &str, line: &str) {
 #[test]
 fn all_metrics_are_rendered_as_open_metrics() {
     let text = render(facts(), MetricsFormat::OpenMetrics).unwrap();
-    let (cluster, node): (ClusterId, NodeId) = (id(1), id(2));
-    let (peer, host): (NodeId, &str) = (id(7), r#"n\"7\\"#);
+    let cluster: ClusterId = id(1);
+    let node: NodeId = id(2);
+    let peer: NodeId = id(7);
+    let host: &str = r#"n\"7\\"#;
     let of =
         |generation: u32| format!(r#"peer_id="{peer}",peer="{host}",generation="{generation}""#);
     for line in [

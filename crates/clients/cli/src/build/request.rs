@@ -197,7 +197,8 @@ impl Request {
     }
 
     fn add_sources(&self, options: &mut BuildOptions) -> Result<TempFiles, CliError> {
-        let (mut scratch, is_piped) = (TempFiles::default(), self.file.as_deref() == Some("-"));
+        let mut scratch = TempFiles::default();
+        let is_piped = self.file.as_deref() == Some("-");
         let unsaved = |reason| CliError::failed(format!("cannot fill a temporary file: {reason}"));
         // If the context is not a directory, `--file` is a path inside it.
         let mut local = None;

@@ -52,7 +52,8 @@ impl Steps {
             self.started.push(Step::new(labelled(label, &vertex.name)));
         }
         let Some(index) = *place else { return String::new() };
-        let (step, mut text) = (&mut self.started[index], String::new());
+        let step = &mut self.started[index];
+        let mut text = String::new();
         let lines = step.handle_event(event);
         if (is_new || !lines.is_empty()) && self.current != Some(index) {
             let gap = if self.current.replace(index).is_some() { "\n" } else { "" };
@@ -225,8 +226,9 @@ mod tests {
     fn concurrent_steps_keep_their_numbers_and_their_lines() {
         let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
         let vertex = |digest: &str, completed, error: &str| {
-            let (name, digest, error) =
-                (format!("[1/1] RUN {digest}"), digest.into(), error.into());
+            let name = format!("[1/1] RUN {digest}");
+            let digest = digest.into();
+            let error = error.into();
             ProgressEvent::Vertex(Vertex {
                 digest,
                 name,

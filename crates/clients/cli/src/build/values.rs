@@ -61,7 +61,8 @@ pub(super) fn read_secret(text: &str) -> Result<(String, Vec<u8>), String> {
     let [id, kind, src, source, env] =
         ["id", "type", "src", "source", "env"].map(|key| fields.remove(key));
     let form = "write id=NAME,src=FILE or id=NAME,env=VARIABLE";
-    let (id, source) = (id.filter(|_| fields.is_empty()).ok_or(form)?, src.or(source));
+    let id = id.filter(|_| fields.is_empty()).ok_or(form)?;
+    let source = src.or(source);
     let is_variable = match kind.as_deref() {
         None => env.is_some() || source.is_none() && std::env::var_os(&id).is_some(),
         Some(kind @ ("env" | "file")) => kind == "env",

@@ -78,7 +78,8 @@ impl Host {
             self.open().await?.send(ping).await.map_err(|unsent| lost(&unsent))
         };
         let silent = |_| {
-            let (path, waited) = (path.display(), PING_INTERVAL.as_secs());
+            let path = path.display();
+            let waited = PING_INTERVAL.as_secs();
             let message = format!("the daemon at unix://{path} does not answer within {waited} s");
             CliError::disconnected(message)
         };

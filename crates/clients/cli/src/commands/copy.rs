@@ -236,7 +236,8 @@ impl Write for ChannelWriter {
 
 /// Writes an archive to the standard output as it comes.
 async fn write_to_stdout(response: Response<Body>) -> Result<(), CliError> {
-    let (mut body, mut out) = (response.into_body(), io::stdout());
+    let mut body = response.into_body();
+    let mut out = io::stdout();
     while let Some(piece) = next_chunk(&mut body).await? {
         out.write_all(&piece)?;
     }

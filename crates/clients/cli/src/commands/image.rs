@@ -243,8 +243,9 @@ async fn show_progress(
     response: Response<docker_api::Body>,
     quiet: bool,
 ) -> Result<Vec<String>, CliError> {
-    let (mut lines, mut bars, mut output) =
-        (JsonLines::new(response), Bars::new(quiet), Vec::new());
+    let mut lines = JsonLines::new(response);
+    let mut bars = Bars::new(quiet);
+    let mut output = Vec::new();
     while let Some(line) = lines.next::<ProgressLine>().await? {
         match line {
             ProgressLine { error, .. } if !error.is_empty() => return Err(CliError::failed(error)),
@@ -483,7 +484,8 @@ const HISTORY: ListLayout = ListLayout {
 
 async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
     let path = format!("/images/{}/history", percent_encode(&args.image));
-    let (steps, now) = (daemon.get::<Vec<Step>>(&path).await?, now());
+    let steps = daemon.get::<Vec<Step>>(&path).await?;
+    let now = now();
     let row = |step: &Step| {
         let bare = step.id.strip_prefix("sha256:").unwrap_or(&step.id);
         let by = step.created_by.replace('\t', " ");

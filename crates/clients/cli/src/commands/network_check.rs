@@ -21,7 +21,8 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     let response = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
     let mut lines = JsonLines::new(response);
     let mut progress = StatusLine::new(WithoutTerminal::Nothing);
-    let (mut rows, mut bad) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bad = 0;
     while let Some(line) = lines.next::<CheckLine>().await? {
         if !line.error.is_empty() {
             return Err(CliError::failed(line.error));

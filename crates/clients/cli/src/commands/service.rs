@@ -203,7 +203,8 @@ impl ServiceRow {
     }
 
     fn replicas(&self) -> String {
-        let (spec, status) = (&self.service.spec, self.status);
+        let spec = &self.service.spec;
+        let status = self.status;
         let mut text = format!("{}/{}", status.running_tasks, status.desired_tasks);
         let total = match spec.mode {
             ServiceMode::ReplicatedJob(job) => Some(job.total_completions),
@@ -432,7 +433,8 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
 /// No other flags may be given, since their effect would be unclear.
 async fn roll_back(daemon: &mut Daemon, name: &str, waiting: &Waiting) -> Result<(), CliError> {
     let service = find(daemon, name).await?;
-    let (id, version) = (&service.id, service.version.index);
+    let id = &service.id;
+    let version = service.version.index;
     let path = format!("/services/{id}/update?version={version}&rollback=previous");
     let response: Created = daemon.post(&path, &*service.spec).await?;
     warn(&response.warnings.unwrap_or_default());

@@ -146,7 +146,8 @@ impl Printer<'_> {
         response: Response<docker_api::Body>,
         lost: &mut Option<Instant>,
     ) -> Result<(), CliError> {
-        let (mut body, mut frames) = (response.into_body(), StreamDemuxer::default());
+        let mut body = response.into_body();
+        let mut frames = StreamDemuxer::default();
         while let Some(bytes) = next_chunk(&mut body).await? {
             frames.push(&bytes);
             let broken = |_| CliError::invalid_response(&"these are no lines of a log");
@@ -172,7 +173,8 @@ impl Printer<'_> {
         if bytes.last() != Some(&b'\n') {
             bytes.push(b'\n');
         }
-        let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
+        let mut out = std::io::stdout();
+        let mut err = std::io::stderr();
         let stream: &mut dyn Write = if stream == StdStream::Stderr { &mut err } else { &mut out };
         stream.write_all(&bytes)?;
         stream.flush()?;

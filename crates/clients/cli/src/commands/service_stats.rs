@@ -65,7 +65,8 @@ fn charts(report: &UsageReport, span: &str) -> Vec<String> {
         let value = |load| <[f32; 4]>::from(load)[index];
         let bar = |load| BARS[((value(load) / value(top) * 7.).round() as usize).min(7)];
         let bars = report.points.chunks(POINTS_PER_BAR).map(|part| peak(part).map_or('·', bar));
-        let (now, top) = (&cells(now)[index], &cells(top.zip(now, f32::max))[index]);
+        let top = &cells(top.zip(now, f32::max))[index];
+        let now = &cells(now)[index];
         lines.push(format!("{name}\t{now}\t{top}\t{}", bars.collect::<String>()));
     }
     lines

@@ -111,7 +111,8 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
                 .await
         }
         Command::Rm { stacks } => {
-            let (daemon, mut failures) = (&mut connect(host).await?, Failures::default());
+            let daemon = &mut connect(host).await?;
+            let mut failures = Failures::default();
             for stack in &stacks {
                 failures.collect(remove(daemon, stack).await);
             }
@@ -148,11 +149,13 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
 }
 
 async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
-    let (board, mut count) = (ProgressBoard::new(Progress::Auto), 0);
+    let board = ProgressBoard::new(Progress::Auto);
+    let mut count = 0;
     for kind in ["service", "secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
         for item in &all {
-            let (line, id) = (format!("{kind} {}", plan::name_of(item)), plan::id_of(item));
+            let line = format!("{kind} {}", plan::name_of(item));
+            let id = plan::id_of(item);
             let path = format!("/{kind}s/{id}");
             board
                 .step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path))

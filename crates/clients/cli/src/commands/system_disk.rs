@@ -102,7 +102,8 @@ struct ImageUsage {
 pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
     let usage: Usage = daemon.get("/system/df").await?;
     let format = ListFormat { format: args.format.clone(), quiet: false };
-    let (mut rows, cache) = (vec![images(&usage)], &usage.build_cache_usage);
+    let mut rows = vec![images(&usage)];
+    let cache = &usage.build_cache_usage;
     if cache.total_count > 0 {
         rows.push(row_of(json!({
             "Type": "Build Cache", "TotalCount": cache.total_count, "Active": cache.active_count,

@@ -60,7 +60,8 @@ impl<'a> Session<'a> {
         taken: HijackedStream,
         exit: impl Future<Output = Result<i32, CliError>>,
     ) -> Result<i32, CliError> {
-        let (Streams { stdin, tty, .. }, mut keys) = (self.streams, self.keys.clone());
+        let Streams { stdin, tty, .. } = self.streams;
+        let mut keys = self.keys.clone();
         let raw = (tty && stdin).then(RawMode::enable).flatten();
         // Keep the input open even if there is none, because some commands exit at end of file.
         let (from, mut into) = tokio::io::split(taken);
@@ -94,7 +95,8 @@ impl<'a> Session<'a> {
         daemon: &mut Daemon,
         mut ended: oneshot::Receiver<()>,
     ) -> Result<(), CliError> {
-        let (mut caught, mut interrupts) = (SIGWINCH, 0);
+        let mut caught = SIGWINCH;
+        let mut interrupts = 0;
         loop {
             let action = match caught {
                 SIGWINCH => {
@@ -148,7 +150,8 @@ pub(super) fn terminal_size() -> Option<(u16, u16)> {
 
 /// Copies the process's output to standard output and standard error.
 async fn copy_output(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
-    let (mut buffer, mut frames) = (vec![0; BUFFER_BYTES], StreamDemuxer::default());
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut frames = StreamDemuxer::default();
     loop {
         let Ok(count) = from.read(&mut buffer).await else { return Ok(()) };
         if count == 0 {

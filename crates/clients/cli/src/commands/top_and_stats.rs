@@ -104,7 +104,8 @@ async fn read_all(
         names.extend(all.into_iter().map(|container| container.id));
     }
     let path = |name: &str| format!("/containers/{}/stats?stream=false", percent_encode(name));
-    let (mut read, mut failures) = (Vec::new(), Failures::default());
+    let mut read = Vec::new();
+    let mut failures = Failures::default();
     for names in names.chunks(CONCURRENCY_MAX) {
         let ask = names.iter().map(async |name| {
             let mut beside = daemon.parallel().await?;
@@ -124,7 +125,8 @@ async fn read_all(
 const CONCURRENCY_MAX: usize = 64;
 
 fn row(requested: &str, stats: &ContainerStats) -> Row {
-    let (used, limit) = (stats.memory_used(), stats.memory_stats.limit);
+    let used = stats.memory_used();
+    let limit = stats.memory_stats.limit;
     let share = if limit == 0 { 0.0 } else { 100.0 * used as f64 / limit as f64 };
     let both = |(a, b): (u64, u64)| format!("{} / {}", human::size(a), human::size(b));
     row_of(json!({

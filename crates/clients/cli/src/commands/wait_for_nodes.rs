@@ -22,7 +22,8 @@ pub(super) async fn wait_for_nodes(
     hint: &str,
     mut look: impl AsyncFnMut() -> Result<Option<NodeProgress>, CliError>,
 ) -> Result<bool, CliError> {
-    let (started, mut screen) = (Instant::now(), StatusLine::new(WithoutTerminal::Lines));
+    let started = Instant::now();
+    let mut screen = StatusLine::new(WithoutTerminal::Lines);
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     while let Some(waiting) = look().await? {
         if !quiet {
@@ -30,7 +31,8 @@ pub(super) async fn wait_for_nodes(
         }
         if started.elapsed() >= WAIT_MAX {
             screen.end();
-            let (waited, late) = (WAIT_MAX.as_secs(), waiting.late);
+            let waited = WAIT_MAX.as_secs();
+            let late = waiting.late;
             return Err(
                 CliError::timed_out(format!("not done after {waited} s: {late}")).hint(hint)
             );

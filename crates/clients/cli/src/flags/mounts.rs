@@ -10,7 +10,9 @@ use crate::flags::values::parse_bytes;
 
 /// Splits at commas, except within quotes.
 pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
-    let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut quoted = false;
     for c in text.chars() {
         match c {
             '"' => quoted = !quoted,

@@ -20,7 +20,8 @@ pub(crate) fn parse_publish(text: &str) -> Result<Publish, String> {
 
 fn parse_long(text: &str) -> Result<Publish, String> {
     let mut port = PortSpec { protocol: PortProtocol::Tcp, ..empty() };
-    let (mut target, mut published) = (None, None);
+    let mut target = None;
+    let mut published = None;
     for field in text.split(',') {
         let (key, value) = field
             .split_once('=')
@@ -158,7 +159,8 @@ mod tests {
 
     fn ports(text: &str) -> Result<Vec<String>, String> {
         let print = |port: &PortSpec| {
-            let (mode, host) = (port.mode.name(), &port.host);
+            let mode = port.mode.name();
+            let host = &port.host;
             format!("{}:{}/{} {mode}{host}", port.published, port.target, port.protocol.name())
         };
         parse_publish(text).map(|publish| publish.0.iter().map(print).collect())

@@ -71,20 +71,24 @@ pub(crate) fn title(word: &str) -> String {
 
 /// Orders `web.2` before `web.10`.
 pub(crate) fn natural_cmp(a: &str, b: &str) -> std::cmp::Ordering {
-    let (mut left, mut right) = (a.as_bytes(), b.as_bytes());
+    let mut left = a.as_bytes();
+    let mut right = b.as_bytes();
     loop {
         let (Some(&x), Some(&y)) = (left.first(), right.first()) else {
             return left.len().cmp(&right.len()).then_with(|| a.cmp(b));
         };
         if x.is_ascii_digit() && y.is_ascii_digit() {
-            let (m, n) = (digits(left), digits(right));
+            let m = digits(left);
+            let n = digits(right);
             let order = number(&left[..m]).cmp(&number(&right[..n]));
             if order.is_ne() {
                 return order;
             }
-            (left, right) = (&left[m..], &right[n..]);
+            left = &left[m..];
+            right = &right[n..];
         } else if x == y {
-            (left, right) = (&left[1..], &right[1..]);
+            left = &left[1..];
+            right = &right[1..];
         } else {
             return x.cmp(&y);
         }

@@ -14,7 +14,8 @@ pub(crate) fn published_ports(service: &Service) -> String {
             && a.target.checked_add(1) == Some(b.target)
     };
     let text = |run: &[&PortSpec]| {
-        let (first, last) = (run[0], run[run.len() - 1]);
+        let first = run[0];
+        let last = run[run.len() - 1];
         let host = if first.host.is_empty() { "*" } else { &first.host };
         let range = |from: u16, to: u16| match from == to {
             true => from.to_string(),

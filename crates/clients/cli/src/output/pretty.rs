@@ -93,7 +93,8 @@ fn encryption(page: &mut Page, output: Option<&PeerKeys>) {
 
 /// A service on these networks.
 pub(crate) fn service(service: &Service, networks: &[String]) -> String {
-    let (spec, task) = (&service.spec, &service.spec.task);
+    let spec = &service.spec;
+    let task = &service.spec.task;
     let mut page = Page::default();
     page.line(format!("ID:\t\t{}", service.id));
     page.line(format!("Name:\t\t{}", spec.name));
@@ -115,7 +116,8 @@ pub(crate) fn service(service: &Service, networks: &[String]) -> String {
     if !service.reasons.is_empty() {
         page.line("Reasons:");
         for reason in &service.reasons {
-            let (decider, message) = (&reason.decider, &reason.message);
+            let decider = &reason.decider;
+            let message = &reason.message;
             page.line(format!(" {decider}:\t{message} ({} tasks)", reason.count));
         }
     }

@@ -154,7 +154,8 @@ fn join(args: &[Value]) -> Result<Value, FuncError> {
 }
 
 fn split(args: &[Value]) -> Result<Value, FuncError> {
-    let (text, separator) = (text_at("split", args, 0)?, text_at("split", args, 1)?);
+    let text = text_at("split", args, 0)?;
+    let separator = text_at("split", args, 1)?;
     Ok(Value::Array(text.split(separator).map(Value::from).collect()))
 }
 
@@ -184,7 +185,8 @@ fn title(args: &[Value]) -> Result<Value, FuncError> {
 /// Spaces before and after, unless the text is empty.
 fn pad(args: &[Value]) -> Result<Value, FuncError> {
     let text = text_at("pad", args, 0)?;
-    let (before, after) = (count_at("pad", args, 1)?, count_at("pad", args, 2)?);
+    let before = count_at("pad", args, 1)?;
+    let after = count_at("pad", args, 2)?;
     if text.is_empty() {
         return Ok(text.into());
     }
@@ -192,7 +194,8 @@ fn pad(args: &[Value]) -> Result<Value, FuncError> {
 }
 
 fn truncate(args: &[Value]) -> Result<Value, FuncError> {
-    let (text, length) = (text_at("truncate", args, 0)?, count_at("truncate", args, 1)?);
+    let text = text_at("truncate", args, 0)?;
+    let length = count_at("truncate", args, 1)?;
     Ok(text.chars().take(length).collect::<String>().into())
 }
 

@@ -78,7 +78,8 @@ fn look(
 
 #[test]
 fn running_tasks_must_stay_for_the_monitor_time() {
-    let (mut judge, service) = (ConvergenceTracker::new(Timestamp(0)), service(1, &[]));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let service = service(1, &[]);
     let running = [seen(1, 1, TaskState::Running, "")];
     let starting = [seen(1, 1, TaskState::Starting, "")];
     assert_eq!(look(&mut judge, &service, &running, 0), "wait");
@@ -150,8 +151,8 @@ fn a_paused_update_ends_the_wait_with_its_message() {
 
 #[test]
 fn a_task_that_cannot_be_placed_ends_the_wait_with_the_reason() {
-    let (mut judge, service) =
-        (ConvergenceTracker::new(Timestamp(0)), service(1, &["no suitable node"]));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let service = service(1, &["no suitable node"]);
     let pending = [seen(1, 1, TaskState::Pending, "")];
     assert_eq!(look(&mut judge, &service, &pending, 0), "wait");
     assert_eq!(look(&mut judge, &service, &pending, 19), "wait");
@@ -160,8 +161,8 @@ fn a_task_that_cannot_be_placed_ends_the_wait_with_the_reason() {
 
 #[test]
 fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
-    let (mut judge, service) =
-        (ConvergenceTracker::new(Timestamp(0)), service(1, &["port in use"]));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let service = service(1, &["port in use"]);
     let mut tasks = [seen(1, 1, TaskState::Running, ""), seen(2, 1, TaskState::Pending, "")];
     tasks[0].task.desired = TaskState::Shutdown;
     Arc::make_mut(&mut tasks[0].spec).container.stop_grace = Some(base::Millis(30_000));
@@ -181,7 +182,8 @@ fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
 
 #[test]
 fn a_slot_that_keeps_failing_ends_the_wait_with_the_error() {
-    let (mut judge, service) = (ConvergenceTracker::new(Timestamp(0)), service(1, &[]));
+    let mut judge = ConvergenceTracker::new(Timestamp(0));
+    let service = service(1, &[]);
     let failed = |n| seen(n, 1, TaskState::Failed, "task: non-zero exit (3)");
     let mut tasks: Vec<TaskView> = (1..=2).map(failed).collect();
     assert_eq!(look(&mut judge, &service, &tasks, 1), "wait");

@@ -103,7 +103,8 @@ impl TryFrom<v1::PortSpec> for PortSpec {
             let message = format!("unknown mode `{}`: use ingress or host", port.publish_mode);
             malformed("--publish", message)
         })?;
-        let (target, published) = (port_number(port.target)?, port_number(port.published)?);
+        let target = port_number(port.target)?;
+        let published = port_number(port.published)?;
         Ok(Self { name: port.name, protocol, target, published, mode, host: port.host_address })
     }
 }
@@ -160,7 +161,8 @@ impl TryFrom<v1::PortBinding> for PortBinding {
             "" => None,
             text => Some(text.parse().map_err(|_| malformed("address", "is no IP address"))?),
         };
-        let (protocol, port) = (protocol(binding.protocol)?, port_number(binding.port)?);
+        let protocol = protocol(binding.protocol)?;
+        let port = port_number(binding.port)?;
         Ok(Self { protocol, port, address })
     }
 }

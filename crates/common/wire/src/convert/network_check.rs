@@ -32,7 +32,8 @@ impl TryFrom<v1::BadPath> for BadPath {
             0 => PathProblem::Silent,
             bytes => PathProblem::TooLarge(bytes),
         };
-        let (network, node) = (id(&bad.network, "paths.network")?, id(&bad.node, "paths.node")?);
+        let network = id(&bad.network, "paths.network")?;
+        let node = id(&bad.node, "paths.node")?;
         Ok(Self { network, node, problem })
     }
 }

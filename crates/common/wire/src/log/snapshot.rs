@@ -25,7 +25,8 @@ pub fn encode_snapshot<E>(
     view: &Snapshot,
     mut sink: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut buffer, mut count) = (Vec::new(), 0_u64);
+    let mut buffer = Vec::new();
+    let mut count = 0_u64;
     let mut put = |record: Record| -> Result<u64, E> {
         let message = form::SnapshotRecord { record: Some(record) };
         buffer.clear();
@@ -34,7 +35,8 @@ pub fn encode_snapshot<E>(
         count += 1;
         sink(&buffer).map(|()| count)
     };
-    let (index, time) = (view.index(), view.time().0);
+    let index = view.index();
+    let time = view.time().0;
     // The entry that raised the level may have been compacted, so the snapshot itself must stop an
     // older manager.
     let format = view.cluster().map_or(FORMAT, |cluster| cluster.format_level.max(FORMAT));
@@ -93,7 +95,9 @@ pub fn encode_snapshot<E>(
 
 /// Reads what `encode_snapshot` gave.
 pub fn decode_snapshot(source: &mut dyn std::io::Read) -> Result<Snapshot, StorageFormatError> {
-    let (mut restore, mut count, mut buffer) = (None, 0_u64, Vec::new());
+    let mut restore = None;
+    let mut count = 0_u64;
+    let mut buffer = Vec::new();
     loop {
         let mut length = [0; 4];
         source.read_exact(&mut length).map_err(StorageFormatError::Read)?;

@@ -31,7 +31,8 @@ pub(super) fn view() -> Snapshot {
 
 #[test]
 fn a_snapshot_round_trips() {
-    let (view, mut bytes) = (view(), Vec::new());
+    let view = view();
+    let mut bytes = Vec::new();
     encode_snapshot(&view, |record| {
         bytes.extend_from_slice(record);
         Ok::<(), ()>(())
@@ -47,7 +48,8 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
     let network = types::NetworkId(base::Id::from_u128(77).unwrap());
     let v4 = Some(std::net::Ipv4Addr::new(10, 1, 0, 5));
     let v6 = Some(std::net::Ipv6Addr::LOCALHOST);
-    let (net, range) = ("10.1.0.0/16".parse().unwrap(), "10.1.4.0/24".parse().ok());
+    let net = "10.1.0.0/16".parse().unwrap();
+    let range = "10.1.4.0/24".parse().ok();
     let subnet = types::Subnet { cursor: 9, ..types::Subnet::new(net, range, None) };
     let gateway = v4.map(Into::into);
     let pool = types::IpamPool { subnet: Some(net), range, gateway, ..types::IpamPool::default() };
@@ -119,7 +121,8 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
 }
 
 fn data_changes() -> Vec<Change> {
-    let (id, kind) = (types::SecretOrConfigId::MAX, types::SecretOrConfigKind::Config);
+    let id = types::SecretOrConfigId::MAX;
+    let kind = types::SecretOrConfigKind::Config;
     let spec = Arc::new(types::SecretOrConfigSpec {
         name: "site".into(),
         labels: [("k".to_owned(), "v".to_owned())].into(),
@@ -139,7 +142,9 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
     let service = view.service(service_id("web")).unwrap();
     let tasks: Vec<TaskId> = view.tasks().map(|task| task.id).collect();
     let status = view.task(tasks[0]).unwrap().status.clone();
-    let (id, expect, first) = (node.id, 7, tasks[0]);
+    let id = node.id;
+    let expect = 7;
+    let first = tasks[0];
     let reason = types::ServiceReason {
         decider: "scheduler".into(),
         code: "c".into(),
@@ -293,7 +298,8 @@ pub(super) fn image() -> types::SharedImage {
 }
 
 pub(super) fn volume() -> types::Volume {
-    let (node, at) = (types::NodeId::MAX, base::Timestamp(5));
+    let node = types::NodeId::MAX;
+    let at = base::Timestamp(5);
     let action = types::VolumeAction::Restore { at: Some(at), name: Some("old".into()) };
     types::Volume {
         primary: Some(types::NodeId::MIN),

@@ -43,7 +43,8 @@ fn a_network_round_trips() {
 
 #[test]
 fn allocations_round_trip() {
-    let (v4, v6) = (Ipv4Addr::new(10, 0, 0, 2), "fd00::2".parse().unwrap());
+    let v4 = Ipv4Addr::new(10, 0, 0, 2);
+    let v6 = "fd00::2".parse().unwrap();
     let both = Attachment { network: NetworkId::MIN, v4: Some(v4), v6: Some(v6) };
     let given = TaskNetwork {
         attachments: vec![both, Attachment::without_addresses(NetworkId::BRIDGE)],

@@ -15,11 +15,14 @@ fn some<T: From<Id>>(number: u128) -> T {
 
 fn update() -> NetworkMapUpdate {
     let network: NetworkId = some(9);
-    let (node, service, task): (NodeId, ServiceId, TaskId) = (some(2), some(3), some(4));
+    let node: NodeId = some(2);
+    let service: ServiceId = some(3);
+    let task: TaskId = some(4);
     let encryption = LocalEncryption { generation: 3, ports: [7, 8], keepalive: true };
     let keys = NetworkKeys::from([(3, NetworkKey([5; 32]))]);
     let subnet = ("10.0.1.0/24".parse().unwrap(), "10.0.1.1".parse().unwrap());
-    let (v4, v6) = ("10.0.1.5".parse().ok(), "fd00::5".parse().ok());
+    let v4 = "10.0.1.5".parse().ok();
+    let v6 = "fd00::5".parse().ok();
     NetworkMapUpdate {
         full: true,
         index: 77,

@@ -108,7 +108,8 @@ fn state() -> Snapshot {
 }
 
 fn external_endpoint() -> types::ExternalEndpoint {
-    let (v4, v6) = ("10.0.0.77".parse().ok(), "fd00::77".parse().ok());
+    let v4 = "10.0.0.77".parse().ok();
+    let v6 = "fd00::77".parse().ok();
     let attachment = types::Attachment { network: network(), v4, v6 };
     let connections = vec![types::NetworkConnection { attachment, aliases: vec!["store".into()] }];
     let names = vec!["cache".into()];
@@ -118,7 +119,8 @@ fn external_endpoint() -> types::ExternalEndpoint {
 /// Two tasks of the service, of which one runs.
 fn start(view: &mut Snapshot) {
     let revision = view.service(service()).unwrap().revision;
-    let (desired, slots) = (TaskState::Running, vec![(1, 2)]);
+    let desired = TaskState::Running;
+    let slots = vec![(1, 2)];
     let create = Change::CreateTasks {
         service: service(),
         revision,

@@ -138,7 +138,8 @@ impl Stream {
         tls: Option<ClientConnection>,
         ack_source: AckSource,
     ) -> io::Result<LogConnection> {
-        let (in_flight, received) = (VecDeque::new(), Vec::new());
+        let in_flight = VecDeque::new();
+        let received = Vec::new();
         let mut stream = Self { socket, tls, ack_source, written: 0, in_flight, received };
         while stream.tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
             stream.flush().await?;

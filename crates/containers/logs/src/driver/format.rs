@@ -249,7 +249,9 @@ impl LogFormatter {
     fn syslog(&self, form: SyslogFormat, priority: u8, at_ns: u64, text: &[u8]) -> Vec<u8> {
         let at = Timestamp(at_ns / 1_000_000).to_string();
         let old = || rfc3164_timestamp(at_ns / 1_000_000_000);
-        let (host, tag, own) = (&self.host, &self.tag, std::process::id());
+        let host = &self.host;
+        let tag = &self.tag;
+        let own = std::process::id();
         let head = match form {
             SyslogFormat::Local => format!("<{priority}>{} {tag}[{own}]: ", old()),
             SyslogFormat::Rfc3164 => format!("<{priority}>{} {host} {tag}[{own}]: ", old()),

@@ -67,11 +67,13 @@ impl ContainerRuntime {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             let whole = tokio::spawn(async move {
-                let (_held, config) = (held, Arc::new(config));
+                let _held = held;
+                let config = Arc::new(config);
                 let id = &config.container.id;
                 let _dirs =
                     [inner.container_dir(id), inner.container_run_dir(id)].map(ScratchDir::adopt);
-                let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
+                let this = Arc::clone(&inner);
+                let own = Arc::clone(&config);
                 let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
                 let followed = forward_output(&inner, &container, &output).await;
                 if container.phase().is_alive() {
@@ -127,7 +129,8 @@ async fn forward_output(
 
 fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, RuntimeError> {
     let config = with_hostname(&step.container)?;
-    let (id, dir) = (config.id.clone(), inner.container_dir(&config.id));
+    let id = config.id.clone();
+    let dir = inner.container_dir(&config.id);
     let parent = match step.cgroup_parent.as_str() {
         "" => inner.options.instance_cgroup(),
         own => clean_path(own.as_ref()),
@@ -146,7 +149,8 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
     etc_files::write_all(&dir, &config, "").map_err(&failed)?;
     let program = resolve_process(&config, &<_>::default())?;
     let mounts = MountPlan::new(&config, &dir, &[], &StepSources { inner, step })?;
-    let (names, init) = (step.base.names(), dir.join(INIT_LAYER));
+    let names = step.base.names();
+    let init = dir.join(INIT_LAYER);
     let layers = [inner.images.layer_links(&names)?, vec![init.display().to_string()]].concat();
     let (mut launch, mut spec) = build(inner, &config, layers, &program, &record, mounts)?;
     launch.more.volatile = true;

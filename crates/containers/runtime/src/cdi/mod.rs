@@ -137,9 +137,11 @@ fn add_device_node(node: &DeviceNode, config: &mut OciConfig) -> Result<(), Runt
     }
     device.major = node.major.unwrap_or(device.major);
     device.minor = node.minor.unwrap_or(device.minor);
-    (rule.major, rule.minor) = (Some(device.major), Some(device.minor));
+    rule.major = Some(device.major);
+    rule.minor = Some(device.minor);
     device.file_mode = node.file_mode.or(Some(0o666));
-    (device.uid, device.gid) = (node.uid, node.gid);
+    device.uid = node.uid;
+    device.gid = node.gid;
     config.linux.devices.retain(|known| known.path != device.path);
     config.linux.devices.push(device);
     if node.permissions != NO_PERMISSIONS {

@@ -71,7 +71,8 @@ impl Container {
 
     pub(super) fn add_check(&self, report: HealthReport) {
         let health = || self.health().map(|counts| counts.health());
-        let (before, is_news) = (health(), report.ended_ms >= self.known_since_ms);
+        let before = health();
+        let is_news = report.ended_ms >= self.known_since_ms;
         self.checks.send_if_modified(|checks| {
             // A new connection is told the last ones again.
             if checks.last().is_none_or(|last| last.began_ms < report.began_ms) {

@@ -82,7 +82,8 @@ fn assemble(machine: Architecture, compiled: impl Fn(Abi) -> Vec<Instruction>) -
     let mut program = vec![load(OFFSET_ARCH)];
     match machine {
         Architecture::X86_64 => {
-            let (native, x32) = (compiled(Abi::X86_64), compiled(Abi::X32));
+            let native = compiled(Abi::X86_64);
+            let x32 = compiled(Abi::X32);
             let mut both = vec![load(OFFSET_NUMBER)];
             both.extend(branch_at_least(X32_BIT, native, x32));
             program.extend(branch_equal(AUDIT_ARCH_X86_64, both));

@@ -79,7 +79,8 @@ impl CompileTarget {
     }
 
     fn matches(&self, rule: &Rule) -> bool {
-        let (with, without) = (&rule.includes, &rule.excludes);
+        let with = &rule.includes;
+        let without = &rule.excludes;
         with.caps.iter().all(|cap| self.has_capability(cap))
             && (with.arches.is_empty() || self.has_arch(&with.arches))
             && (with.min_kernel.is_empty() || self.has_kernel(&with.min_kernel))

@@ -19,7 +19,8 @@ fn evaluate(program: &[Instruction], call: Call) -> u32 {
         20 => (call.argument0 >> 32) as u32,
         other => panic!("load of {other}"),
     };
-    let (mut at, mut accumulator) = (0usize, 0u32);
+    let mut at = 0usize;
+    let mut accumulator = 0u32;
     loop {
         let instruction = program[at];
         at += 1;
@@ -284,7 +285,8 @@ fn dockers_profile_as_a_file_gives_the_same_filter() {
     for capabilities in [0, u64::MAX, 0xa804_25fb] {
         for (machine, abi, arch) in TARGETS {
             let host = profile::CompileTarget { machine, capabilities, kernel: KERNEL };
-            let (own, written) = (compile(machine, capabilities), profile::compile(text, host));
+            let own = compile(machine, capabilities);
+            let written = profile::compile(text, host);
             let written = written.unwrap();
             for row in table::SYSCALLS.iter().filter(|r| r.numbers[abi as usize] != NO_NUMBER) {
                 for argument0 in ARGUMENTS.iter().copied().filter(|value| *value <= 0xffff_ffff) {

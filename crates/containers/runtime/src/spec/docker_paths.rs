@@ -30,7 +30,8 @@ pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<Substi
         return vec![shown(sources.api_socket(), "", false)];
     }
     let Ok(below) = Path::new(source).strip_prefix(DOCKER_ROOT) else { return Vec::new() };
-    let (data, view) = (sources.data_dir(), sources.data_dir().join(LOG_LINKS_DIR));
+    let data = sources.data_dir();
+    let view = sources.data_dir().join(LOG_LINKS_DIR);
     let logs = || data.join(crate::CONTAINERS_DIR);
     match below.to_str() {
         Some("") => vec![

@@ -15,7 +15,8 @@ pub(super) fn resolve(
     shell: &[String],
 ) -> Option<HealthCheckConfig> {
     let nothing = Healthcheck::default();
-    let (own, image) = (own.unwrap_or(&nothing), image.unwrap_or(&nothing));
+    let own = own.unwrap_or(&nothing);
+    let image = image.unwrap_or(&nothing);
     let test = if own.test.is_empty() { &image.test } else { &own.test };
     let args = match test.split_first()? {
         (first, rest) if first == "CMD-SHELL" => {

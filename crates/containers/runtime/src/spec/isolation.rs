@@ -175,7 +175,9 @@ fn device_rule(
 /// Parses a rule such as `c 10:200 rwm`.
 fn parse_rule(text: &str) -> Option<DeviceRule> {
     let mut words = text.split(' ');
-    let (kind, numbers, access) = (words.next()?, words.next()?, words.next()?);
+    let kind = words.next()?;
+    let numbers = words.next()?;
+    let access = words.next()?;
     let (major, minor) = numbers.split_once(':')?;
     let number = |text: &str| match text {
         "*" => Some(None),
@@ -195,7 +197,8 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
         "" => "rwm",
         access => access,
     };
-    let (mut found, mut left) = (Vec::new(), vec![(host.to_owned(), inside.to_owned())]);
+    let mut found = Vec::new();
+    let mut left = vec![(host.to_owned(), inside.to_owned())];
     while let Some((from, to)) = left.pop() {
         let Ok(meta) = fs::metadata(&from) else { continue };
         let kind = meta.file_type();
@@ -205,8 +208,10 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
             left.extend(entries.map(|entry| (entry.path(), to.join(entry.file_name()))));
         } else if kind.is_char_device() || kind.is_block_device() {
             let letter = if kind.is_char_device() { "c" } else { "b" };
-            let (major, minor) = (libc::major(meta.rdev()), libc::minor(meta.rdev()));
-            let (major, minor) = (i64::from(major), i64::from(minor));
+            let major = libc::major(meta.rdev());
+            let minor = libc::minor(meta.rdev());
+            let major = i64::from(major);
+            let minor = i64::from(minor);
             let device = Device {
                 path: to,
                 kind: letter.into(),

@@ -102,7 +102,8 @@ fn set_cpu_quota(cpu: &mut Cpu, nanos: u64) {
 }
 
 pub(super) fn resources(config: &ContainerConfig, swap_limit: bool) -> Resources {
-    let (limits, host) = (&config.resources.limits, &config.spec.host);
+    let limits = &config.resources.limits;
+    let host = &config.spec.host;
     let mut cpu = Cpu {
         shares: (host.cpu_shares > 0).then_some(host.cpu_shares),
         cpus: host.cpuset_cpus.clone(),

@@ -303,7 +303,8 @@ fn secret_and_config_mounts(config: &ContainerConfig, dir: &Path) -> Vec<OciMoun
 
 fn filesystem((target, kind, options): &(&str, &str, &str)) -> OciMount {
     let source = if *target == SHARED_MEMORY { "shm" } else { kind };
-    let (kind, source) = ((*kind).to_owned(), source.to_owned());
+    let kind = (*kind).to_owned();
+    let source = source.to_owned();
     OciMount { destination: target.into(), kind, source, options: split_options(options) }
 }
 

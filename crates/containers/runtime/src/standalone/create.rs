@@ -41,7 +41,8 @@ pub(super) fn create(
     }
     let image = inner.images.get(&config.container.spec.image)?;
     let draft = Draft::new(inner, config, &image)?;
-    let (staging, dir) = (inner.images.ingest_path()?, inner.container_dir(id));
+    let staging = inner.images.ingest_path()?;
+    let dir = inner.container_dir(id);
     let created = create_writable_layer(&staging, &config.container, &draft.record)
         .and_then(|()| draft.prepare_files(inner, &image, &staging))
         .and_then(|()| draft.write(&staging, settings).map_err(io_failed(STEP, &staging)))
@@ -67,7 +68,8 @@ impl Draft {
         config: &StandaloneConfig,
         image: &StoredImage,
     ) -> Result<Self, RuntimeError> {
-        let (container, dir) = (&config.container, inner.container_dir(&config.container.id));
+        let container = &config.container;
+        let dir = inner.container_dir(&config.container.id);
         let own = standalone_record(inner, config, image)?;
         let program = program(container, &own)?;
         let sources = RecordedSources { inner, images: &own.images };
@@ -122,7 +124,8 @@ impl Draft {
         image: &StoredImage,
         staging: &Path,
     ) -> Result<(), RuntimeError> {
-        let (init, step) = (staging.join(INIT_LAYER), io_failed(STEP, staging));
+        let init = staging.join(INIT_LAYER);
+        let step = io_failed(STEP, staging);
         let lower = LowerLayers::create_init(&inner.images, &image.layers, &init).map_err(&step)?;
         let workdir = &self.spec.process.cwd;
         if lower.kind(workdir).map_err(&step)? == PathKind::Other {

@@ -35,7 +35,8 @@ pub(super) fn prepare_run(
     run: u64,
 ) -> Result<(), RuntimeError> {
     let own = check_run_number(last, run)?;
-    let (dir, step) = (&last.dir, io_failed(STEP, &last.dir));
+    let dir = &last.dir;
+    let step = io_failed(STEP, &last.dir);
     let network = config.network_of.as_ref().map(|id| inner.existing(id)).transpose()?;
     let namespaces = find_shared_namespaces(inner, &config)?;
     if let Some(network) = &network {
@@ -56,7 +57,8 @@ pub(super) fn prepare_run(
     let mut layers = sources.image(&record.image_id)?;
     layers.push(dir.join(INIT_LAYER).display().to_string());
     let (mut launch, mut spec) = build(inner, container, layers, &program, &record, wanted)?;
-    (launch.more.run, launch.more.volatile) = (run, !own.durable);
+    launch.more.run = run;
+    launch.more.volatile = !own.durable;
     launch.more.shims_group = Some(inner.options.instance_cgroup().join(shim::SHIMS_CGROUP));
     // Filled when it was made: one that was emptied since stays empty.
     launch.more.volumes.iter_mut().for_each(|volume| volume.fill = false);

@@ -186,7 +186,8 @@ impl VolumeWriters {
         alive.retain(|item| item.phase().is_alive());
         let mut holds =
             alive.iter().map(|item| FreezeHandle::open(item)).collect::<io::Result<Vec<_>>>()?;
-        (self.frozen_at, self.extended_at) = (Instant::now(), Instant::now());
+        self.frozen_at = Instant::now();
+        self.extended_at = Instant::now();
         // Send all requests before waiting for any response, so the containers freeze in parallel.
         holds
             .iter_mut()

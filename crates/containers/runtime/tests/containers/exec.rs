@@ -26,7 +26,8 @@ pub(crate) fn command(script: &str) -> ExecConfig {
 
 /// Reads both output streams of a program until it ends, and returns them with its exit code.
 pub(crate) async fn read(reader: &mut OutputReader) -> (String, String, i32) {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     loop {
         match timeout(reader.next()).await {
             Some(StreamEvent::Output { stderr: false, bytes }) => out.extend(bytes),

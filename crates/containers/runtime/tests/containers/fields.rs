@@ -356,7 +356,8 @@ async fn volumes_with_options() {
     let host = TestHost::new().await;
     let dir = host.dir.path().join("folder");
     std::fs::create_dir(&dir).unwrap();
-    let (dir, flags) = (dir.to_str().unwrap(), "bind,ro,nosuid,rslave");
+    let dir = dir.to_str().unwrap();
+    let flags = "bind,ro,nosuid,rslave";
     for (name, options, script, expected) in [
         (
             "fast",
@@ -432,7 +433,8 @@ async fn secrets_are_files_in_memory() {
     let output = host.output("a").await;
     let memory = ["tmpfs", "ramfs"].map(|kind| format!("{password}\n440 1000:1001\n{kind}\n"));
     assert!(memory.iter().any(|expected| output.starts_with(expected)), "{:.200}", output);
-    let (got, want) = (output.matches('#').count(), large.len());
+    let got = output.matches('#').count();
+    let want = large.len();
     assert_eq!(got, want, "a long one arrives whole");
     assert!(output.contains("#\nnothing\n"), "an empty one arrives too");
     // Search the host's disk for what only the container may see.
@@ -447,7 +449,8 @@ async fn secrets_are_files_in_memory() {
 fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
-        let (path, meta) = (entry.path(), entry.metadata().unwrap());
+        let path = entry.path();
+        let meta = entry.metadata().unwrap();
         if meta.is_dir() {
             found.extend(found_below(&path, text));
         } else if meta.is_file() {

@@ -22,7 +22,8 @@ pub(crate) async fn copied_out(host: &TestHost, id: &str, path: &str) -> Vec<(St
     let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.unwrap().to_vec()).collect();
     let mut archive = tar::Archive::new(&bytes[..]);
     let entries = archive.entries().unwrap().map(|entry| {
-        let (mut entry, mut text) = (entry.unwrap(), Vec::new());
+        let mut entry = entry.unwrap();
+        let mut text = Vec::new();
         entry.read_to_end(&mut text).unwrap();
         let text = String::from_utf8_lossy(&text).into_owned();
         (entry.path().unwrap().display().to_string(), text)
@@ -153,7 +154,8 @@ async fn ended_ones_keep_their_volumes() {
         volume: Some(VolumeOptions { subpath: subpath.into(), ..VolumeOptions::default() }),
         ..Mount::default()
     };
-    let (outside, volume) = (outside.to_str().unwrap(), MountKind::Volume);
+    let outside = outside.to_str().unwrap();
+    let volume = MountKind::Volume;
     host.runtime.volumes().create("deep", runtime::Volume::default()).await.unwrap();
     std::fs::create_dir_all(host.runtime.volumes().path("deep").join("in/side")).unwrap();
     let script = "echo db >/srv/data/db; mkdir /srv/data/d; echo 1 >/srv/data/d/x; \

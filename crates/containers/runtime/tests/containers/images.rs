@@ -150,7 +150,8 @@ async fn layers_are_applied_to_those_below() {
     links.append_link(&mut header, "lib64", "usr/lib64").unwrap();
     let links = links.into_inner().unwrap();
     let files = layer(&[("tmp/new", b""), ("home/new", b""), ("lib64/two", b"2")]);
-    let (removal, back) = (layer(&[("lib64/.wh.two", b"")]), layer(&[]));
+    let removal = layer(&[("lib64/.wh.two", b"")]);
+    let back = layer(&[]);
     let layers = [&base_layer(), &links, &back, &files, &removal, &files, &back];
     host.load(image_archive(&layers, &["x/applied:1"], config_json())).await.unwrap();
     let script = "stat -c %a /tmp /home; readlink /lib64; cat /lib64/one /lib64/two; ls /lib64";

@@ -246,7 +246,8 @@ impl Netns {
                 let mut command = std::process::Command::new("/bin/busybox");
                 assert!(command.arg("ip").args(words.split(' ')).status().unwrap().success());
             }
-            let (none, bind) = (None::<&str>, nix::mount::MsFlags::MS_BIND);
+            let none = None::<&str>;
+            let bind = nix::mount::MsFlags::MS_BIND;
             nix::mount::mount(Some("/proc/thread-self/ns/net"), &target, none, bind, none)
         })
         .join()
@@ -435,7 +436,8 @@ async fn what_has_no_record_is_ended() {
 }
 
 async fn two_daemons_do_not_touch_each_other() {
-    let (item, mut two) = (TestHost::new().await, TestHost::new().await);
+    let item = TestHost::new().await;
+    let mut two = TestHost::new().await;
     for host in [&item, &two] {
         host.start(&shell("same", "sleep 1000")).await.unwrap();
     }
@@ -469,7 +471,8 @@ async fn a_burst_of_containers_starts() {
     println!("PSS of a single shim: {least} kB");
     let begin = Instant::now();
     let starts = (0..20).map(|n| {
-        let (host, config) = (&host, shell(&format!("c{n}"), "sleep 1000"));
+        let host = &host;
+        let config = shell(&format!("c{n}"), "sleep 1000");
         async move { host.start(&config).await }
     });
     for result in futures::future::join_all(starts).await {

@@ -265,7 +265,9 @@ async fn push(host: &TestHost, reference: &str) -> Vec<String> {
 }
 
 async fn pushed_images_run_elsewhere(registry: Registry) {
-    let (from, to, name) = (TestHost::new().await, TestHost::new().await, registry.name("app:1"));
+    let from = TestHost::new().await;
+    let to = TestHost::new().await;
+    let name = registry.name("app:1");
     let id = load_app(&from, &name).await;
     remove_outlines(&from);
     assert_eq!(push(&from, &name).await, ["Pushed"; 3]);
@@ -276,8 +278,10 @@ async fn pushed_images_run_elsewhere(registry: Registry) {
 }
 
 async fn pulled_layers_are_not_sent_again(registry: Registry) {
-    let (host, name) = (TestHost::new().await, registry.name("app:1"));
-    let (base, own) = (noise_layer(100_000), small_layer("own"));
+    let host = TestHost::new().await;
+    let name = registry.name("app:1");
+    let base = noise_layer(100_000);
+    let own = small_layer("own");
     registry.push("base:1", std::slice::from_ref(&base)).await;
     pull(&host, &registry.name("base:1")).await.unwrap();
     let archive = crate::support::image_archive(&[&base, &own], &[&name], config_json());
@@ -343,8 +347,8 @@ fn flaky_proxy(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
             let counter = Arc::clone(&counter);
             std::thread::spawn(move || {
                 let Ok(server) = TcpStream::connect(("127.0.0.1", to)) else { return };
-                let (mut up_from, mut up_to) =
-                    (client.try_clone().unwrap(), server.try_clone().unwrap());
+                let mut up_from = client.try_clone().unwrap();
+                let mut up_to = server.try_clone().unwrap();
                 std::thread::spawn(move || {
                     let _ = std::io::copy(&mut up_from, &mut up_to);
                     let _ = up_to.shutdown(Shutdown::Write);
@@ -392,7 +396,8 @@ async fn a_private_registry_wants_the_password(registry: Registry) {
     registry.push("team/app:1", &[small_layer("private\n")]).await;
     let name = registry.name("team/app:1");
     let password = |password: &str| {
-        let (username, password) = (USER.to_owned(), password.to_owned());
+        let username = USER.to_owned();
+        let password = password.to_owned();
         Some(Credentials::Password { username, password })
     };
     for auth in [None, password("hush-wrong"), Some(Credentials::RegistryToken("hush".into()))] {

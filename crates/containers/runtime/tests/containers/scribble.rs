@@ -51,8 +51,10 @@ pub(crate) fn run() -> ! {
     std::env::set_current_dir("/v").unwrap();
     WRITE_METHODS.iter().for_each(|way| fs::write(way, vec![1; FILE_BYTES]).unwrap());
     let kept = map(open("map-kept", 0).as_raw_fd(), FILE_BYTES, 0, libc::PROT_WRITE);
-    let (block, source) = (Box::new(Block([0; BLOCK])), open("source", 0));
-    let (mut scribbler, mut dice) = (Scribbler { block, source, kept, aio: 0 }, 7u64);
+    let block = Box::new(Block([0; BLOCK]));
+    let source = open("source", 0);
+    let mut scribbler = Scribbler { block, source, kept, aio: 0 };
+    let mut dice = 7u64;
     // SAFETY: the kernel writes one number.
     unsafe { libc::syscall(libc::SYS_io_setup, 1, &raw mut scribbler.aio) };
     let mut taken = std::collections::BTreeSet::new();
@@ -74,8 +76,11 @@ impl Scribbler {
     fn change(&self, way: &str, at: usize) -> bool {
         let is_direct = way == "direct" || way.starts_with("async");
         let mut file = open(way, if is_direct { libc::O_DIRECT } else { 0 });
-        let (fd, from, bytes) = (file.as_raw_fd(), self.source.as_raw_fd(), &self.block.0);
-        let (mut offset, address) = (at as i64, bytes.as_ptr() as u64);
+        let fd = file.as_raw_fd();
+        let from = self.source.as_raw_fd();
+        let bytes = &self.block.0;
+        let mut offset = at as i64;
+        let address = bytes.as_ptr() as u64;
         file.seek(SeekFrom::Start(at as u64)).unwrap();
         // SAFETY: the calls get open files, and memory that outlives them; maps lie within files.
         unsafe {
@@ -86,7 +91,8 @@ impl Scribbler {
                 "async-aio" => {
                     let write =
                         [0, 0, (fd as u64) << 32 | 1, address, BLOCK as u64, at as u64, 0, 0];
-                    let (all, mut done) = ([&raw const write], [0u64; 4]);
+                    let all = [&raw const write];
+                    let mut done = [0u64; 4];
                     let sent = libc::syscall(libc::SYS_io_submit, self.aio, 1u64, &raw const all);
                     let call = libc::SYS_io_getevents;
                     while sent == 1
@@ -140,7 +146,9 @@ fn uring(file: i32, at: u64, address: u64) -> bool {
         }
         let [ring, entry] = [0, 0x1000_0000].map(|offset| map(fd, 4096, offset, libc::PROT_WRITE));
         let field = |index: usize| ring.add(params[index] as usize).cast::<u32>();
-        let (submitted, completed, results) = (field(11), field(21), field(25));
+        let submitted = field(11);
+        let completed = field(21);
+        let results = field(25);
         // IORING_OP_WRITE with IOSQE_ASYNC.
         entry.cast::<[u64; 4]>().write([
             (file as u64) << 32 | 16 << 8 | 23,

@@ -73,7 +73,8 @@ async fn default_privileges() {
 
 async fn clone_is_filtered() {
     let host = TestHost::new().await;
-    let (eperm, enosys) = (libc::EPERM, libc::ENOSYS);
+    let eperm = libc::EPERM;
+    let enosys = libc::ENOSYS;
     let cases = [
         ("plain", 0, "ok".to_owned()),
         ("user", libc::CLONE_NEWUSER, eperm.to_string()),
@@ -276,7 +277,8 @@ async fn nothing_of_the_image_is_loaded() {
 /// `None` where nothing can be compiled, as in the guest; Rust programs need the same `cc`.
 fn marking_library() -> Option<Vec<u8>> {
     let dir = tempfile::tempdir().unwrap();
-    let (source, library) = (dir.path().join("mark.c"), dir.path().join("mark.so"));
+    let source = dir.path().join("mark.c");
+    let library = dir.path().join("mark.so");
     let text = "#include <fcntl.h>\n#include <unistd.h>\n\
                 __attribute__((constructor)) static void mark(void) {\n\
                   int fd = open(\"/tmp/loaded\", O_CREAT | O_WRONLY, 0644);\n\

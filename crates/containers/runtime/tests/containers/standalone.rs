@@ -184,7 +184,8 @@ async fn pause_outlives_the_daemon() {
     let mut host = TestHost::new().await;
     let config =
         host.create_standalone("a", "trap 'exit 3' TERM; echo up; sleep 1000 & wait", |_| ()).await;
-    let (cgroups, group) = (Cgroups::detect().unwrap(), host.group().join("a"));
+    let cgroups = Cgroups::detect().unwrap();
+    let group = host.group().join("a");
     assert!(host.runtime.pause("a").await.is_err());
     host.start_run(&config, 1).await;
     eventually("the trap is set", async || host.output("a").await == "up\n").await;
@@ -241,7 +242,8 @@ async fn namespaces_are_shared() {
     let donor = host
         .create_standalone("donor", "sleep 1000", |c| {
             c.container.spec.host.ipc_mode = "shareable".into();
-            (c.container.spec.hostname, c.domainname) = ("web".into(), "example.org".into());
+            c.container.spec.hostname = "web".into();
+            c.domainname = "example.org".into();
         })
         .await;
     let joiner = host

@@ -49,7 +49,8 @@ async fn copies_reach_a_stopped_one() {
     let config = host
         .create_standalone("a", "cat f /data/f; stat -c %u f", |c| {
             let spec = &mut c.container.spec;
-            (spec.user, spec.workdir) = ("app".into(), "/work".into());
+            spec.user = "app".into();
+            spec.workdir = "/work".into();
             spec.mounts =
                 vec![volume("data", "/data"), Mount { read_only: true, ..volume("fixed", "/etc") }];
         })
@@ -106,7 +107,8 @@ async fn changes_are_its_own() {
     for (id, size) in [("plain", None), ("limited", can_limit.then_some("32m"))] {
         let config = host
             .create_standalone(id, "sleep 1000", |c| {
-                (c.image_name, c.durable) = ("small".into(), size.is_some());
+                c.image_name = "small".into();
+                c.durable = size.is_some();
                 c.container
                     .spec
                     .host

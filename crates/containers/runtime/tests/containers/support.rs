@@ -337,7 +337,9 @@ fn stripped(program: &Path) -> Vec<u8> {
     let bytes = std::fs::read(program).unwrap();
     let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap()) as usize;
     let half = |at: usize| usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
-    let (table, size, count) = (word(0x20), half(0x36), half(0x38));
+    let table = word(0x20);
+    let size = half(0x36);
+    let count = half(0x38);
     let end = (0..count)
         .map(|index| table + index * size)
         .filter(|header| bytes[*header..header + 4] == [1, 0, 0, 0])

@@ -29,8 +29,8 @@ pub(crate) async fn load_app(host: &TestHost, name: &str) -> String {
         }
         layer.into_inner().unwrap()
     };
-    let (lower, upper) =
-        (layer([("app/b", "b"), ("app/a", "a")]), layer([("app/c", "c"), ("app/.wh.a", "")]));
+    let lower = layer([("app/b", "b"), ("app/a", "a")]);
+    let upper = layer([("app/c", "c"), ("app/.wh.a", "")]);
     let archive = image_archive(&[&base_layer(), &lower, &upper], &[name], config_json());
     host.load(archive).await.unwrap().remove(0).id
 }
@@ -49,7 +49,8 @@ pub(crate) fn remove_outlines(host: &TestHost) {
 }
 
 async fn only_missing_layers_travel() {
-    let (from, to) = (TestHost::new().await, TestHost::new().await);
+    let from = TestHost::new().await;
+    let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;
     let pinned = format!("my/app@{id}");
     from.runtime.images().add_image_digest(&id, &pinned).await.unwrap();
@@ -69,7 +70,8 @@ async fn only_missing_layers_travel() {
 }
 
 async fn another_layer_than_offered_is_refused() {
-    let (from, to) = (TestHost::new().await, TestHost::new().await);
+    let from = TestHost::new().await;
+    let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let mut other_config = offer.clone();
@@ -93,7 +95,8 @@ async fn another_layer_than_offered_is_refused() {
 }
 
 async fn a_node_that_cannot_reproduce_a_layer_is_no_source() {
-    let (from, to) = (TestHost::new().await, TestHost::new().await);
+    let from = TestHost::new().await;
+    let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;
     remove_outlines(&from);
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
@@ -105,7 +108,8 @@ async fn a_node_that_cannot_reproduce_a_layer_is_no_source() {
 }
 
 async fn a_digest_needs_its_manifest() {
-    let (from, to) = (TestHost::new().await, TestHost::new().await);
+    let from = TestHost::new().await;
+    let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let manifest =

@@ -29,7 +29,8 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 fn with_volume(config: ContainerConfig) -> ContainerConfig {
-    let (source, target) = ("data".into(), "/v".into());
+    let source = "data".into();
+    let target = "/v".into();
     let mount = Mount { kind: MountKind::Volume, source, target, ..Mount::default() };
     with(config, |config| config.spec.mounts = vec![mount])
 }
@@ -115,7 +116,8 @@ struct Disk(PathBuf);
 
 impl Disk {
     fn mount(host: &TestHost, kind: &str) -> Option<Self> {
-        let (image, place) = (host.dir.path().join("disk"), host.data_dir().join("volumes"));
+        let image = host.dir.path().join("disk");
+        let place = host.data_dir().join("volumes");
         let mut mount = Command::new("/bin/busybox");
         mount.args(["mount", "-t", kind]);
         if kind != "tmpfs" {
@@ -144,10 +146,12 @@ async fn rounds_see_all_ways(kind: &str) {
     config.spec.privileges = serde_json::from_str(r#"{"Seccomp":{"Mode":"unconfined"}}"#).unwrap();
     host.start(&config).await.unwrap();
     eventually("all ways", async || host.output("a").await.contains("anew")).await;
-    let (writers, dir) = (host.runtime.volume_writers("data"), host.runtime.volumes().path("data"));
+    let writers = host.runtime.volume_writers("data");
+    let dir = host.runtime.volumes().path("data");
     let is_tracked = kind != "tmpfs";
     assert_eq!(writers.untracked().is_none(), is_tracked, "{:?}", writers.untracked());
-    let (mut scanner, mut copy) = (Scanner::new(dir.clone()), BTreeMap::<u64, Vec<u8>>::new());
+    let mut scanner = Scanner::new(dir.clone());
+    let mut copy = BTreeMap::<u64, Vec<u8>>::new();
     let mut witness = CheckedWriters { writers, dir, files: BTreeMap::new(), tracked: 0 };
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(25, |text| text.parse().unwrap());
     for left in (0..rounds).rev() {
@@ -156,7 +160,8 @@ async fn rounds_see_all_ways(kind: &str) {
             assert_eq!(host.stop("a", 0).await.code, 137, "{}", host.output("a").await);
         }
         let round = scanner.capture(&mut witness, &mut |object, at, bytes| {
-            let (file, end) = (copy.entry(object).or_default(), at as usize + bytes.len());
+            let file = copy.entry(object).or_default();
+            let end = at as usize + bytes.len();
             file.resize(file.len().max(end), 0xff);
             file[at as usize..end].copy_from_slice(bytes);
             Ok(())
@@ -168,7 +173,8 @@ async fn rounds_see_all_ways(kind: &str) {
         assert!(!is_tracked || round.whole_bytes <= 3 * FILE_BYTES as u64, "{round:?}");
         assert_eq!(scanner.tree().entries.len() - 1, witness.files.len());
         for (at, entry) in scanner.tree().entries.iter().enumerate().skip(1) {
-            let (path, own) = (scanner.tree().path(at), copy.entry(entry.object).or_default());
+            let path = scanner.tree().path(at);
+            let own = copy.entry(entry.object).or_default();
             let is_same = own[..entry.size as usize] == witness.files[&path];
             assert!(is_same || left > 0 && entry.name.starts_with(b"async"), "{path:?} differs");
         }

@@ -341,8 +341,8 @@ mod tests {
         let dirs = cgroups.dirs(&group);
         let limits = dirs.iter().filter_map(|dir| fs::read_to_string(dir.join("pids.max")).ok());
         assert_eq!(limits.collect::<Vec<_>>(), ["7\n"]);
-        let (mut sleep, own) =
-            (std::process::Command::new("sleep"), (cgroups.clone(), group.clone()));
+        let mut sleep = std::process::Command::new("sleep");
+        let own = (cgroups.clone(), group.clone());
         // SAFETY: the child allocates and writes files; the C library's fork leaves malloc usable.
         unsafe { sleep.pre_exec(move || own.0.join(&own.1, false)) };
         let mut child = sleep.arg("1000").spawn().unwrap();

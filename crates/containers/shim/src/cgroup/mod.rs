@@ -266,7 +266,8 @@ mod tests {
     fn only_unused_cgroups_are_removed() {
         let cgroups = Cgroups::detect().unwrap();
         let name = format!("/shoal-test-unused-{}", std::process::id());
-        let (top, inner) = (Path::new(&name), PathBuf::from(format!("{name}/inner")));
+        let top = Path::new(&name);
+        let inner = PathBuf::from(format!("{name}/inner"));
         let base = if cgroups.unified { cgroups.root.clone() } else { cgroups.root.join("pids") };
         fs::create_dir_all(base.join(inner.strip_prefix("/").unwrap())).unwrap();
         assert!(!cgroups.remove_unused(top), "there is a group inside");

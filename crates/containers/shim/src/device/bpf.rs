@@ -167,10 +167,13 @@ mod tests {
     /// Runs the program as the kernel would; only the instructions used above.
     fn allowed(rules: &DevicePolicy, (access, kind, major, minor): (i32, i32, i32, i32)) -> bool {
         let words = [access << 16 | kind, major, minor];
-        let (mut r, program, mut at) = ([0i64; 11], compile(rules), 0usize);
+        let mut r = [0i64; 11];
+        let program = compile(rules);
+        let mut at = 0usize;
         loop {
             let insn = program[at];
-            let (d, s) = (usize::from(insn.registers & 15), usize::from(insn.registers >> 4));
+            let d = usize::from(insn.registers & 15);
+            let s = usize::from(insn.registers >> 4);
             let immediate = i64::from(insn.immediate);
             at += 1;
             match insn.code {
@@ -191,7 +194,11 @@ mod tests {
     #[test]
     fn only_the_listed_devices_can_be_opened() {
         let rules = DevicePolicy::new(&[]).unwrap();
-        let (mknod, read, write, block, char) = (i32::from(MKNOD), 2, 4, TYPE_BLOCK, TYPE_CHAR);
+        let mknod = i32::from(MKNOD);
+        let read = 2;
+        let write = 4;
+        let block = TYPE_BLOCK;
+        let char = TYPE_CHAR;
         for (requested, expected) in [
             ((read | write, char, 1, 3), true),
             ((mknod | read | write, char, 1, 9), true),

@@ -53,7 +53,8 @@ impl DevicePolicy {
             Some(number) => u32::try_from(number).map(Some).map_err(io::Error::other),
         };
         let exception = |block| -> io::Result<Exception> {
-            let (major, minor) = (number(rule.major)?, number(rule.minor)?);
+            let major = number(rule.major)?;
+            let minor = number(rule.minor)?;
             Ok(Exception { block, major, minor, access })
         };
         match rule.kind.as_deref() {

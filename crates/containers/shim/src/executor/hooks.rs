@@ -126,7 +126,8 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), SpawnError> {
 
 /// Returns `None` if the hook timed out and was killed.
 fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
-    let (started, mut pause) = (Instant::now(), Duration::from_micros(500));
+    let started = Instant::now();
+    let mut pause = Duration::from_micros(500);
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));

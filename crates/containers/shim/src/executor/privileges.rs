@@ -87,7 +87,8 @@ fn become_user(process: &OciProcess) -> io::Result<()> {
     let user = &process.user;
     let groups: Vec<Gid> = user.additional_gids.iter().copied().map(Gid::from_raw).collect();
     setgroups(&groups)?;
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
     setresgid(gid, gid, gid)?;
     setresuid(uid, uid, uid)?;
     Ok(())

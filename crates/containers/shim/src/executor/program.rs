@@ -38,7 +38,8 @@ impl Program {
         let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
             strings.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
         };
-        let (args, env) = (pointers(&self.args), pointers(&self.env));
+        let args = pointers(&self.args);
+        let env = pointers(&self.env);
         // SAFETY: program, arguments and environment are strings that end with zero, the arrays end
         // with null, and all of them live until the call either replaced this process or failed.
         unsafe { libc::execve(self.path.as_ptr(), args.as_ptr(), env.as_ptr()) };
@@ -122,7 +123,8 @@ mod tests {
         let plain = dir.join("plain");
         std::fs::write(&plain, "text").unwrap();
         safefs::set_mode(safefs::open(&plain).unwrap(), 0o644).unwrap();
-        let (dir_text, plain_text) = (dir.to_str().unwrap(), plain.to_str().unwrap());
+        let dir_text = dir.to_str().unwrap();
+        let plain_text = plain.to_str().unwrap();
         let path = format!("/nonexistent:{dir_text}");
         for (name, code, message) in [
             ("", 127, "exec: \"\": executable file not found in $PATH".to_owned()),

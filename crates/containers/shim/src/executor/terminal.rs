@@ -36,7 +36,8 @@ pub(super) fn allocate(
         if console {
             root.ensure_file("/dev/console".as_ref())?;
             let target = root.open_at("/dev/console".as_ref(), OFlag::O_PATH)?;
-            let (source, at) = (path_of(&own), path_of(&target));
+            let source = path_of(&own);
+            let at = path_of(&target);
             let none = None::<&str>;
             mount(Some(source.as_str()), at.as_str(), none, MsFlags::MS_BIND, none)?;
         }

@@ -127,7 +127,8 @@ impl HealthChecker {
                 // It hangs in the kernel, in a file of a server that is gone: it ends some day.
                 return self.running.take().map(|check| self.finish(check, 0));
             }
-            (check.timed_out, check.deadline) = (true, now + KILL_TIMEOUT);
+            check.timed_out = true;
+            check.deadline = now + KILL_TIMEOUT;
             let group = &self.job.config.linux.cgroups_path;
             cgroups.signal_session(group, check.pid, Signal::SIGKILL);
             return None;
@@ -177,10 +178,8 @@ impl HealthChecker {
         let output = String::from_utf8_lossy(&check.text).into_owned();
         match check.timed_out {
             true => {
-                let (limit, colon) = (
-                    Duration::from_millis(self.plan.timeout_ms),
-                    if output.is_empty() { "" } else { ": " },
-                );
+                let limit = Duration::from_millis(self.plan.timeout_ms);
+                let colon = if output.is_empty() { "" } else { ": " };
                 let text = format!("Health check exceeded timeout ({limit:?}){colon}{output}");
                 self.record_result(check.began, -1, text)
             }

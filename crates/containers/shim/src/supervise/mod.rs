@@ -195,7 +195,8 @@ impl Shim {
         if self.launch.log_files == 0 {
             return Ok(None);
         }
-        let (path, bytes) = (self.dir.join(files::LOG), self.launch.log_file_bytes);
+        let path = self.dir.join(files::LOG);
+        let bytes = self.launch.log_file_bytes;
         LogWriter::open(&path, bytes, self.launch.log_files)
             .map(Some)
             .map_err(|error| StartFailure::step("open the log file", &error))
@@ -229,7 +230,8 @@ impl Shim {
         self.readers_deadline = Instant::now() + ATTACH_TIMEOUT;
         let mut checks =
             self.launch.more.health.take().map(|plan| HealthChecker::new(plan, &running));
-        let (pid, config) = (running.pid, running.config);
+        let pid = running.pid;
+        let config = running.config;
         let mut streams = Stdio::new(running.stdio, log);
         crate::sys::release_code_pages();
         let status = loop {

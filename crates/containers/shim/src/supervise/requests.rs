@@ -43,7 +43,8 @@ impl Shim {
             }
             (ShimRequest::HangUp, _) => {
                 if let Some(ShimReport::Started { pid, .. }) = &self.latest {
-                    let (group, session) = (&self.launch.cgroup, *pid as i32);
+                    let group = &self.launch.cgroup;
+                    let session = *pid as i32;
                     self.cgroups.signal_session(group, session, Signal::SIGHUP);
                 }
             }

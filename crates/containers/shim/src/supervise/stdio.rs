@@ -71,7 +71,8 @@ impl Stdio {
             match file.read(&mut self.buffer) {
                 Ok(0) => *source = None,
                 Ok(count) => {
-                    let (stream, bytes) = (*stream, &self.buffer[..count]);
+                    let stream = *stream;
+                    let bytes = &self.buffer[..count];
                     if let Some(log) = &mut self.log {
                         log.push(stream, bytes, now_ns());
                     }

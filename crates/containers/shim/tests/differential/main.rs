@@ -102,7 +102,8 @@ fn generated() {
     let number = |name, otherwise| {
         std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
     };
-    let (first, cases) = (number("SHOAL_SEED", 1), number("SHOAL_CASES", 30));
+    let first = number("SHOAL_SEED", 1);
+    let cases = number("SHOAL_CASES", 30);
     let failures: Vec<String> = (first..first + cases)
         .filter_map(|seed| {
             let mut random = Random::new(seed);

@@ -94,7 +94,8 @@ fn mounts() {
     for line in read("/proc/self/mountinfo").lines() {
         let Some((mount, filesystem)) = line.split_once(" - ") else { continue };
         let words: Vec<&str> = mount.split(' ').collect();
-        let (target, options) = (words[4], words[5]);
+        let target = words[4];
+        let options = words[5];
         let tags: Vec<&str> =
             words[6..].iter().map(|tag| tag.split(':').next().unwrap_or_default()).collect();
         let kind: Vec<&str> = filesystem.split(' ').collect();

@@ -173,7 +173,8 @@ impl Container {
         let mut container =
             Self { dir, group, shim, stream: ours, decoder: FrameDecoder::default() };
         for (number, text) in (0..).zip(given.files) {
-            let (mode, bytes) = (0o555, text.as_bytes().to_vec());
+            let mode = 0o555;
+            let bytes = text.as_bytes().to_vec();
             let piece = FileChunk { number, last: true, uid: 0, gid: 0, mode, bytes };
             container.send(&ShimRequest::File(piece));
         }

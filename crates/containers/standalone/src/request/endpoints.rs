@@ -50,8 +50,8 @@ pub(crate) fn parse_link(text: &str) -> (&str, &str) {
 
 pub(crate) fn check_combination(settings: &ContainerSettings) -> Result<(), Fault> {
     let has = |network: &str| settings.endpoints.iter().any(|(name, _)| name == network);
-    let (several, is_on_host) =
-        (settings.endpoints.len() > 1, settings.host.network_mode == "host");
+    let several = settings.endpoints.len() > 1;
+    let is_on_host = settings.host.network_mode == "host";
     check_rules(&[
         (
             settings.network_of().is_some() || (is_on_host && several),

@@ -14,7 +14,8 @@ use crate::errors::invalid;
 pub fn parse_range(text: &str) -> Option<(u16, u16, PortProtocol)> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
     (first <= last).then_some((first, last, PortProtocol::from_name(&protocol.to_lowercase())?))
 }
 
@@ -33,7 +34,8 @@ pub(crate) fn requests(
 ) -> Result<Vec<PortRequest>, Fault> {
     let wrong = |text: &str| invalid(format!("invalid port specification: \"{text}\""));
     let mut unbound = if host.publish_all_ports { exposed(config) } else { BTreeSet::new() };
-    let (mut all, any) = (Vec::new(), [HostBinding::default()]);
+    let mut all = Vec::new();
+    let any = [HostBinding::default()];
     for (key, bindings) in &host.port_bindings {
         let port = parse_range(key).filter(|(first, last, _)| first == last && *first > 0);
         let (target, _, protocol) = port.ok_or_else(|| wrong(key))?;

@@ -181,7 +181,9 @@ pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Res
     take(&mut host.pids_limit, &mut change.pids_limit);
     host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
     // Clients send back what `inspect` showed, so an unchanged value is no change.
-    let (rest, empty, stored) = (json!(change), json!(HostConfig::default()), json!(host));
+    let rest = json!(change);
+    let empty = json!(HostConfig::default());
+    let stored = json!(host);
     for (field, value) in rest.as_object().into_iter().flatten() {
         if ![&empty[field], &stored[field], &json!([])].contains(&value) {
             return Err(Fault::invalid(field, "cannot be updated: make the container anew"));

@@ -63,7 +63,8 @@ fn an_update_changes_limits_and_rejects_other_fields() {
 #[test]
 fn random_binds_are_rejected_or_have_clean_targets() {
     let pieces = ["/", "/a", ":", ":/", "..", ".", "vol", ":ro", ",z", "é", ""];
-    let (mut random, mut accepted) = (base::IdGenerator::new(1), 0);
+    let mut random = base::IdGenerator::new(1);
+    let mut accepted = 0;
     for _ in 0..3_000 {
         let text: String = (0..5).map(|_| pieces[random.random_below(11) as usize]).collect();
         let Ok(request) = checked(&json!({ "Binds": [text] })) else { continue };

@@ -142,7 +142,8 @@ mod tests {
             let mut tasks = view.tasks_of_service(service);
             tasks.find(|task| task.slot == Slot::Replica(slot)).unwrap().id
         };
-        let (web, db) = (of("web", 2), of("db", 1));
+        let web = of("web", 2);
+        let db = of("db", 1);
         let found = |text: &str| by_any_name(&view, text).map(|task| task.id);
         let hex = container_id(web);
         for text in ["web.2", &hex, &hex[..40], &format!("/web.2.{web}"), &web.to_string()] {

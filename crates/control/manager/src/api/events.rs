@@ -192,7 +192,8 @@ impl StateDiff<'_> {
 
     fn service(&self, id: ServiceId) -> Option<ClusterEvent> {
         let of = |view: &Snapshot| view.service(id).map(|service| (**service).clone());
-        let (old, new) = (of(self.before), of(self.now));
+        let old = of(self.before);
+        let new = of(self.now);
         let name = |service: &Service| service.spec.name.clone();
         self.object_event(
             "service",
@@ -221,7 +222,8 @@ impl StateDiff<'_> {
 
     fn node(&self, id: NodeId) -> Option<ClusterEvent> {
         let of = |view: &Snapshot| view.node(id).map(|node| (**node).clone());
-        let (old, new) = (of(self.before), of(self.now));
+        let old = of(self.before);
+        let new = of(self.now);
         let name = |node: &Node| node.hostname().to_owned();
         self.object_event("node", id.to_string(), (old.as_ref(), new.as_ref()), name, |old, new| {
             let text = str::to_owned;
@@ -237,7 +239,8 @@ impl StateDiff<'_> {
     }
 
     fn network(&self, id: NetworkId) -> Option<ClusterEvent> {
-        let (old, new) = (self.before.network(id).cloned(), self.now.network(id).cloned());
+        let old = self.before.network(id).cloned();
+        let new = self.now.network(id).cloned();
         let name = |network: &types::Network| network.spec.name.clone();
         self.object_event(
             "network",
@@ -249,7 +252,8 @@ impl StateDiff<'_> {
     }
 
     fn secret_or_config(&self, id: SecretOrConfigId) -> Option<ClusterEvent> {
-        let (old, new) = (self.before.data(id).cloned(), self.now.data(id).cloned());
+        let old = self.before.data(id).cloned();
+        let new = self.now.data(id).cloned();
         let kind = new.as_deref().or(old.as_deref())?.kind.name();
         let name = |object: &types::SecretOrConfig| object.spec.name.clone();
         self.object_event(
@@ -262,7 +266,8 @@ impl StateDiff<'_> {
     }
 
     fn task(&self, id: TaskId) -> Option<ClusterEvent> {
-        let (old, new) = (self.before.task(id).cloned(), self.now.task(id).cloned());
+        let old = self.before.task(id).cloned();
+        let new = self.now.task(id).cloned();
         let view = if new.is_some() { self.now } else { self.before };
         let name = |task: &Task| find::task_name(view, task);
         let mut event = self.object_event(
@@ -322,8 +327,10 @@ mod tests {
 
     #[test]
     fn an_event_names_the_caller_who_asked_for_it() {
-        let (before, now) = ("node a ready", "node a ready\nservice web replicas=1");
-        let (before, now) = (fixture(before).view, fixture(now).view);
+        let before = "node a ready";
+        let now = "node a ready\nservice web replicas=1";
+        let before = fixture(before).view;
+        let now = fixture(now).view;
         let changes = interfaces::ChangeLog::default();
         let mut cursor = changes.watch();
         let event = state::StateEvent::Service(service_id("web"));

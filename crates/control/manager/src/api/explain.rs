@@ -70,7 +70,8 @@ impl ClusterRequest {
     async fn last_log_lines(&self, service: &Service) -> Vec<String> {
         let failed = self.view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
         let Some(task) = failed.max_by_key(|task| task.status.at) else { return Vec::new() };
-        let (targets, tail) = (vec![task.id.to_string()], Some(LOG_LINES_MAX));
+        let targets = vec![task.id.to_string()];
+        let tail = Some(LOG_LINES_MAX);
         let request = LogRequest { targets, tail, ..LogRequest::default() };
         let Ok(items) = self.logs(request).await else { return Vec::new() };
         let clock = &self.api.clock;
@@ -115,7 +116,8 @@ fn service_lines(
     more: Vec<ServiceReason>,
     now: Timestamp,
 ) -> Vec<String> {
-    let (name, spec) = (&service.spec.name, &service.spec);
+    let name = &service.spec.name;
+    let spec = &service.spec;
     let (running, desired) = task_counts(view, service);
     let mut lines = Vec::new();
     match &service.run {
@@ -190,7 +192,8 @@ fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
     let name = find::task_name(view, task);
     let node = view.node_of(task);
     let place = node.map_or_else(String::new, |node| format!(" on node {}", node.hostname()));
-    let (state, since) = (task.status.state.name(), task.status.at);
+    let state = task.status.state.name();
+    let since = task.status.at;
     let mut lines = vec![format!("task {name} is {state}{place} since {since}")];
     let reason = pending_reason(view, task);
     if task.is_active() && task.status.state < TaskState::Accepted && !reason.is_empty() {
@@ -237,7 +240,8 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
 }
 
 fn node_lines(view: &Snapshot, node: &Node, now: Timestamp) -> Vec<String> {
-    let (name, status) = (node.hostname(), &node.status);
+    let name = node.hostname();
+    let status = &node.status;
     let mut lines = vec![format!("node {name} is {} since {}", status.state.name(), status.since)];
     if !status.message.is_empty() {
         lines[0] += &format!(": {}", status.message);

@@ -46,7 +46,9 @@ struct OpenSubscription {
 impl LogFollower {
     pub(super) fn new(api: ClusterApi, targets: Targets, request: LogRequest, tx: Sender) -> Self {
         let first = targets.tasks(&api.snapshot()).collect();
-        let (requested, progress, open) = (BTreeSet::new(), FollowProgress::default(), Vec::new());
+        let requested = BTreeSet::new();
+        let progress = FollowProgress::default();
+        let open = Vec::new();
         Self {
             api,
             targets,
@@ -69,7 +71,8 @@ impl LogFollower {
                 let _ = self.tx.send(Err(not_leader(None))).await;
                 break;
             }
-            let (view, there) = (self.api.snapshot(), self.api.dispatcher.greetings());
+            let view = self.api.snapshot();
+            let there = self.api.dispatcher.greetings();
             self.drop_stale_subscriptions(&there);
             if seen != Some((view.index(), there.clone())) || !self.down_since.is_empty() {
                 self.subscribe_new_tasks(&view, &there).await;

@@ -93,7 +93,8 @@ impl LineJoiner {
 
     fn flush(&mut self) {
         self.ready.extend(std::mem::take(&mut self.open).into_values());
-        (self.bytes, self.since) = (0, None);
+        self.bytes = 0;
+        self.since = None;
     }
 }
 

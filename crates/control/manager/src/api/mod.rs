@@ -108,7 +108,8 @@ impl ClusterApi {
         conditions: watch::Receiver<Vec<NodeCondition>>,
     ) -> Result<Self, pki::TlsError> {
         let leader = LeaderClient::new(store.clone(), tls)?;
-        let (ids, events) = (Arc::new(Mutex::new(ids)), ClusterEventLog::default());
+        let ids = Arc::new(Mutex::new(ids));
+        let events = ClusterEventLog::default();
         Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events })
     }
 

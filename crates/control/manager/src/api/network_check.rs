@@ -82,7 +82,8 @@ impl ClusterApi {
             }
         };
         if let Some(network) = networks.iter().find(|item| item.spec.driver.is_per_node()) {
-            let (name, driver) = (&network.spec.name, network.spec.driver.name());
+            let name = &network.spec.name;
+            let driver = network.spec.driver.name();
             let message = format!("network {name} ({driver}) has no paths between nodes");
             return Err(Fault::invalid("network", message).hint("name an overlay network"));
         }
@@ -108,7 +109,8 @@ impl ClusterApi {
             .flat_map(|(nth, network)| members(view, network).into_iter().map(move |id| (nth, id)))
             .filter(|(_, node)| !is_down(view, *node))
             .collect();
-        let (total, mut responded) = (requested.len() as u32, 0);
+        let total = requested.len() as u32;
+        let mut responded = 0;
         send(tx, CheckItem::Progress { asked: total, answered: responded }).await?;
         let mut answers: Vec<BTreeMap<NodeId, NodeCheckResult>> =
             vec![BTreeMap::new(); networks.len()];

@@ -16,7 +16,8 @@ impl ClusterRequest {
     /// Replaces a node's spec; `expect` is the version that the user has seen.
     pub async fn update_node(&self, id: NodeId, expect: u64, spec: NodeSpec) -> Result<(), Fault> {
         types::validate_node_spec(&spec)?;
-        let (view, store) = (&self.view, &self.api.store);
+        let view = &self.view;
+        let store = &self.api.store;
         let demoted = view
             .node(id)
             .filter(|node| node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker);

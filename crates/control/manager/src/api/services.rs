@@ -150,7 +150,8 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
 
 /// The number of running tasks, and the desired number.
 pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
-    let (mut running, mut active) = (0, 0);
+    let mut running = 0;
+    let mut active = 0;
     for task in view.tasks_of_service(service.id) {
         active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
         running += u64::from(is_running(view, task));

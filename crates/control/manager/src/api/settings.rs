@@ -46,7 +46,8 @@ impl ClusterRequest {
     pub async fn rotate_join_token(&self, role: NodeRole) -> Result<(), Fault> {
         let view = self.api.snapshot();
         let known = cluster_record(&view)?;
-        let (mut worker, mut manager) = (known.worker_token.clone(), known.manager_token.clone());
+        let mut worker = known.worker_token.clone();
+        let mut manager = known.manager_token.clone();
         match role {
             NodeRole::Worker => worker = new_token(&worker)?,
             NodeRole::Manager => manager = new_token(&manager)?,

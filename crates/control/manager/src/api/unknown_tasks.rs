@@ -72,7 +72,8 @@ impl ClusterRequest {
             let message = format!("the unknown tasks of {name} have changed since they were shown");
             return Err(Fault::new(ErrorCode::Conflict, message).hint("run the command again"));
         }
-        let (newest, mut changes) = (&tasks[0], Vec::new());
+        let newest = &tasks[0];
+        let mut changes = Vec::new();
         let id = newest.task.service;
         if self.view.service(id).is_none() {
             // Each adoption adds its replica.
@@ -98,7 +99,8 @@ impl ClusterRequest {
 
     /// Stops and removes the unknown tasks of that name.
     pub async fn remove_unknown(&self, name: &str) -> Result<(), Fault> {
-        let (tasks, dispatcher) = (self.unknown_tasks_of(name)?, &self.api.dispatcher);
+        let tasks = self.unknown_tasks_of(name)?;
+        let dispatcher = &self.api.dispatcher;
         for (node, task) in tasks.iter().filter_map(|item| Some((item.task.node?, item.task.id))) {
             dispatcher.remove_unknown_task(node, task).await;
         }

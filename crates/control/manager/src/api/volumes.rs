@@ -47,7 +47,8 @@ fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
 
 impl ClusterApi {
     fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
-        let (view, facts) = (self.snapshot(), self.dispatcher.volumes.borrow());
+        let view = self.snapshot();
+        let facts = self.dispatcher.volumes.borrow();
         read(VolumeInput {
             view: &view,
             facts: &facts,
@@ -369,7 +370,8 @@ impl ClusterRequest {
         limit: Duration,
         is_met: impl Fn(&Snapshot, &Volume) -> bool,
     ) -> Result<Arc<Volume>, Fault> {
-        let (started, mut changes) = (Instant::now(), self.api.store.watch());
+        let started = Instant::now();
+        let mut changes = self.api.store.watch();
         loop {
             let view = self.api.snapshot();
             let volume = find(&view, name)?;

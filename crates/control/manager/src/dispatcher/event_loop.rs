@@ -109,7 +109,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let now_leads = leadership.borrow_and_update().clone();
             self.set_leading(now_leads.led_term(), now_leads.leader.map(|(_, address)| address));
             let at = self.next_timer();
-            let (clock, inbox, changes) = (self.clock.clone(), &mut self.inbox, &mut self.changes);
+            let clock = self.clock.clone();
+            let inbox = &mut self.inbox;
+            let changes = &mut self.changes;
             let cause = tokio::select! {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
@@ -499,7 +501,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     /// Counts how long tasks took to get a node, and to be accepted there.
     fn record_latencies(&self, view: &Snapshot, reports: Option<&ChangeSet>) {
-        let (latencies, now) = (self.store.latencies(), self.clock.now());
+        let latencies = self.store.latencies();
+        let now = self.clock.now();
         for change in reports.iter().flat_map(|atom| &atom.changes) {
             let Change::ReportTasks(reports) = change else { continue };
             let accepted = reports.iter().filter_map(|(id, _)| view.task(*id));
@@ -531,7 +534,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn subscribe(&mut self, wanted: &v1::LogSubscription, tasks: &[TaskId]) -> SubscribedNodes {
-        let (view, mut reached) = (self.store.snapshot(), SubscribedNodes::default());
+        let view = self.store.snapshot();
+        let mut reached = SubscribedNodes::default();
         let Ok(id) = wire::id::<base::Id>(&wanted.id, "id") else { return reached };
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return reached;

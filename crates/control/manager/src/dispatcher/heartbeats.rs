@@ -33,7 +33,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
         }
         let time = self.clock.now().0;
-        let (asked_ms, leases) = (beat.asked_ms, self.leases_of(node));
+        let asked_ms = beat.asked_ms;
+        let leases = self.leases_of(node);
         self.send(node, Out::Heartbeat(v1::HeartbeatAck { time, asked_ms, leases }));
     }
 

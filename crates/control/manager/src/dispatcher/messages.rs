@@ -246,7 +246,8 @@ pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<Netw
 /// Returns the settings that the node itself should know and follow, such as its role, the
 /// managers' addresses and the heartbeat period.
 pub(crate) fn directive(view: &Snapshot, node: NodeId) -> Option<Directive> {
-    let (node, cluster) = (view.node(node)?, view.cluster()?);
+    let node = view.node(node)?;
+    let cluster = view.cluster()?;
     Some(Directive {
         role: node.role as i32,
         managers: manager_addresses(view),
@@ -285,7 +286,8 @@ mod tests {
             let mut spec = (*service.spec).clone();
             spec.task.container.env =
                 (0..7).map(|n| format!("V{n}={}", "x".repeat(120_000))).collect();
-            let (id, expect) = (service.id, service.meta.spec_version);
+            let id = service.id;
+            let expect = service.meta.spec_version;
             let change = Change::UpdateService { id, expect, spec: Arc::new(spec) };
             let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
             view.apply(stamp, &ChangeSet::one(ChangeAuthor::Api, change), &mut Vec::new()).unwrap();

@@ -52,7 +52,8 @@ impl NetworkSync {
         session: &mut Session,
         now: Millis,
     ) -> bool {
-        let (network_map, departures) = (&self.network_map, &mut self.draining);
+        let network_map = &self.network_map;
+        let departures = &mut self.draining;
         let index = network_map.index();
         let holds = |task: &Task| {
             departures.should_delay_stop(task.id, network_map.networks_of(task.id), index, now)
@@ -98,7 +99,8 @@ impl NetworkSync {
             for node in self.network_map.members(*network) {
                 let session = sessions.get(&node).filter(|session| session.has_hello);
                 if session.is_some_and(|session| session.programmed < departed.index) {
-                    let (task, name) = (departed.task, self.view.node(node).map(|n| n.hostname()));
+                    let task = departed.task;
+                    let name = self.view.node(node).map(|n| n.hostname());
                     tracing::warn!(
                         task.id = %task, node.id = %node, name,
                         "node may still send to a task that is stopped now"

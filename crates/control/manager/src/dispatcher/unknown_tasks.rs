@@ -82,7 +82,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         // node.
         let facts = self.handle.volumes.clone();
         let has_reported = |node: &NodeId| facts.borrow().reports.contains_key(node);
-        let (mut copy, mut known) = (view.clone(), self.handle.unknown_tasks.borrow().clone());
+        let mut copy = view.clone();
+        let mut known = self.handle.unknown_tasks.borrow().clone();
         known.retain(|node, _| has_reported(node));
         self.volumes.next_poll = Some(self.clock.monotonic());
         copy.apply_proposal(

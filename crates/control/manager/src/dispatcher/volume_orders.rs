@@ -14,7 +14,8 @@ use wire::v1;
 
 /// The orders of each node that has reported in its session.
 pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
-    let (mut orders, mut having) = (BTreeMap::new(), BTreeMap::<VolumeId, BTreeSet<NodeId>>::new());
+    let mut orders = BTreeMap::new();
+    let mut having = BTreeMap::<VolumeId, BTreeSet<NodeId>>::new();
     for (node, report) in input.facts.reports.iter().filter(|(_, report)| report.is_current) {
         orders.insert(*node, v1::VolumeOrders::default());
         report

@@ -158,7 +158,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         let facts = known.borrow();
         let input = VolumeInput { view, facts: &facts, now: self.clock.now(), monotonic };
-        let (mut atoms, orders) = (volumes::decide(input, &mut self.volumes.memory), orders(input));
+        let mut atoms = volumes::decide(input, &mut self.volumes.memory);
+        let orders = orders(input);
         let has_any = view.volumes().next().is_some()
             || view.services().any(|service| service.spec.follows_volumes())
             || facts

@@ -244,7 +244,8 @@ impl DiskFile for FaultyFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut inner = self.disk.0.lock();
         inner.step()?;
-        let (capacity, used) = (inner.capacity, inner.used());
+        let capacity = inner.capacity;
+        let used = inner.used();
         let content = inner.contents.get_mut(&self.id).unwrap();
         let grown = (offset + bytes.len() as u64).saturating_sub(content.volatile.len() as u64);
         if capacity.is_some_and(|capacity| grown > 0 && used + grown > capacity) {

@@ -60,7 +60,8 @@ async fn work(
 
 async fn run(seed: u64) {
     let mut random = IdGenerator::new(u128::from(seed) << 64 | 0xC4A5);
-    let (mut disk, mut responded) = (FaultyDisk::new(), BTreeMap::new());
+    let mut disk = FaultyDisk::new();
+    let mut responded = BTreeMap::new();
     for life in 0..3 {
         disk.kill_after(60 + random.random_below(900));
         if let Ok(store) = open(&disk).await {

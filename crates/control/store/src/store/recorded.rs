@@ -56,7 +56,8 @@ pub(super) const SMALL: WalOptions =
 const RAFT_ID: u64 = 0x5A5A;
 
 pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
-    let (node, cluster) = (Id::from_u128(11).unwrap(), Id::from_u128(22).unwrap());
+    let node = Id::from_u128(11).unwrap();
+    let cluster = Id::from_u128(22).unwrap();
     let root = RootCa::generate(wall_now()).unwrap();
     let key = NodeKey::generate().unwrap();
     let subject = CertificateSubject { node, role: CertificateRole::Manager, cluster };

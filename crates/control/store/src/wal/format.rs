@@ -150,7 +150,8 @@ impl Cipher {
     /// Verifies the frame at the start of `bytes`, which is at `offset`, without decrypting it.
     pub(crate) fn check_frame(&self, bytes: &[u8], offset: u64) -> Option<FrameHeader> {
         let head = bytes.get(..FRAME_HEAD_BYTES)?;
-        let (sealed, flags) = (read_u32(head, 0) as usize, read_u32(head, 4));
+        let sealed = read_u32(head, 0) as usize;
+        let flags = read_u32(head, 4);
         if !(TAG_BYTES + 1..=FRAME_BYTES_MAX).contains(&sealed) {
             return None;
         }
@@ -159,7 +160,8 @@ impl Cipher {
         if read_u32(head, 8) != self.checksum(offset, &bound, body) {
             return None;
         }
-        let (batch, last) = (flags & !LAST_OF_BATCH, flags & LAST_OF_BATCH != 0);
+        let batch = flags & !LAST_OF_BATCH;
+        let last = flags & LAST_OF_BATCH != 0;
         Some(FrameHeader { sealed, batch, last })
     }
 

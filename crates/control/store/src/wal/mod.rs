@@ -277,7 +277,8 @@ impl Wal {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, WalError> {
         let index = self.shared.index();
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for number in from.max(index.range().0)..to.min(index.range().1) {
             bytes += index.len_of(number).unwrap_or(0);
             if bytes > bytes_max && !found.is_empty() {
@@ -326,7 +327,8 @@ fn start(
     replayed: &mut ReplayedLog,
 ) -> Result<Start, WalError> {
     let index = &replayed.index;
-    let (vote, purged) = (index.vote.clone(), index.purged.clone());
+    let vote = index.vote.clone();
+    let purged = index.purged.clone();
     let older = std::mem::take(&mut replayed.segments);
     let (first, end) = index.range();
     let frames = (end - first) as usize * 64 + index.live_bytes();

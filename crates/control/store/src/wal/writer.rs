@@ -89,7 +89,8 @@ impl Writer {
             Some(file) => file,
             None => prepare_spare(&*disk, options.segment_bytes).map_err(|source| {
                 if is_full(&source) {
-                    let (path, missing_bytes) = (disk.path(SPARE), options.segment_bytes);
+                    let path = disk.path(SPARE);
+                    let missing_bytes = options.segment_bytes;
                     return WalError::NoSpace { path, missing_bytes };
                 }
                 WalError::io("prepare", disk.path(SPARE), source)
@@ -250,8 +251,11 @@ impl Writer {
             items.into_iter().for_each(|item| complete(item.done, Err(Arc::clone(&reason))));
             return;
         }
-        let (current, mut buffer, mut places) = (&mut self.current, Vec::new(), Vec::new());
-        let (start, batch) = (current.offset, current.batch + 1);
+        let current = &mut self.current;
+        let mut buffer = Vec::new();
+        let mut places = Vec::new();
+        let start = current.offset;
+        let batch = current.batch + 1;
         for (position, item) in items.iter().enumerate() {
             let offset = start + buffer.len() as u64;
             let before = buffer.len();
@@ -413,7 +417,8 @@ impl Writer {
         if self.spare.is_some() || self.preparing.is_some() || Instant::now() < self.retry_at {
             return;
         }
-        let (disk, bytes) = (Arc::clone(&self.disk), self.options.segment_bytes);
+        let disk = Arc::clone(&self.disk);
+        let bytes = self.options.segment_bytes;
         let prepare = move || prepare_spare(&*disk, bytes);
         match std::thread::Builder::new().name("log-spare".to_owned()).spawn(prepare) {
             Ok(handle) => self.preparing = Some(handle),

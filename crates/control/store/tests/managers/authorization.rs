@@ -56,7 +56,8 @@ async fn only_the_expected_manager_is_accepted() {
     let mut nodes = cluster.managers(2).await;
     let term = nodes[0].store().leadership().borrow().term;
     let target = leader(&nodes).await;
-    let (own, other) = (nodes[target].number, nodes[1 - target].number);
+    let own = nodes[target].number;
+    let other = nodes[1 - target].number;
     let route = |from, to| Some(pb::Route { from, to });
     let worker = cluster.tls(other, CertificateRole::Worker);
     let stranger = cluster.tls(77, CertificateRole::Manager);
@@ -106,7 +107,8 @@ async fn damaged_messages_are_refused_and_change_nothing() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(2).await;
     let target = leader(&nodes).await;
-    let (own, other) = (nodes[target].number, nodes[1 - target].number);
+    let own = nodes[target].number;
+    let other = nodes[1 - target].number;
     let route = Some(pb::Route { from: other, to: own });
     let manager = cluster.tls(other, CertificateRole::Manager);
     let mut client = connect(connector(&manager), &nodes[target]);

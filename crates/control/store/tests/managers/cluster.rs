@@ -103,7 +103,8 @@ async fn a_down_manager_is_dialled_a_few_times_a_second() {
     let listener = bound.into_inner().unwrap();
     listener.set_nonblocking(true).unwrap();
     propose(&nodes, "a=1").await;
-    let (started, mut dialled) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut dialled = 0;
     while started.elapsed() < Duration::from_secs(2) {
         // Each caller is hung up on.
         dialled += std::iter::from_fn(|| listener.accept().ok()).count();
@@ -254,7 +255,8 @@ async fn leadership_is_handed_over_when_asked() {
     nodes[before].store().transfer_leader().await.unwrap();
     assert!(!nodes[before].store().leadership().borrow().is_me);
     propose(&nodes, "b=1").await;
-    let (from, to) = (leader(&nodes).await, before);
+    let from = leader(&nodes).await;
+    let to = before;
     let store = nodes[from].store();
     assert!(matches!(store.transfer_leader_to(77).await, Err(MembershipError::NotFound)));
     match store.transfer_leader_to(nodes[to].number).await {

@@ -107,7 +107,8 @@ impl Manager {
         let expiry = base::Millis::from_secs(7_200);
         let issued =
             root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now()).unwrap();
-        let (chain_pem, roots_pem) = (issued.chain_pem, root.certificate_pem());
+        let chain_pem = issued.chain_pem;
+        let roots_pem = root.certificate_pem();
         let files = IdentityFiles::new(dir.path().join("id"));
         files.save(&StoredIdentity { key, chain_pem, roots_pem }).unwrap();
         let probe = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -195,7 +196,8 @@ fn cluster(count: u64) -> Vec<Manager> {
     let mut managers: Vec<_> = (1..=count).map(|number| Manager::new(&root, number)).collect();
     assert_eq!(managers[0].ask("boot"), Some(Ok(0)));
     for position in 1..managers.len() {
-        let (number, addr) = (managers[position].number, managers[position].addr);
+        let number = managers[position].number;
+        let addr = managers[position].addr;
         assert_eq!(managers[0].ask(&format!("add {number} {addr}")), Some(Ok(0)));
     }
     managers
@@ -332,7 +334,8 @@ fn busy_cores_cause_no_election() {
     let term = managers[leader].ask("term");
     let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     let busy: Vec<_> = (0..2 * cores).map(|_| Busy::start()).collect();
-    let (mut written, until) = (0, Instant::now() + time);
+    let mut written = 0;
+    let until = Instant::now() + time;
     while Instant::now() < until {
         if matches!(managers[leader].ask(&format!("propose {written}=x")), Some(Ok(_))) {
             written += 1;

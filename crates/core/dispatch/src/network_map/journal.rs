@@ -268,7 +268,8 @@ impl Journal {
         update: &mut NetworkMapUpdate,
     ) {
         let Some(network) = &self.network else { return };
-        let (id, from) = (network.part.id, reported.map_or(0, |reported| reported + 1));
+        let id = network.part.id;
+        let from = reported.map_or(0, |reported| reported + 1);
         // For a per-node network, a node only needs its own external endpoints.
         let concerns = |key: &PartKey| match key {
             _ if !network.part.driver.is_per_node() => true,

@@ -16,7 +16,8 @@ const SHORT_ID_CHARS: usize = 12;
 
 /// `None` until it has a number.
 pub(super) fn local_node(view: &Snapshot, node: NodeId) -> Option<LocalNodePart> {
-    let (cluster, found) = (view.cluster()?, view.node(node)?);
+    let cluster = view.cluster()?;
+    let found = view.node(node)?;
     let data_path_port = u16::try_from(cluster.data_path_port).ok().filter(|port| *port != 0);
     let data_path_port = data_path_port.unwrap_or(limits::DATA_PATH_PORT_DEFAULT);
     let encryption = LocalEncryption {
@@ -140,7 +141,8 @@ impl EndpointLocation {
 /// exited.
 pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
     if let Some(guest) = view.external_endpoint(id) {
-        let (node, version) = (guest.node, guest.version);
+        let node = guest.node;
+        let version = guest.version;
         let number = view.node(node).map_or(0, |node| node.number);
         let networks = guest.attachments().map(|item| item.network).collect();
         return Some(EndpointLocation {

@@ -27,7 +27,8 @@ fn view() -> Snapshot {
     .view;
     for (number, name) in (1..).zip(["a", "b", "c"]) {
         let node = view.node(node_id(name)).unwrap();
-        let (id, mut status) = (node.id, node.status.clone());
+        let id = node.id;
+        let mut status = node.status.clone();
         status.address = format!("192.0.2.{number}");
         apply(&mut view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
     }
@@ -175,7 +176,8 @@ fn an_unresponsive_tunnel_is_reported_with_its_state() {
 
 fn report_keys(view: &mut Snapshot, name: &str) {
     let node = view.node(node_id(name)).unwrap();
-    let (id, mut description) = (node.id, node.description.clone());
+    let id = node.id;
+    let mut description = node.description.clone();
     let keys = [(1, NetworkKey([name.as_bytes()[0]; 32]))].into();
     description.data_path.encryption = Some(NodeEncryption { keys, ..NodeEncryption::default() });
     let description = Box::new(description);

@@ -87,7 +87,8 @@ impl World {
             let number = world.view.node(node_id(name)).unwrap().number;
             let mut node = (**world.view.node(node_id(name)).unwrap()).clone();
             node.status.address = format!("192.0.2.{number}");
-            let (id, status) = (node.id, node.status);
+            let id = node.id;
+            let status = node.status;
             world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
             world.sessions.insert(node_id(name), Default::default());
         }
@@ -136,7 +137,8 @@ impl World {
         let mut spec = (*old.spec).clone();
         let target = network.to_string();
         spec.task.networks.push(NetworkAttachment { target, ..NetworkAttachment::default() });
-        let (id, expect) = (old.id, old.meta.spec_version);
+        let id = old.id;
+        let expect = old.meta.spec_version;
         self.apply(ChangeAuthor::Api, Change::UpdateService { id, expect, spec: Arc::new(spec) });
         let mut endpoint = self.view.service(id).unwrap().endpoint.as_deref().cloned();
         let v4 = Some(self.address(network));
@@ -239,7 +241,8 @@ impl World {
 #[test]
 fn a_node_receives_only_the_networks_of_its_tasks() {
     let mut world = World::new();
-    let (item, two) = (world.make_network(1, false), world.make_network(2, false));
+    let item = world.make_network(1, false);
+    let two = world.make_network(2, false);
     world.attach("web", item);
     world.attach("db", two);
     let first = world.start("web", "a", 1);
@@ -318,7 +321,8 @@ fn keys_are_sent_only_on_encrypted_networks() {
 
     // The next update takes a removed node's keys away, though its task is still known.
     world.apply(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
-    let (view, (received, known)) = (&world.view, world.sessions.get_mut(&node_id("a")).unwrap());
+    let view = &world.view;
+    let (received, known) = world.sessions.get_mut(&node_id("a")).unwrap();
     known.apply(world.network_map.update(view, node_id("a"), received).unwrap());
     assert_eq!(key_of(&world, "a", secret, "b"), None);
 }
@@ -448,7 +452,8 @@ fn a_connected_task_has_its_own_names_but_no_service() {
 fn external_endpoint(number: u128, node: &str, name: &str, network: NetworkId, host: u8) -> Change {
     let attachment = Attachment { network, v4: Some([10, 1, 9, host].into()), v6: None };
     let connections = vec![NetworkConnection { attachment, aliases: vec!["store".into()] }];
-    let (node, names) = (node_id(node), vec![name.into()]);
+    let node = node_id(node);
+    let names = vec![name.into()];
     Change::SetExternalEndpoint(Box::new(types::ExternalEndpoint {
         id: id(number),
         node,
@@ -481,7 +486,8 @@ fn an_external_endpoint_is_sent_renamed_and_removed_with_its_node() {
 #[test]
 fn an_external_endpoint_keeps_its_resources_until_its_node_is_lost() {
     let mut world = World::new();
-    let (network, ingress) = (world.make_network(1, false), world.make_network(2, true));
+    let network = world.make_network(1, false);
+    let ingress = world.make_network(2, true);
     world.apply(ChangeAuthor::Allocator, external_endpoint(1, "a", "app", network, 1));
     for (author, change, reason) in [
         (
@@ -512,7 +518,8 @@ fn an_external_endpoint_keeps_its_resources_until_its_node_is_lost() {
 #[test]
 fn incremental_updates_equal_a_full_update() {
     for seed in 1..=40 {
-        let (mut world, mut random) = (World::new(), IdGenerator::new(seed));
+        let mut world = World::new();
+        let mut random = IdGenerator::new(seed);
         let of = |number: u8| if number == 3 { vec!["encrypted"] } else { Vec::new() };
         let networks: Vec<NetworkId> = (1..=3)
             .map(|number| world.make_network_with(number, number == 1, &of(number)))
@@ -550,7 +557,8 @@ fn incremental_updates_equal_a_full_update() {
                 }
                 (3 | 4, Some(task)) => world.report(task, TaskState::Running),
                 (5, Some(task)) => {
-                    let (desired, tasks) = (TaskState::Shutdown, vec![task]);
+                    let desired = TaskState::Shutdown;
+                    let tasks = vec![task];
                     world.apply(
                         ChangeAuthor::Orchestrator,
                         Change::SetDesiredState { desired, tasks },
@@ -558,7 +566,8 @@ fn incremental_updates_equal_a_full_update() {
                 }
                 (6, Some(task)) => world.report(task, TaskState::Shutdown),
                 (_, Some(_)) => {
-                    let (view, suspected) = (world.view.clone(), random.random_below(2) == 0);
+                    let view = world.view.clone();
+                    let suspected = random.random_below(2) == 0;
                     world.network_map.set_suspected(&view, node_id(node), suspected);
                 }
             }

@@ -101,8 +101,9 @@ impl Globals {
         escape: char,
         checks: &mut Linter,
     ) -> Result<Base, String> {
-        let (image, written, style) =
-            (&stage.from.image, &stage.from.platform, (ExpandStyle::Word, escape));
+        let image = &stage.from.image;
+        let written = &stage.from.platform;
+        let style = (ExpandStyle::Word, escape);
         let mut warn = |rule, message: String| checks.warn(rule, stage.line.lines, message);
         let mut used = BTreeSet::new();
         let default = self.defaults.expand(image, style, &mut used);

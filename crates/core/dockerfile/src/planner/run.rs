@@ -20,8 +20,8 @@ impl Planner<'_> {
         line: &LogicalLine,
         args: &RunArgs,
     ) -> Result<(String, Change), DockerfileError> {
-        let (platform, own) =
-            (ImagePlatform::from_image_config(&state.image), &self.options.build_platform);
+        let platform = ImagePlatform::from_image_config(&state.image);
+        let own = &self.options.build_platform;
         if !platform.matches_ignoring_variant(own) {
             return Err(format!(
                 "this node is {own} and cannot run programs of {platform}: build on such a \
@@ -32,7 +32,8 @@ impl Planner<'_> {
         }
         let mut mounts = self.mounts(state, line, args)?;
         let command = self.script(line, &args.command, &mut mounts);
-        let (scope, given) = (&state.scope, &self.options.args);
+        let scope = &state.scope;
+        let given = &self.options.args;
         let run = Run {
             args: scope.arguments(&command),
             env: scope.variables.entries(),
@@ -72,7 +73,8 @@ impl Planner<'_> {
         line: &LogicalLine,
         args: &RunArgs,
     ) -> Result<Vec<Mount>, DockerfileError> {
-        let (mut mounts, mut agents) = (Vec::new(), 0);
+        let mut mounts = Vec::new();
+        let mut agents = 0;
         for spec in &args.mounts {
             let options = spec.expand(&mut state.scope)?;
             let step =
@@ -128,7 +130,8 @@ fn proxy_entries(name: &str, value: &str) -> Vec<String> {
 
 /// `NAME[,required]`; a CDI name holds a `=` of its own.
 fn parse_device(text: &str) -> Result<(String, bool), String> {
-    let (mut name, mut required) = (None, false);
+    let mut name = None;
+    let mut required = false;
     let wrong = || format!("invalid device {text:?}: write vendor.com/class=name[,required]");
     for field in text.split(',') {
         match field.split_once('=').unwrap_or((field, "true")) {

@@ -43,7 +43,8 @@ impl Planner<'_> {
         if let Some(done) = self.done.get(&number) {
             return Ok(done.clone());
         }
-        let (stage, lines) = (&self.file.stages[number], self.file.stages[number].line.lines);
+        let stage = &self.file.stages[number];
+        let lines = self.file.stages[number].line.lines;
         let weight =
             |item: &StageState| item.scope.expanded_bytes() + item.history.len() * ENTRY_BYTES;
         if self.open.len() >= DEPTH_MAX
@@ -76,7 +77,8 @@ impl Planner<'_> {
     }
 
     fn begin(&mut self, number: usize) -> Result<StageState, DockerfileError> {
-        let (stage, base) = (&self.file.stages[number], self.globals.bases[number].clone());
+        let stage = &self.file.stages[number];
+        let base = self.globals.bases[number].clone();
         let used = self.globals.arguments.iter().filter(|(name, _)| base.used.contains(*name));
         self.plan.arguments.extend(used.map(|(name, argument)| (name.clone(), argument.clone())));
         let is_replaced = self.named_context(&stage.name).is_some();
@@ -239,8 +241,8 @@ impl Planner<'_> {
             );
             state.args.push(name.clone());
             let global = self.globals.arguments.get(name).filter(|_| default.is_none()).cloned();
-            let (value, description) =
-                (value.unwrap_or_default(), description(line, name).to_owned());
+            let value = value.unwrap_or_default();
+            let description = description(line, name).to_owned();
             let own = BuildArg { value, description, lines: line.lines };
             self.plan.arguments.entry(name.clone()).or_insert(global.unwrap_or(own));
         }

@@ -38,7 +38,8 @@ fn wrong_instructions_are_refused() {
         let rejection = format!("{word} is not a valid change command");
         assert_eq!(changed(&format!("{word} true")).unwrap_err(), rejection);
     }
-    let (deep, doubling) = (format!("USER {}", "${A-".repeat(9999)), "ENV A=$A$A\n".repeat(99));
+    let deep = format!("USER {}", "${A-".repeat(9999));
+    let doubling = "ENV A=$A$A\n".repeat(99);
     for text in [
         "ENV A",
         "ENV =1",

@@ -18,7 +18,8 @@ fn model(pattern: &[&str], text: &str) -> bool {
 
 #[test]
 fn generated_patterns_match_as_their_definition_says() {
-    let (mut state, mut matched) = (1_u64, 0);
+    let mut state = 1_u64;
+    let mut matched = 0;
     let mut pick = |from: &[&'static str]| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         from[(state >> 33) as usize % from.len()]

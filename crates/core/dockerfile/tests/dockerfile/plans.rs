@@ -30,8 +30,8 @@ fn plan_within(
         target_platform: platform,
         ..PlannerOptions::default()
     };
-    let (file, mut facts) =
-        (Dockerfile::parse(text, &options.args, checks)?, PlanInputs::default());
+    let file = Dockerfile::parse(text, &options.args, checks)?;
+    let mut facts = PlanInputs::default();
     loop {
         let needed = match plan_build(&file, &options, &facts, checks, budget)? {
             PlanOutcome::Plan(plan) => return Ok(*plan),

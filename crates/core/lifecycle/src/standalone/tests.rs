@@ -116,7 +116,8 @@ impl Machine {
             self.record = self.record.finished(run, &exit, self.policy);
             self.steps.push("error".into());
         } else {
-            (self.seen, self.began) = (RunObservation::Running(run), self.now);
+            self.seen = RunObservation::Running(run);
+            self.began = self.now;
             self.steps.push("run".into());
         }
     }
@@ -191,7 +192,8 @@ fn no_run_begins_twice_and_the_last_command_holds() {
     for seed in 0..3_000 {
         let mut random = IdGenerator::new(seed);
         let (_, policy) = POLICIES[random.random_below(6) as usize];
-        let (mut machine, mut expected) = (Machine::new(policy), Some(false));
+        let mut machine = Machine::new(policy);
+        let mut expected = Some(false);
         let is_kept_up = matches!(policy, ExitPolicy::Always | ExitPolicy::UnlessStopped);
         for _ in 0..random.random_below(30) {
             let word = words[random.random_below(7) as usize];

@@ -172,7 +172,8 @@ fn removed_peers_are_no_longer_probed() {
 fn measured(largest: &[(u32, u32)], lost: impl Fn(usize) -> bool) -> BTreeMap<u32, PathCheck> {
     let largest: BTreeMap<u32, u32> = largest.iter().copied().collect();
     let mut measure = PathMeasurement::new(&peers(largest.keys().copied()));
-    let (mut now, mut count) = (0, 0);
+    let mut now = 0;
+    let mut count = 0;
     while let Some(requested) = measure.next(Millis(now)) {
         for (number, size) in requested {
             count += 1;

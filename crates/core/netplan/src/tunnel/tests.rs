@@ -301,7 +301,8 @@ proptest! {
     #[test]
     fn incremental_updates_equal_a_full_update(steps in prop::collection::vec(step(), 1..40)) {
         let mut known = Model { own: 10, ..Model::default() };
-        let (mut stepwise, mut held) = (planner(), BTreeMap::new());
+        let mut stepwise = planner();
+let mut held = BTreeMap::new();
         let changes = stepwise.update(&known.as_update());
         follow(&mut held, &changes, &stepwise);
         for step in steps {

@@ -140,7 +140,8 @@ fn in_two_steps(
 #[test]
 fn early_routes_plus_the_rest_give_the_desired_state() {
     let update = update(&NETWORKS, 10_000);
-    let (mut item, mut two) = (planner(), planner());
+    let mut item = planner();
+    let mut two = planner();
     item.update(&update);
     let held = in_two_steps(&mut two, &update);
     for scope in scopes() {
@@ -206,12 +207,15 @@ fn one_service_can_take_over_from_another_in_one_update() {
     }
     // Each has what the other one had, whichever is taken first.
     let mut second = first.clone();
-    let (item, other) = (edge(0), edge(99));
+    let item = edge(0);
+    let other = edge(99);
     for at in 0..NETWORKS.len() {
-        let (v4, ports) = (first.services[item + at].v4, first.services[item + at].ports.clone());
+        let v4 = first.services[item + at].v4;
+        let ports = first.services[item + at].ports.clone();
         second.services[item + at].v4 = first.services[other + at].v4;
         second.services[item + at].ports = first.services[other + at].ports.clone();
-        (second.services[other + at].v4, second.services[other + at].ports) = (v4, ports);
+        second.services[other + at].v4 = v4;
+        second.services[other + at].ports = ports;
     }
     // One goes, and its place is taken.
     let mut third = second.clone();
@@ -220,7 +224,8 @@ fn one_service_can_take_over_from_another_in_one_update() {
         third.services[item + at].v4 = second.services[other + at].v4;
         third.services[item + at].ports = second.services[other + at].ports.clone();
     }
-    let (mut planner, mut kernel) = (planner(), BTreeMap::<NamespaceId, Elements>::new());
+    let mut planner = planner();
+    let mut kernel = BTreeMap::<NamespaceId, Elements>::new();
     for scope in scopes() {
         kernel
             .insert(scope, planner.desired(scope).map(|w| w.elements.clone()).unwrap_or_default());

@@ -42,7 +42,8 @@ fn change(view: &mut Snapshot, text: &str, label: &str) {
 fn running(in_place: bool) -> (Snapshot, Timestamp) {
     let fixture = fixture("now 12:00:00\nnode a ready\nservice web replicas=1");
     let mut view = fixture.view;
-    let (id, service) = (SecretOrConfigId::MAX, service_id("web"));
+    let id = SecretOrConfigId::MAX;
+    let service = service_id("web");
     let kind = SecretOrConfigKind::Secret;
     apply(
         &mut view,
@@ -60,10 +61,13 @@ fn running(in_place: bool) -> (Snapshot, Timestamp) {
         mode: 0o444,
         in_place,
     }];
-    let (expect, spec) = (known.meta.spec_version, Arc::new(spec));
+    let expect = known.meta.spec_version;
+    let spec = Arc::new(spec);
     apply(&mut view, ChangeAuthor::Api, Change::UpdateService { id: service, expect, spec });
     let revision = view.service(service).unwrap().revision;
-    let (desired, slots, nodes) = (TaskState::Running, vec![(1, 1)], Vec::new());
+    let desired = TaskState::Running;
+    let slots = vec![(1, 1)];
+    let nodes = Vec::new();
     let create = Change::CreateTasks { service, revision, seed: 7, desired, slots, nodes };
     apply(&mut view, ChangeAuthor::Orchestrator, create);
     let task: TaskId = view.tasks().next().unwrap().id;

@@ -40,7 +40,8 @@ impl Snapshot {
         let name = &known.spec.name;
         let running = TaskState::Running;
         if task.status.state != running || task.desired > running {
-            let (state, wanted) = (task.status.state.name(), running.name());
+            let state = task.status.state.name();
+            let wanted = running.name();
             return Err(ApplyError::WrongState { task: id, state, wanted });
         }
         if known.spec.driver != NetworkDriver::Overlay || !known.spec.attachable {

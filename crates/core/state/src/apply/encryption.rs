@@ -78,7 +78,8 @@ impl Snapshot {
 
     /// Updates the index from keys to nodes.
     pub(crate) fn reindex_keys(&mut self, old: Option<&Node>, new: Option<&Node>) {
-        let (was, is) = (old.and_then(encryption), new.and_then(encryption));
+        let was = old.and_then(encryption);
+        let is = new.and_then(encryption);
         if was.map(|output| &output.keys) == is.map(|output| &output.keys) {
             return;
         }

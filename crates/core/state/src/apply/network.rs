@@ -107,7 +107,8 @@ impl Snapshot {
             }
             let theirs = network.spec.vni().or((network.vni != 0).then_some(network.vni));
             if spec.vni().is_some() && spec.vni() == theirs {
-                let (key, name) = (NetworkSpec::VNI, &network.spec.name);
+                let key = NetworkSpec::VNI;
+                let name = &network.spec.name;
                 return Err(conflict("--opt", format!("{key} is that of network {name} already")));
             }
         }
@@ -178,7 +179,8 @@ impl Snapshot {
             return unfit(format!("identifier {vni}"), "it is out of range, or not the network's");
         }
         if let Some(other) = self.net.vnis.get(&vni).filter(|other| **other != id) {
-            let (what, by) = (format!("identifier {vni}"), format!("network {other}"));
+            let what = format!("identifier {vni}");
+            let by = format!("network {other}");
             return Err(ApplyError::Taken { what, by });
         }
         let kept = old.subnets.iter().map(|subnet| subnet.net);
@@ -200,7 +202,8 @@ impl Snapshot {
         }
         let mut network = (*old).clone();
         network.subnets.extend(subnets.iter().skip(old.subnets.len()).cloned());
-        (network.vni, network.mtu) = (vni, mtu);
+        network.vni = vni;
+        network.mtu = mtu;
         touch(&mut network.meta, stamp);
         self.net.networks.insert(id, Arc::new(network));
         events.push(StateEvent::Network(id));
@@ -270,7 +273,8 @@ impl Snapshot {
     }
 
     fn claim_mesh_port(&mut self, service: &Service, port: &PortSpec) -> Result<(), ApplyError> {
-        let (protocol, number) = (port.protocol, port.published);
+        let protocol = port.protocol;
+        let number = port.published;
         let what = || format!("port {number}/{}", protocol.name());
         if number == 0 {
             return Err(ApplyError::NotAllocatable {
@@ -305,7 +309,8 @@ impl Snapshot {
         for (id, network) in list {
             let task = self.task(*id).ok_or_else(|| missing("task", id))?;
             if task.status.state != TaskState::New {
-                let (state, wanted) = (task.status.state.name(), TaskState::New.name());
+                let state = task.status.state.name();
+                let wanted = TaskState::New.name();
                 return Err(ApplyError::WrongState { task: *id, state, wanted });
             }
             for item in network.all() {
@@ -553,7 +558,8 @@ pub(crate) fn check_no_overlap<'a>(
     match others.find(meets) {
         None => Ok(()),
         Some(other) => {
-            let (item, two) = (&network.spec.name, &other.spec.name);
+            let item = &network.spec.name;
+            let two = &other.spec.name;
             let message = format!(
                 "networks {item} and {two} have overlapping subnets: no task can be on both"
             );

@@ -83,7 +83,8 @@ impl Snapshot {
         self.with_service(stamp, id, events, |service| {
             service.spec = Arc::new(spec);
             if task.revision > old.revision {
-                (service.revision, service.update) = (task.revision, None);
+                service.revision = task.revision;
+                service.update = None;
                 service.previous = Some(Arc::clone(&old.spec));
             }
         })?;

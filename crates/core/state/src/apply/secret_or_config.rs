@@ -53,7 +53,8 @@ impl Snapshot {
         }
         self.data_names.insert((kind, name), id);
         let content_version = if self.format_level() < 3 { 0 } else { stamp.index };
-        let (meta, spec) = (new_meta(stamp), (**spec).clone());
+        let meta = new_meta(stamp);
+        let spec = (**spec).clone();
         let object = SecretOrConfig { id, kind, meta, spec, content_version };
         self.data.insert(id, Arc::new(object));
         events.push(StateEvent::SecretOrConfig(id));
@@ -62,12 +63,14 @@ impl Snapshot {
 
     fn check_total_size(&self, bytes: usize) -> Result<(), ApplyError> {
         if self.data.len() >= limits::SECRETS_AND_CONFIGS_MAX {
-            let (what, max) = ("secrets and configs", limits::SECRETS_AND_CONFIGS_MAX);
+            let what = "secrets and configs";
+            let max = limits::SECRETS_AND_CONFIGS_MAX;
             return Err(ApplyError::Full { what, max });
         }
         let all: usize = self.data.values().map(|object| object.spec.content.0.len()).sum();
         if all + bytes > limits::SECRET_AND_CONFIG_BYTES_MAX {
-            let (what, max) = ("bytes of secrets and configs", limits::SECRET_AND_CONFIG_BYTES_MAX);
+            let what = "bytes of secrets and configs";
+            let max = limits::SECRET_AND_CONFIG_BYTES_MAX;
             return Err(ApplyError::Full { what, max });
         }
         Ok(())
@@ -142,7 +145,8 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let object = Arc::clone(self.data.get(&id).ok_or_else(|| missing(id))?);
-        let (word, name) = (object.kind.name(), &object.spec.name);
+        let word = object.kind.name();
+        let name = &object.spec.name;
         let users: Vec<&str> =
             self.services_using(id).map(|service| service.spec.name.as_str()).collect();
         if !users.is_empty() {

@@ -229,7 +229,8 @@ fn a_removed_node_stays_removed() {
 #[test]
 fn time_in_the_store_never_goes_back() {
     let mut view = base();
-    let (time, index) = (view.time(), view.index());
+    let time = view.time();
+    let index = view.index();
     let proposal = state::Proposal::new(Timestamp(1), Vec::new());
     view.apply_proposal(index + 1, &proposal, &mut Vec::new());
     assert_eq!((view.time(), view.index()), (time, index + 1));
@@ -239,7 +240,8 @@ fn time_in_the_store_never_goes_back() {
 #[test]
 fn indexes_follow_every_history() {
     for seed in 0..60 {
-        let (mut view, mut ids) = (base(), IdGenerator::new(seed));
+        let mut view = base();
+        let mut ids = IdGenerator::new(seed);
         for _ in 0..60 {
             let (author, change) = random_change(&view, &mut ids);
             // A refusal is a fine outcome here.

@@ -427,7 +427,8 @@ fn is_device_rule(rule: &str) -> bool {
 }
 
 pub(super) fn validate_swap(resources: &TaskResources, level: u32) -> Result<(), Fault> {
-    let (limit, swap) = (resources.limits.memory_bytes, resources.swap_bytes);
+    let limit = resources.limits.memory_bytes;
+    let swap = resources.swap_bytes;
     if level < 2 && (swap.is_some() || resources.memory_swappiness.is_some()) {
         return Err(needs_upgrade("--memory-swap"));
     }

@@ -126,7 +126,8 @@ fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
 }
 
 pub(super) fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
-    let (driver, known) = (spec.driver.name(), known_options(spec.driver));
+    let driver = spec.driver.name();
+    let known = known_options(spec.driver);
     for (key, value) in &spec.options {
         let bad = |what: String| Err(Fault::invalid("--opt", format!("{key}={value}: {what}")));
         if !known.contains(&key.as_str()) {

@@ -137,7 +137,8 @@ pub fn validate_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> 
     let mask = if mask == 0 { POOL_MASK } else { mask };
     let length = "--default-addr-pool-mask-length";
     if !PREFIX_V4.contains(&u8::try_from(mask).unwrap_or(u8::MAX)) {
-        let (min, max) = (PREFIX_V4.start(), PREFIX_V4.end());
+        let min = PREFIX_V4.start();
+        let max = PREFIX_V4.end();
         return Err(Fault::invalid(length, format!("must be between {min} and {max}")));
     }
     if pools.len() > ADDRESS_POOLS_MAX {
@@ -245,7 +246,8 @@ fn validate_pool(spec: &NetworkSpec, pool: &IpamPool) -> Result<IpNet, Fault> {
     }
     let lengths = if family == IpFamily::V6 { PREFIX_V6 } else { PREFIX_V4 };
     if !lengths.contains(&net.prefix_len()) {
-        let (min, max) = (lengths.start(), lengths.end());
+        let min = lengths.start();
+        let max = lengths.end();
         return bad(format!("subnet {net} must have a prefix length between /{min} and /{max}"));
     }
     if RESERVED_RANGES
@@ -386,7 +388,8 @@ fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
         return Err(Fault::invalid("--publish", message)
             .hint("publish it with mode=host, or use --endpoint-mode vip"));
     }
-    let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     for port in ports {
         validate_port(port)?;
         if !port.name.is_empty() && !names.insert((port.protocol, port.name.to_lowercase())) {

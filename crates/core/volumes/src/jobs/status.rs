@@ -15,7 +15,8 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     if volume.policy().backup.is_none() {
         return lines;
     }
-    let (name, state) = (&volume.name, &volume.backups);
+    let name = &volume.name;
+    let state = &volume.backups;
     lines.extend(schedule::paused_since(input, volume).map(|at| {
         format!(
             "backups are paused, because it lost its data at {at}: run `shoal volume restore \

@@ -29,8 +29,8 @@ struct Scene {
 fn mounting(spec: &ServiceSpec, source: &str, labels: &str) -> ServiceSpec {
     let pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
     let labels = pairs.map(|(key, value)| (format!("shoal.{key}"), value.to_owned())).collect();
-    let (mut spec, volume) =
-        (spec.clone(), Some(VolumeOptions { labels, ..VolumeOptions::default() }));
+    let mut spec = spec.clone();
+    let volume = Some(VolumeOptions { labels, ..VolumeOptions::default() });
     spec.task.container.mounts =
         vec![Mount { source: source.into(), target: "/data".into(), volume, ..Mount::default() }];
     spec
@@ -70,7 +70,8 @@ impl Scene {
     fn report(&mut self, node: &str) -> &mut NodeVolumeReport {
         self.facts.last_heard.insert(node_id(node), self.monotonic);
         let report = self.facts.reports.entry(node_id(node)).or_default();
-        (report.at, report.is_current) = (self.monotonic, true);
+        report.at = self.monotonic;
+        report.is_current = true;
         report
     }
 
@@ -134,7 +135,8 @@ impl Scene {
             Change::SetNodeStatus { id: node_id("a"), status },
         );
         let copy = scene.has("c", ReplicaState::Complete);
-        (copy.copy_age, copy.primary_silence) = (Some(Millis(age)), Some(Millis(silence)));
+        copy.copy_age = Some(Millis(age));
+        copy.primary_silence = Some(Millis(silence));
         scene
     }
 }
@@ -195,7 +197,8 @@ fn a_primary_that_reaches_its_standby_keeps_its_volume_and_no_copy_is_deleted() 
 fn lost_data_fails_over_once_its_primary_knows_that_no_task_may_start() {
     let mut scene = Scene::copied();
     let copy = scene.has("c", ReplicaState::Complete);
-    (copy.copy_age, copy.primary_silence) = (Some(Millis(4_000)), Some(Millis::ZERO));
+    copy.copy_age = Some(Millis(4_000));
+    copy.primary_silence = Some(Millis::ZERO);
     scene.has("a", ReplicaState::Open);
     scene.report("a").volumes.local.clear();
     let volume = scene.settle();

@@ -34,7 +34,8 @@ pub(super) fn read(dir: &Path) -> Vec<(String, Row)> {
 }
 
 fn read_rows(path: &Path) -> AnyResult<Vec<(String, Row)>> {
-    let (database, mut rows) = (localdb::open(path)?, Vec::new());
+    let database = localdb::open(path)?;
+    let mut rows = Vec::new();
     for entry in database.begin_read()?.open_table(ROWS)?.iter()? {
         let (key, row) = entry?;
         rows.push((key.value().to_owned(), serde_json::from_slice(row.value())?));

@@ -111,8 +111,8 @@ impl BuildCache {
                     (layer, height, Usage { stored_ns: record.usage.stored_ns, ..Usage::default() })
                 };
                 let (_, _, usage) = layers.entry(id_of(layer)).or_insert_with(fresh);
-                (usage.used_ns, usage.uses) =
-                    (usage.used_ns.max(record.usage.used_ns), usage.uses.max(record.usage.uses));
+                usage.used_ns = usage.used_ns.max(record.usage.used_ns);
+                usage.uses = usage.uses.max(record.usage.uses);
                 if height == all.len() {
                     usage.description.clone_from(&record.usage.description);
                 }
@@ -120,12 +120,11 @@ impl BuildCache {
         }
         let busy_ns =
             index.builds.iter().filter_map(Weak::upgrade).map(|build| build.begun_ns).min();
-        let (of_images, mut entries) = (self.runtime.images().layers_of_images(), Vec::new());
+        let of_images = self.runtime.images().layers_of_images();
+        let mut entries = Vec::new();
         for (id, (layer, height, usage)) in layers {
-            let (in_use, shared) = (
-                busy_ns.is_some_and(|since| usage.used_ns >= since),
-                of_images.contains(&layer.name),
-            );
+            let in_use = busy_ns.is_some_and(|since| usage.used_ns >= since);
+            let shared = of_images.contains(&layer.name);
             // A base image is no part of the cache while it is an image.
             if !shared || !usage.description.is_empty() {
                 let entry = usage.entry(id, "regular", self.runtime.images().layer_bytes(layer));

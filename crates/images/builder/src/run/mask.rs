@@ -33,7 +33,8 @@ impl<'a> SecretMask<'a> {
     }
 
     fn release(&mut self, must_wait: impl Fn(&[u8], &[u8]) -> bool) -> Vec<u8> {
-        let (mut shown, mut rest) = (Vec::new(), self.held.as_slice());
+        let mut shown = Vec::new();
+        let mut rest = self.held.as_slice();
         while !rest.is_empty() && !self.secrets.iter().any(|secret| must_wait(rest, secret)) {
             let found = self.secrets.iter().find(|secret| rest.starts_with(secret));
             shown.extend_from_slice(if found.is_some() { b"****" } else { &rest[..1] });

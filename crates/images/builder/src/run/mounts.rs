@@ -33,8 +33,8 @@ impl<'a> Mounts<'a> {
         config: BuildStepConfig,
         all: &[Mount],
     ) -> Result<Self> {
-        let (mut mounts, mut caches) =
-            (Self { solver, config, held: Vec::new(), secrets: Vec::new() }, BTreeMap::new());
+        let mut mounts = Self { solver, config, held: Vec::new(), secrets: Vec::new() };
+        let mut caches = BTreeMap::new();
         for mount in all {
             match &mount.kind {
                 MountKind::Bind(source) => mounts.bind(mount, source).await?,
@@ -109,10 +109,8 @@ impl<'a> Mounts<'a> {
     }
 
     async fn bind(&mut self, mount: &Mount, source: &Selection) -> Result<()> {
-        let (tree, layers) = (
-            self.solver.tree(source.step).await?,
-            self.solver.stack(source.step).await.snapshot.clone(),
-        );
+        let tree = self.solver.tree(source.step).await?;
+        let layers = self.solver.stack(source.step).await.snapshot.clone();
         let path = tree.locate(&source.path)?;
         if !mount.read_only {
             let copy = self.copy_of(source).await?;
@@ -131,7 +129,8 @@ impl<'a> Mounts<'a> {
     }
 
     async fn copy_of(&self, source: &Selection) -> Result<Tree> {
-        let (tree, source) = (self.solver.tree(source.step).await?, source.clone());
+        let tree = self.solver.tree(source.step).await?;
+        let source = source.clone();
         let copy = Tree::scratch(self.solver.build.runtime())?;
         let room_bytes = self.solver.build.runtime().images().free_bytes();
         blocking(move || duplicate(&copy, CONTENT, &tree, &source, room_bytes).map(|()| copy)).await
@@ -176,10 +175,11 @@ impl<'a> Mounts<'a> {
         let spec = &mut self.config.container.spec;
         spec.env.extend(env.map(|name| format!("{name}={}", String::from_utf8_lossy(&value))));
         if let Some(Ownership { uid, gid, mode }) = file {
-            let (number, content) =
-                (spec.secrets.len() as u32, Arc::new(SensitiveBytes(value.to_vec())));
+            let number = spec.secrets.len() as u32;
+            let content = Arc::new(SensitiveBytes(value.to_vec()));
             self.config.secrets.push(MountedSecretOrConfig { number, uid, gid, mode, content });
-            let (id, (name, uid, gid)) = (types::SecretOrConfigId::MIN, Default::default());
+            let id = types::SecretOrConfigId::MIN;
+            let (name, uid, gid) = Default::default();
             spec.secrets.push(FileReference {
                 id,
                 name,

@@ -31,7 +31,8 @@ impl AgentSocket {
             Some(client) if client.has_agent(id).await => client.clone(),
             _ => return Ok(None),
         };
-        let (dir, id) = (Tree::scratch(build.runtime())?, id.to_owned());
+        let dir = Tree::scratch(build.runtime())?;
+        let id = id.to_owned();
         let mut socket = Self { open_dir: File::open(&dir)?, dir, serving: JoinSet::new() };
         let listener = UnixListener::bind(socket.short_path())?;
         set_ownership(&socket.path(), ownership)?;

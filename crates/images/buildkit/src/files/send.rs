@@ -29,7 +29,8 @@ pub(crate) async fn send<P: Packets>(
     incoming: impl Future<Output = Result<P, Status>>,
     outgoing: Sender<Packet>,
 ) -> Result<P, Status> {
-    let (root, out) = (dir.clone(), outgoing.clone());
+    let root = dir.clone();
+    let out = outgoing.clone();
     let listed = blocking(move || list(root.as_ref(), &filter, &out));
     let (mut incoming, entries) = futures::try_join!(incoming, listed)?;
     blocking(move || {
@@ -81,7 +82,8 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
         if meta.is_file() && meta.nlink() > 1 {
             let first = *first_names.entry((meta.dev(), meta.ino())).or_insert(name);
             if first != name {
-                (stat.link, stat.size) = (bytes_of(first), 0);
+                stat.link = bytes_of(first);
+                stat.size = 0;
             }
         }
         put(outgoing, Packet { stat: Some(stat), ..Packet::default() })?;

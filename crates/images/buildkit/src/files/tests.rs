@@ -21,7 +21,8 @@ fn mirror(dir: &Path) -> Destination {
 
 /// Returns the bytes of content that travelled.
 async fn transfer(from: &Path, to: &Path, filter: FileFilter) -> Result<usize, Status> {
-    let ((queue, requests), (packets, incoming)) = (request_queue(), tokio::sync::mpsc::channel(1));
+    let (queue, requests) = request_queue();
+    let (packets, incoming) = tokio::sync::mpsc::channel(1);
     let bytes = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&bytes);
     let incoming = ReceiverStream::new(incoming).map(move |packet: Packet| {
@@ -35,8 +36,11 @@ async fn transfer(from: &Path, to: &Path, filter: FileFilter) -> Result<usize, S
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_changed_files_are_sent() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (from, to, all) = (from.path(), to.path(), FileFilter::default);
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let from = from.path();
+    let to = to.path();
+    let all = FileFilter::default;
     fs::create_dir(from.join("d")).unwrap();
     ["a", "b", "d/c", "gone"].iter().for_each(|name| fs::write(from.join(name), "12345").unwrap());
     assert_eq!(transfer(from, to, all()).await.unwrap(), 20);
@@ -62,7 +66,8 @@ async fn entries_outside_the_directory_are_rejected() {
         link: link.into(),
         ..Stat::default()
     };
-    let (dir, link) = (1 << 31 | 0o755, 1 << 27);
+    let dir = 1 << 31 | 0o755;
+    let link = 1 << 27;
     for entries in [
         vec![entry("../out", dir, "")],
         vec![entry("d", dir, ""), entry("d/..", dir, "")],

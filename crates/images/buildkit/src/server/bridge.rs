@@ -165,7 +165,8 @@ fn read_file(path: &Path, range: Option<proto::FileRange>) -> io::Result<Vec<u8>
             "only plain files of up to {FILE_BYTES_MAX} bytes can be read"
         )));
     }
-    let (mut file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    let mut file = std::fs::File::open(path)?;
+    let mut bytes = Vec::new();
     file.seek(io::SeekFrom::Start(offset))?;
     file.take(length).read_to_end(&mut bytes)?;
     Ok(bytes)

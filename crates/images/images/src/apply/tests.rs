@@ -45,7 +45,9 @@ fn mounted(below: &[PathBuf], dir: &Path) -> Listing {
         std::fs::create_dir(&path).unwrap();
         path
     };
-    let (upper, work, root) = (part("upper"), part("work"), part("root"));
+    let upper = part("upper");
+    let work = part("work");
+    let root = part("root");
     let lower: Vec<String> = below.iter().rev().map(|path| path.display().to_string()).collect();
     let data = format!(
         "lowerdir={},upperdir={},workdir={},volatile",
@@ -147,7 +149,8 @@ fn the_model_agrees_with_umoci() {
         let layers: Vec<Vec<Line>> = layers.split("layer\n").skip(1).map(lines).collect();
         let seen = |line: &str| {
             let mut parts = line.splitn(3, ' ');
-            let (path, time) = (parts.next().unwrap(), parts.next().unwrap());
+            let path = parts.next().unwrap();
+            let time = parts.next().unwrap();
             let what = parts.next().unwrap().to_owned();
             (PathBuf::from(path), EntryView { what, time: time.parse().ok() })
         };
@@ -205,7 +208,8 @@ fn unpacked_by_umoci(layers: &[Vec<Line>]) -> Option<Listing> {
     };
     write("index.json", index.to_string());
     write("oci-layout", "{\"imageLayoutVersion\":\"1.0.0\"}".into());
-    let (image, bundle) = (dir.path().join("image"), dir.path().join("bundle"));
+    let image = dir.path().join("image");
+    let bundle = dir.path().join("bundle");
     let output = Command::new("umoci")
         .args(["unpack", "--image"])
         .arg(format!("{}:one", image.display()))

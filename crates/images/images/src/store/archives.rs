@@ -45,7 +45,8 @@ impl DiskStore {
         if let Some(known) = self.notes(layer).archive {
             return Ok(known);
         }
-        let (files, mut measure) = (self.files_dir(layer), HashingSink::default());
+        let files = self.files_dir(layer);
+        let mut measure = HashingSink::default();
         let original = replay(&self.layer_dir(layer).join(OUTLINE_FILE), &files, &mut measure);
         let (mut digest, mut bytes) = measure.finish();
         let is_replayed = original.is_ok_and(|original| original == digest);

@@ -178,13 +178,15 @@ impl DiskStore {
         create_dir_with_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
         let unpacked = unpack_with_outline(archive, &files)
             .map_err(io_failed("unpack a layer", &self.data_dir))?;
-        (staged.needs, staged.bytes) = (unpacked.needs, unpacked.bytes);
+        staged.needs = unpacked.needs;
+        staged.bytes = unpacked.bytes;
         Ok((staged, unpacked.diff_id))
     }
 
     /// The digest of a layer's archive as it would be saved.
     pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, RuntimeError> {
-        let (files, mut measure) = (self.files_dir(name), HashingSink::default());
+        let files = self.files_dir(name);
+        let mut measure = HashingSink::default();
         write_layer(&files, &mut measure).map_err(io_failed("read a layer", &files))?;
         Ok(measure.finish().0)
     }
@@ -201,7 +203,8 @@ impl DiskStore {
             bytes,
             gc_guard: None,
         };
-        let (files, mut measure) = (staged.ingest.join(FILES_DIR), HashingSink::default());
+        let files = staged.ingest.join(FILES_DIR);
+        let mut measure = HashingSink::default();
         fs::rename(upper, &files)
             .and_then(|()| write_layer(&files, &mut measure))
             .map_err(io_failed("keep a layer", &self.data_dir))?;

@@ -111,7 +111,8 @@ impl sparse::SparseMap {
             if piece[0] == 0 {
                 break;
             }
-            let (offset, length) = (parse_number(&piece[..12])?, parse_number(&piece[12..])?);
+            let offset = parse_number(&piece[..12])?;
+            let length = parse_number(&piece[12..])?;
             self.segments.push(Segment { offset, length });
         }
         if self.segments.len() > sparse::SEGMENTS_MAX {

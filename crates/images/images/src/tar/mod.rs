@@ -89,7 +89,8 @@ impl<R: TarSource> TarReader<R> {
     /// Returns the next entry, or `None` at the end of the archive.
     pub(crate) fn next(&mut self) -> io::Result<Option<TarEntry>> {
         let mut records = PaxRecords::default();
-        let (mut long_path, mut long_target) = (None, None);
+        let mut long_path = None;
+        let mut long_target = None;
         let mut started = false;
         loop {
             self.skip_rest()?;
@@ -270,7 +271,8 @@ impl<R: TarSource> TarReader<R> {
             self.source.skip_bytes(rest)?;
             self.position = self.position.saturating_add(rest);
         }
-        (self.unread, self.padding) = (0, 0);
+        self.unread = 0;
+        self.padding = 0;
         Ok(())
     }
 

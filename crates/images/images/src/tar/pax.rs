@@ -31,7 +31,8 @@ impl PaxRecords {
                 split_record(&mut text).ok_or_else(|| invalid_data("a pax record cut short"))?;
             let split = record.iter().position(|byte| *byte == b'=');
             let split = split.ok_or_else(|| invalid_data("a pax record without a value"))?;
-            let (key, value) = (&record[..split], &record[split + 1..]);
+            let key = &record[..split];
+            let value = &record[split + 1..];
             if matches!(key, b"GNU.sparse.offset" | b"GNU.sparse.numbytes") {
                 self.sparse_numbers.push(parse_decimal(value)?);
             } else {

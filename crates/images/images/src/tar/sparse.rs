@@ -24,7 +24,8 @@ pub(super) struct SparseMap {
 impl SparseMap {
     /// Returns the segments if they fit into the file and add up to `stored` bytes.
     pub(super) fn validate(&self, stored: u64) -> io::Result<Vec<Segment>> {
-        let (mut end, mut sum) = (0, 0u64);
+        let mut end = 0;
+        let mut sum = 0u64;
         for segment in &self.segments {
             let next = segment.offset.checked_add(segment.length);
             match next {

@@ -8,7 +8,8 @@ use super::*;
 
 /// Returns the path, type and content of each entry.
 fn read(archive: &[u8]) -> io::Result<Vec<(String, EntryKind, Vec<u8>)>> {
-    let (mut reader, mut all) = (TarReader::new(archive), Vec::new());
+    let mut reader = TarReader::new(archive);
+    let mut all = Vec::new();
     while let Some(entry) = reader.next()? {
         let mut file = tempfile::tempfile()?;
         reader.write_content(&entry, &mut file)?;

@@ -300,7 +300,8 @@ async fn content_that_differs_from_its_digest_is_refused() {
 async fn a_refusal_is_answered_with_what_it_asks_for() {
     let rejection = || http("401 Unauthorized", CHALLENGE, "");
     let token = |name| http("200 OK", "", &format!("{{\"token\": \"{name}\"}}"));
-    let (open, good) = (http("200 OK", "", "{}"), http("200 OK", "", "{}"));
+    let open = http("200 OK", "", "{}");
+    let good = http("200 OK", "", "{}");
     let ends = |requested: &[String]| -> Vec<String> {
         let words = |text: &String| text.split("authorization: ").nth(1).map(str::to_owned);
         let line = |text: String| text.lines().next().unwrap_or_default().to_owned();

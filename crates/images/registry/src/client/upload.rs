@@ -43,7 +43,8 @@ impl BlobContent {
         };
         Body::wrap_stream(futures::stream::try_unfold(0, move |at: u64| {
             sent.send_replace(at);
-            let (file, length) = (Arc::clone(&file), (size - at).min(CHUNK_BYTES));
+            let file = Arc::clone(&file);
+            let length = (size - at).min(CHUNK_BYTES);
             let read = move || -> io::Result<_> {
                 let mut piece = vec![0; length as usize];
                 file.read_exact_at(&mut piece, at)?;

@@ -45,13 +45,15 @@ impl DataPathState {
         let Some(socket) = self.host.filter() else { return Ok(Vec::new()) };
         let mut chains = tables_of(&socket.base_chains()?).concat();
         chains.retain(|chain| chain.hook == hook::INPUT);
-        let (mut walker, mut warnings) = (Tracer::new(socket, &self.names.table), Vec::new());
+        let mut walker = Tracer::new(socket, &self.names.table);
+        let mut warnings = Vec::new();
         for port in ports {
             let is_v6 = port.host.is_some_and(|host| host.is_ipv6());
             let family = if is_v6 { Family::V6 } else { Family::V4 };
             let protocol = port.protocol as u8;
             let number = if port.first == 0 { ANY_PORT } else { port.first };
-            let (input, service) = (uplink.clone(), Some((protocol, number)));
+            let input = uplink.clone();
+            let service = Some((protocol, number));
             let packet =
                 Packet { family, input, output: None, service, state: NEW, translated: false };
             let closed =
@@ -74,7 +76,8 @@ impl DataPathState {
 }
 
 fn warning(port: &PortRequest, closer: &str) -> String {
-    let (protocol, target) = (port.protocol.name(), port.target);
+    let protocol = port.protocol.name();
+    let target = port.target;
     let published = match (port.first, port.last) {
         (0, _) => String::new(),
         (first, last) if first >= last => format!("{first}:"),

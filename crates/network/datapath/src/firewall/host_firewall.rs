@@ -45,7 +45,8 @@ impl DataPathState {
     /// Allows Shoal's traffic in chains that drop by default, and returns how many rules were
     /// added.
     pub(crate) fn open_firewalls(&mut self) -> io::Result<usize> {
-        let (comment, required) = (self.names.table.clone(), self.required_traffic());
+        let comment = self.names.table.clone();
+        let required = self.required_traffic();
         let Some(socket) = self.host.filter() else { return Ok(0) };
         let chains = socket.base_chains()?;
         let mut count = 0;
@@ -142,7 +143,8 @@ impl DataPathState {
         let Some(socket) = self.host.filter() else { return Ok(()) };
         for (chain, handle) in socket.commented_rules(&comment)? {
             if let Err(error) = socket.delete_foreign(&chain, handle) {
-                let (table, chain) = (chain.table, chain.name);
+                let table = chain.table;
+                let chain = chain.name;
                 tracing::warn!(table, chain, %error, "a rule of ours stays with somebody else");
             }
         }
@@ -158,11 +160,13 @@ impl DataPathState {
     /// Describes the traffic of Shoal that other firewalls drop, or would drop.
     pub(crate) fn foreign_drops(&mut self) -> io::Result<Vec<String>> {
         let mut all = self.legacy_drops()?;
-        let (comment, required) = (self.names.table.clone(), self.required_traffic());
+        let comment = self.names.table.clone();
+        let required = self.required_traffic();
         let Some(socket) = self.host.filter() else { return Ok(all) };
         let chains = socket.base_chains()?;
         for table in tables_of(&chains) {
-            let (mut dropped, mut left) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
+            let mut dropped = BTreeMap::<_, BTreeSet<_>>::new();
+            let mut left = BTreeSet::new();
             let mut without_ours = Tracer::new(socket, &comment);
             let mut passed = Vec::new();
             for (chain, traffic) in traffic_for(&table, &required) {
@@ -196,7 +200,8 @@ impl DataPathState {
 impl DataPathState {
     /// The same for iptables-legacy, whose chains Shoal never changes.
     fn legacy_drops(&mut self) -> io::Result<Vec<String>> {
-        let (gateway, ports) = (self.names.gateway.clone(), self.open_ports());
+        let gateway = self.names.gateway.clone();
+        let ports = self.open_ports();
         let over_v6 = self.is_over_v6();
         let mut all = Vec::new();
         for (family, tool) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {

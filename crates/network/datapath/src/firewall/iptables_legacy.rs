@@ -105,7 +105,8 @@ impl LegacyTable {
     }
 
     fn rules(&self, chain: Chain) -> impl Iterator<Item = Entry<'_>> {
-        let (mut at, end) = (self.hooks[chain.hook()], self.underflows[chain.hook()]);
+        let mut at = self.hooks[chain.hook()];
+        let end = self.underflows[chain.hook()];
         std::iter::from_fn(move || {
             let entry = self.entry(at).filter(|_| at < end)?;
             at += entry.length()?;
@@ -234,7 +235,8 @@ fn get_option(
     let mut length = buffer.len() as libc::socklen_t;
     // SAFETY: buffer and length are live during the call, and the length is the buffer's.
     let result = unsafe {
-        let (fd, level) = (socket.as_raw_fd(), level(family));
+        let fd = socket.as_raw_fd();
+        let level = level(family);
         libc::getsockopt(fd, level, option, buffer.as_mut_ptr().cast(), &raw mut length)
     };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -302,7 +304,8 @@ mod tests {
         replace.extend(entries);
         // SAFETY: the message and the counters that it points to are live during the call.
         let result = unsafe {
-            let (fd, level) = (socket.as_raw_fd(), level(family));
+            let fd = socket.as_raw_fd();
+            let level = level(family);
             libc::setsockopt(fd, level, 64, replace.as_ptr().cast(), replace.len() as u32)
         };
         assert_eq!(result, 0, "{}", io::Error::last_os_error());
@@ -406,7 +409,8 @@ mod tests {
     fn a_malformed_table_has_no_rules_and_no_policy() {
         for bytes in [Vec::new(), vec![0; 300], vec![0xff; 300]] {
             for at in [0, 150, 299, 4_000] {
-                let (hooks, underflows) = ([0; HOOKS], [at; HOOKS]);
+                let hooks = [0; HOOKS];
+                let underflows = [at; HOOKS];
                 let table =
                     LegacyTable { family: Family::V4, entries: bytes.clone(), hooks, underflows };
                 assert!(!table.drops(Chain::Forward) || bytes.first() == Some(&0xff));

@@ -477,7 +477,8 @@ fn parse_address(response: &[u8]) -> Option<(u32, IpNet)> {
 }
 
 fn parse_route(response: &[u8]) -> Option<Route> {
-    let (family, prefix) = (*response.first()?, *response.get(1)?);
+    let family = *response.first()?;
+    let prefix = *response.get(1)?;
     let rest = response.get(12..)?;
     let destination = match attribute(rest, libc::RTA_DST) {
         Some(bytes) => parse_ip(bytes)?,

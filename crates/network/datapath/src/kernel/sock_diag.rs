@@ -68,7 +68,8 @@ fn request(family: u8) -> [u8; 56] {
 
 /// Parses a `struct inet_diag_msg`, and the `struct tcp_info` after it.
 fn parse(response: &[u8]) -> Option<Entry> {
-    let (family, state) = (*response.first()?, *response.get(1)?);
+    let family = *response.first()?;
+    let state = *response.get(1)?;
     let address = response.get(8..24)?;
     let address = if family == V4 { &address[..4] } else { address };
     let port = u16::from_be_bytes(*response.get(4..)?.first_chunk()?);

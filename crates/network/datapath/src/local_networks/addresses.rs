@@ -47,7 +47,8 @@ impl DataPathState {
                         .first_free(family, is_known)
                         .or_else(|| network.first_free(family, is_taken));
                     free.ok_or_else(|| {
-                        let (name, family) = (&network.spec.name, family.name());
+                        let name = &network.spec.name;
+                        let family = family.name();
                         io::Error::other(format!(
                             "network {name} has no free {family} address left"
                         ))

@@ -282,7 +282,8 @@ impl DataPathState {
         port: &HostPortPlan,
         besides: &[HostPortPlan],
     ) -> io::Result<u16> {
-        let (protocol, mut plan) = (port.protocol, port.clone());
+        let protocol = port.protocol;
+        let mut plan = port.clone();
         for _ in 0..FREE_PORT_ATTEMPTS {
             plan.published = enter(&self.namespace, move || {
                 Ok(match protocol {
@@ -422,7 +423,8 @@ impl DataPathState {
     /// Repairs the links of all containers, and the inside of the next few in turn. Returns the
     /// number of differences.
     pub(crate) fn repair_containers(&mut self, thoroughly: bool) -> io::Result<usize> {
-        let (mut count, mut result) = (0, Ok(()));
+        let mut count = 0;
+        let mut result = Ok(());
         let all: Vec<String> = self.planner.containers().keys().cloned().collect();
         for id in &all {
             if self.containers.is_mounted(id) && !self.is_connected(id)? {

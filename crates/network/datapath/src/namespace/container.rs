@@ -171,7 +171,8 @@ pub(crate) fn desired_state(
     outward: bool,
     v6_outwards: bool,
 ) -> (DesiredState, Vec<SourceRule>) {
-    let (mut wanted, mut rules) = (DesiredState::default(), Vec::new());
+    let mut wanted = DesiredState::default();
+    let mut rules = Vec::new();
     let mesh = interfaces.iter().position(|item| item.routing == Routing::Mesh);
     let link = (0..interfaces.len())
         .filter(

@@ -62,7 +62,8 @@ impl DataPathState {
 
 /// Installs the redirect in the calling thread's namespace, and returns whether that was necessary.
 pub(crate) fn redirect(port: u16) -> io::Result<bool> {
-    let (mut socket, table) = (NftSocket::open()?, table(port));
+    let mut socket = NftSocket::open()?;
+    let table = table(port);
     match socket.find(&table)? {
         TableState::Matching(_) => Ok(false),
         TableState::Missing | TableState::Different => socket.install(&table, &[]).map(|_| true),

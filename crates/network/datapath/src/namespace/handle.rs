@@ -567,7 +567,8 @@ fn is_led(route: &route::Route) -> bool {
 
 /// Returns all elements as additions, with the slots before whatever refers to them.
 fn all_elements(desired: &DesiredState) -> Vec<ElementEdit> {
-    let (mut slots, mut verdicts) = (Vec::new(), Vec::new());
+    let mut slots = Vec::new();
+    let mut verdicts = Vec::new();
     for (set, elements) in &desired.elements {
         for (key, value) in elements {
             let edit = ElementEdit::Put { set, key: *key, value: *value };

@@ -268,7 +268,8 @@ impl DataPathState {
             let mtu = part.map_or_else(|| self.uplink_mtu(), |part| part.mtu);
             let scope = network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             if let Ok(place) = self.sandboxes.open_one(&Self::sandbox_name(scope)) {
-                let (near, name) = (self.new_link_name(), format!("eth{number}"));
+                let near = self.new_link_name();
+                let name = format!("eth{number}");
                 links.push((PlannedPair { network, near, name, mtu }, place));
             }
         }
@@ -419,7 +420,8 @@ mod tests {
     ) {
         let number = pool.number + 1;
         let planned = |(at, (network, place)): (usize, &(Option<NetworkId>, &OwnedFd))| {
-            let (near, name) = (format!("t{number}{at}"), format!("eth{at}"));
+            let near = format!("t{number}{at}");
+            let name = format!("eth{at}");
             let place = place.try_clone().unwrap();
             (PlannedPair { network: *network, near, name, mtu: 1400 }, place)
         };
@@ -450,7 +452,9 @@ mod tests {
 
     #[test]
     fn a_pooled_namespace_comes_with_its_links() {
-        let (host, mesh, sandbox) = (new(), new(), new());
+        let host = new();
+        let mesh = new();
+        let sandbox = new();
         let mut pool = start(&host);
         order(&mut pool, &[network(1)], &[(Some(network(1)), &sandbox), (None, &mesh)]);
         assert_eq!(pool.links().collect::<Vec<_>>(), ["t10", "t11"]);
@@ -477,7 +481,8 @@ mod tests {
 
     #[test]
     fn a_namespace_is_discarded_after_a_sysctl_change() {
-        let (host, mesh) = (new(), new());
+        let host = new();
+        let mesh = new();
         let mut pool = start(&host);
         order(&mut pool, &[], &[(None, &mesh)]);
         let switch = "/proc/sys/net/ipv4/conf/default/arp_ignore";
@@ -489,7 +494,9 @@ mod tests {
 
     #[test]
     fn a_namespace_is_discarded_when_its_network_is_gone() {
-        let (host, mesh, sandbox) = (new(), new(), new());
+        let host = new();
+        let mesh = new();
+        let sandbox = new();
         let mut pool = start(&host);
         order(&mut pool, &[network(1)], &[(Some(network(1)), &sandbox)]);
         order(&mut pool, &[], &[(None, &mesh)]);
@@ -511,7 +518,9 @@ mod tests {
             let _ = pool.take(&networks.iter().map(|n| network(*n)).collect::<Vec<_>>());
             all
         };
-        let (any, item, two) = (Vec::new(), vec![network(1)], vec![network(2)]);
+        let any = Vec::new();
+        let item = vec![network(1)];
+        let two = vec![network(2)];
         assert_eq!(after(&[1]), [&any, &any, &any, &any].map(Vec::clone));
         assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
         // That one was taken, and what is for any is left alone.

@@ -76,8 +76,10 @@ fn encode(container: &LocalContainer) -> String {
     for link in &container.links {
         let network = link.network.map_or("-".to_owned(), |network| network.to_string());
         let hardware = hex::encode(link.hardware);
-        let (by, end) = (asked_by(link.asked_by), text_or_none(&link.link));
-        let (v4, v6) = (or_none(link.v4), or_none(link.v6));
+        let by = asked_by(link.asked_by);
+        let end = text_or_none(&link.link);
+        let v4 = or_none(link.v4);
+        let v6 = or_none(link.v6);
         text += &format!("link {network} {by} {} {end} {v4} {v6} {hardware}", link.interface);
         for alias in &link.aliases {
             text += &format!(" {alias}");
@@ -150,7 +152,8 @@ fn or_none<T: ToString>(value: Option<T>) -> String {
 
 fn parse(text: &str) -> Option<LocalContainer> {
     let mut container = LocalContainer::default();
-    let (mut lines, mut is_whole) = (text.lines(), false);
+    let mut lines = text.lines();
+    let mut is_whole = false;
     if lines.next() != Some(FORMAT) {
         return None;
     }

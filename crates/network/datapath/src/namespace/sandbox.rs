@@ -84,7 +84,8 @@ impl DataPathState {
         self.ensure_handle(NamespaceId::Mesh)?;
         self.ensure_mesh_link()?;
         let gateways = [self.links.gateway_v4().into(), self.links.gateway_v6().into()];
-        let (ingress, port) = (self.planner.ingress().cloned(), self.vxlan_port());
+        let ingress = self.planner.ingress().cloned();
+        let port = self.vxlan_port();
         if let Some(part) = &ingress {
             self.ensure_vxlan(NamespaceId::Mesh, part)?;
         }
@@ -155,7 +156,8 @@ impl DataPathState {
     /// use the tunnel.
     fn ensure_vxlan(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
         let Some(own) = self.planner.own() else { return Ok(()) };
-        let (number, port) = (own.number, own.data_path_port);
+        let number = own.number;
+        let port = own.data_path_port;
         let local =
             if part.encrypted { Some(tunnel_v4(number).into()) } else { self.host_info.address };
         let Some(local) = local else { return Ok(()) };

@@ -68,7 +68,8 @@ impl DataPathState {
 }
 
 fn describe(binding: &PortBinding) -> String {
-    let (port, protocol) = (binding.port, binding.protocol.name());
+    let port = binding.port;
+    let protocol = binding.protocol.name();
     match binding.address {
         Some(address) => format!("{address}:{port}/{protocol}"),
         None => format!("{port}/{protocol}"),

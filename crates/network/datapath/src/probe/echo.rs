@@ -50,7 +50,8 @@ impl ProbeSocket {
         set_option(&fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &RECEIVE_BYTES)?;
         // A bit that is set keeps that kind out.
         let mut filter = [0xff_u8; 32];
-        let (byte, bit) = (usize::from(ECHO_REPLY) / 32 * 4, u32::from(ECHO_REPLY) % 32);
+        let byte = usize::from(ECHO_REPLY) / 32 * 4;
+        let bit = u32::from(ECHO_REPLY) % 32;
         filter[byte..byte + 4].copy_from_slice(&(!(1u32 << bit)).to_ne_bytes());
         set_option(&fd, libc::IPPROTO_ICMPV6, ICMP6_FILTER, &filter)?;
         Ok(Self { fd, link, token, opened_at: Instant::now() })

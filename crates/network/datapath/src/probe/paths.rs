@@ -258,7 +258,8 @@ impl MonitorTask {
             }
         };
         let Ok(asker) = asker.map(Arc::new) else { return false };
-        let (watch, ears) = (Arc::clone(&self.watch), Arc::clone(&asker));
+        let watch = Arc::clone(&self.watch);
+        let ears = Arc::clone(&asker);
         let reader = self.readers.spawn(async move {
             while let Ok(answers) = ears.replies().await {
                 let mut watch = lock(&watch);

@@ -39,7 +39,8 @@ impl DataPathState {
         inside.apply_after(vec![rule], &changes)?;
         enter(namespace, || {
             sysctl::loose_source(&mesh.interface);
-            let (mut socket, table) = (NftSocket::open()?, table(&mesh.interface, own));
+            let mut socket = NftSocket::open()?;
+            let table = table(&mesh.interface, own);
             match socket.find(&table)? {
                 TableState::Matching(_) => Ok(()),
                 TableState::Missing | TableState::Different => {

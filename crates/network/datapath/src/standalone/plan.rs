@@ -75,7 +75,8 @@ impl DataPathState {
         end: &mut LocalLink,
         known: Option<&LocalLink>,
     ) -> Result<(), Fault> {
-        let (requested, own) = (end.hardware, self.local_network(end));
+        let requested = end.hardware;
+        let own = self.local_network(end);
         match &own {
             Some(network) => {
                 self.check_free(network, end, known)?;

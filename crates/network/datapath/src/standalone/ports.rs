@@ -93,7 +93,8 @@ impl DataPathState {
         address: Option<IpAddr>,
         besides: &[HostPortPlan],
     ) -> io::Result<()> {
-        let (protocol, port) = (plan.protocol, plan.published);
+        let protocol = plan.protocol;
+        let port = plan.published;
         let at = SocketAddr::new(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port);
         if self.planner.is_taken(plan, besides) {
             let service = self.planner.service_on(&PortBinding { protocol, port, address });
@@ -110,7 +111,8 @@ impl DataPathState {
         });
         bound.map_err(|error| {
             let reason = nix::Error::from_raw(error.raw_os_error().unwrap_or_default()).desc();
-            let (protocol, reason) = (protocol.name(), reason.to_lowercase());
+            let protocol = protocol.name();
+            let reason = reason.to_lowercase();
             io::Error::other(format!("failed to bind host port {at}/{protocol}: {reason}"))
         })
     }

@@ -105,7 +105,8 @@ impl DataPathState {
         if let Some(deleter) = &self.departed.deleter {
             return Ok(deleter.clone());
         }
-        let (socket, group) = (enter(&self.namespace, RouteSocket::open)?, self.names.group);
+        let socket = enter(&self.namespace, RouteSocket::open)?;
+        let group = self.names.group;
         let (deleter, links) = sync_channel(RELEASED_MAX);
         let thread = std::thread::Builder::new().name("unlink".into());
         thread.spawn(move || delete_links(socket, group, &links))?;

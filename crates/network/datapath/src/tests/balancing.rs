@@ -157,11 +157,13 @@ fn two_services_that_change_places_in_one_update_are_reached_at_their_new_ones()
             }
             for [item, other] in [[0, 2], [1, 3]] {
                 let services = &mut lab.network_map.services;
-                let (v4, v6, ports) =
-                    (services[item].v4, services[item].v6, services[item].ports.clone());
+                let v4 = services[item].v4;
+                let v6 = services[item].v6;
+                let ports = services[item].ports.clone();
                 (services[item].v4, services[item].v6) = (services[other].v4, services[other].v6);
                 services[item].ports = std::mem::replace(&mut services[other].ports, ports);
-                (services[other].v4, services[other].v6) = (v4, v6);
+                services[other].v4 = v4;
+                services[other].v6 = v6;
             }
             lab.hosts[0].path.update(only_services(lab)).await.unwrap();
             assert_eq!(lab.hosts[0].path.repair().await.unwrap(), 0);

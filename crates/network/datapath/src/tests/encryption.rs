@@ -161,7 +161,8 @@ fn unencrypted_packets_are_dropped_and_reported() {
         for from in [&lab.hosts[0].namespace, &lab.client] {
             for _ in 0..5 {
                 let _ = enter(from, {
-                    let (bytes, to) = (forged(1), (lab.hosts[1].address, 4789));
+                    let bytes = forged(1);
+                    let to = (lab.hosts[1].address, 4789);
                     move || UdpSocket::bind("0.0.0.0:0")?.send_to(&bytes, to).map(drop)
                 });
             }
@@ -225,7 +226,8 @@ fn a_device_that_bypasses_the_tunnel_is_captured_and_recreated() {
             enter(&inside, move || {
                 let mut socket = RouteSocket::open()?;
                 let index = socket.index_of("vx")?.unwrap();
-                let (via, link) = (Some(hop.into()), Some(index));
+                let via = Some(hop.into());
+                let link = Some(index);
                 socket.request(route::add_neighbour(index, hop.into(), hardware))?;
                 let way = route::RouteTo { link, via, hop: None, source: None, mtu: 0 };
                 socket.request(route::add_route(netplan::MAIN_TABLE, to.into(), way))
@@ -383,7 +385,8 @@ fn a_removed_peer_is_unreachable_at_once_and_a_last_network_takes_the_tunnel_alo
         let capture = Capture::start(lab.wire());
         let pair = pair(lab, &mut runners).await;
         assert!(pair.passes());
-        let (path, other) = (lab.hosts[0].path.clone(), lab.node(1));
+        let path = lab.hosts[0].path.clone();
+        let other = lab.node(1);
         let gone = NetworkMapUpdate {
             removed_peers: vec![(network(1), other)],
             ..NetworkMapUpdate::default()

@@ -122,7 +122,8 @@ pub(super) async fn force_user_space(host: &mut Host) {
 }
 
 fn start(host: &Host, tunnel: &UserSpaceTunnel, key: &PrivateKey) -> TunnelEngine {
-    let (name, address) = (tunnel.device.clone(), tunnel.address);
+    let name = tunnel.device.clone();
+    let address = tunnel.address;
     let namespace = namespace_of(&tunnel.netns);
     let tun =
         enter(&namespace, move || Tun::open(&name, DeviceLifetime::Persistent, Offload::Tunnel))
@@ -174,7 +175,8 @@ fn observation(generation: u32, engine: &TunnelEngine) -> TunnelObservation {
 pub(super) fn add_encrypted(lab: &mut Lab, number: u8) -> NetworkId {
     let network = lab.add_network(number);
     let part = lab.network_map.networks.last_mut().unwrap();
-    (part.encrypted, part.mtu) = (true, MTU);
+    part.encrypted = true;
+    part.mtu = MTU;
     network
 }
 
@@ -317,9 +319,10 @@ impl Capture {
             Ok(socket)
         })
         .unwrap();
-        let (stop, received) =
-            (Arc::new(AtomicBool::new(false)), Arc::<Mutex<CapturedTraffic>>::default());
-        let (stopped, into) = (Arc::clone(&stop), Arc::clone(&received));
+        let stop = Arc::new(AtomicBool::new(false));
+        let received = Arc::<Mutex<CapturedTraffic>>::default();
+        let stopped = Arc::clone(&stop);
+        let into = Arc::clone(&received);
         let thread = std::thread::spawn(move || {
             let mut buffer = vec![0; 70_000];
             while !stopped.load(Ordering::Relaxed) {
@@ -443,7 +446,8 @@ impl Flow {
         let capture = enter(&namespace_of(to), || UdpSocket::bind("0.0.0.0:7777")).unwrap();
         capture.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         let mouth = enter(from, || UdpSocket::bind("0.0.0.0:0")).unwrap();
-        let (count, ended) = (Arc::clone(&sent), Arc::clone(&stop));
+        let count = Arc::clone(&sent);
+        let ended = Arc::clone(&stop);
         let sender = std::thread::spawn(move || {
             while !ended.load(Ordering::Relaxed) {
                 mouth.send_to(&[7; 1000], (at, 7777)).unwrap();
@@ -451,7 +455,8 @@ impl Flow {
                 std::thread::sleep(Duration::from_micros(500));
             }
         });
-        let (count, ended) = (Arc::clone(&received), Arc::clone(&stop));
+        let count = Arc::clone(&received);
+        let ended = Arc::clone(&stop);
         let receiver = std::thread::spawn(move || {
             loop {
                 match capture.recv(&mut [0; 2000]) {

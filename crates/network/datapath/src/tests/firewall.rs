@@ -52,7 +52,8 @@ fn a_final_drop_is_passed_and_an_explicit_one_is_obeyed() {
         // The administrator's word is before ours, also when it comes later.
         let target = Rule::new().protocol(6).load(PayloadBase::Transport, 2, 2, 0);
         let denied = target.equals(0, &8081u16.to_be_bytes()).drop();
-        let (denied, namespace) = (denied.clone(), host.namespace.try_clone().unwrap());
+        let denied = denied.clone();
+        let namespace = host.namespace.try_clone().unwrap();
         enter(&namespace, move || {
             let chain = others();
             let mut socket = NftSocket::open()?;
@@ -163,7 +164,8 @@ fn an_edit_after_a_concurrent_change_succeeds_and_reports_it() {
     };
     let table = overlay::balancing(&[]);
     in_new(|| {
-        let (mut ours, mut others) = (NftSocket::open()?, NftSocket::open()?);
+        let mut ours = NftSocket::open()?;
+        let mut others = NftSocket::open()?;
         ours.install(&table, &[])?;
         let before = ours.generation()?;
         let after = ours.edit(&table, &put(1), before)?;

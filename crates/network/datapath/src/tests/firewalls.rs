@@ -92,7 +92,8 @@ fn message(words: &[&str], (family, table): (u8, &str)) -> Vec<Message> {
 pub(super) fn load(namespace: &OwnedFd, recording: &'static str) -> NftSocket {
     enter(namespace, move || {
         let mark = |kind| Message::new(kind, 0, &[0, 0, 0, 10]);
-        let (mut place, mut messages) = ((0, ""), Vec::new());
+        let mut place = (0, "");
+        let mut messages = Vec::new();
         for line in recording.lines() {
             let words: Vec<&str> = line.split(' ').collect();
             if let ["table", family, table, _] = words[..] {
@@ -133,7 +134,8 @@ fn check_passes(recording: &'static str) {
     in_lab(2, async move |lab| {
         let (near, _far) = begin(lab).await;
         let _beyond = Server::start_in(&lab.client, "beyond", 80);
-        let (beyond, published) = ("192.0.2.100".parse().unwrap(), lab.hosts[0].address);
+        let beyond = "192.0.2.100".parse().unwrap();
+        let published = lab.hosts[0].address;
         let all = || {
             let over = request_udp(&near, (v4(1, 11), 80)).is_ok();
             let to_port = request(&lab.client, (published, 8080)).is_ok();
@@ -222,6 +224,7 @@ fn iptables_reads_back_the_port_that_is_let_in() {
         all.filter(|(name, _)| name == b"match\0").collect()
     };
     let ours = crate::kernel::nft::expression::Rule::new().legacy_udp_port(4789);
-    let (theirs, ours) = (kinds(&expressions), kinds(ours.as_bytes()));
+    let theirs = kinds(&expressions);
+    let ours = kinds(ours.as_bytes());
     assert_eq!(ours, theirs);
 }

@@ -65,7 +65,8 @@ impl SctpServer {
         })
         .unwrap();
         listener.set_nonblocking(true).unwrap();
-        let (stop, name) = (Arc::new(AtomicBool::new(false)), name.to_owned());
+        let stop = Arc::new(AtomicBool::new(false));
+        let name = name.to_owned();
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut open = Vec::new();

@@ -394,7 +394,8 @@ impl Server {
         .unwrap();
         tcp.set_nonblocking(true).unwrap();
         udp.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
-        let (name, stopped) = (name.to_owned(), Arc::clone(&stop));
+        let name = name.to_owned();
+        let stopped = Arc::clone(&stop);
         let greeting = name.clone();
         threads.push(std::thread::spawn(move || {
             let mut open = Vec::new();
@@ -469,7 +470,8 @@ pub(super) fn connect(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<(TcpStrea
 }
 
 pub(super) fn line(stream: &mut TcpStream) -> io::Result<String> {
-    let (mut text, mut byte) = (Vec::new(), [0]);
+    let mut text = Vec::new();
+    let mut byte = [0];
     while stream.read(&mut byte)? == 1 && byte != *b"\n" {
         text.push(byte[0]);
     }
@@ -510,11 +512,13 @@ pub(super) struct SourceRecorder {
 
 impl SourceRecorder {
     pub(super) fn start(namespace: &Path, port: u16) -> Self {
-        let (stop, sources) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let stop = Arc::new(AtomicBool::new(false));
+        let sources = Arc::default();
         let namespace = namespace_of(namespace);
         let socket = enter(&namespace, move || UdpSocket::bind(("::", port))).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
-        let (stopped, known) = (Arc::clone(&stop), Arc::clone(&sources));
+        let stopped = Arc::clone(&stop);
+        let known = Arc::clone(&sources);
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 if let Ok((_, peer)) = socket.recv_from(&mut [0; 8]) {

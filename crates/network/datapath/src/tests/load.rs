@@ -51,7 +51,9 @@ fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
     }
     let peer = update.peers.iter().find(|peer| peer.network == id(1000 + u128::from(network)));
     let mut peer = peer.unwrap().clone();
-    (peer.node, peer.number, peer.address) = (id(900), absent, "192.0.2.99".parse().unwrap());
+    peer.node = id(900);
+    peer.number = absent;
+    peer.address = "192.0.2.99".parse().unwrap();
     update.peers.push(peer);
 }
 

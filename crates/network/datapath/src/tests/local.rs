@@ -90,8 +90,8 @@ fn containers_on_a_bridge_reach_each_other_and_the_world_with_the_hosts_address(
         let first = lab.attach(0, &on("first", &[own.id])).await;
         let second = lab.attach(0, &on("second", &[own.id])).await;
         assert_eq!(lab.attach(0, &on("second", &[own.id])).await, second, "once more is the same");
-        let (item, two) =
-            (address(&host.path, "first", own.id), address(&host.path, "second", own.id));
+        let item = address(&host.path, "first", own.id);
+        let two = address(&host.path, "second", own.id);
         assert_eq!((item.to_string(), two.to_string()), ("172.17.0.2".into(), "172.17.0.3".into()));
         assert_eq!(first.hosts[0], (item, "first".into()));
         let _first = Server::start(&first.netns, "first", 80);
@@ -121,12 +121,13 @@ fn bridges_are_kept_apart_and_an_internal_one_has_no_way_out() {
         let closed = create(&path, closed).await.unwrap();
         let open = lab.attach(0, &on("open", &[own.id])).await;
         let [inner, other] = ["inner", "other"].map(|name| on(name, &[closed.id]));
-        let (inner, other) = (lab.attach(0, &inner).await, lab.attach(0, &other).await);
-        let (_a, _b) =
-            (Server::start(&open.netns, "open", 80), Server::start(&inner.netns, "in", 80));
+        let inner = lab.attach(0, &inner).await;
+        let other = lab.attach(0, &other).await;
+        let _a = Server::start(&open.netns, "open", 80);
+        let _b = Server::start(&inner.netns, "in", 80);
         let _beyond = Server::start_in(&lab.client, "beyond", 80);
-        let (to_open, to_inner) =
-            (address(&path, "open", own.id), address(&path, "inner", closed.id));
+        let to_open = address(&path, "open", own.id);
+        let to_inner = address(&path, "inner", closed.id);
         assert!(ask_in(&other, (to_inner, 80)).is_ok());
         assert!(ask_in(&other, (CLIENT.into(), 80)).is_err());
         assert!(ask_in(&other, (to_open, 80)).is_err());
@@ -455,7 +456,8 @@ fn a_container_on_macvlan_is_a_host_of_the_wire() {
         let second = lab.attach(0, &on("second", &[lan.id])).await;
         let _first = Server::start(&first.netns, "first", 80);
         let _beyond = Server::start_in(&lab.client, "beyond", 80);
-        let (item, two) = ([192, 0, 2, 50].into(), address(&path, "second", lan.id));
+        let item = [192, 0, 2, 50].into();
+        let two = address(&path, "second", lan.id);
         assert_eq!(request(&lab.client, (item, 80)).unwrap(), "first 192.0.2.100");
         assert_eq!(request(&lab.hosts[1].namespace, (item, 80)).unwrap(), "first 192.0.2.12");
         assert_eq!(ask_in(&second, (item, 80)).unwrap(), format!("first {two}"));
@@ -567,7 +569,8 @@ fn containers_on_ipvlan_share_the_parents_hardware_address() {
             };
             let first = lab.attach(0, &on("first", &[lan.id])).await;
             let second = lab.attach(0, &on("second", &[lan.id])).await;
-            let (item, two) = (address(&path, "first", lan.id), address(&path, "second", lan.id));
+            let item = address(&path, "first", lan.id);
+            let two = address(&path, "second", lan.id);
             let _first = Server::start(&first.netns, "first", 80);
             let _beyond = Server::start_in(&lab.client, "beyond", 80);
             assert_eq!(ask_in(&second, (item, 80)).unwrap(), format!("first {two}"));

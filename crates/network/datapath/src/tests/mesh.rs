@@ -25,7 +25,8 @@ async fn published(lab: &mut Lab) -> (Server, std::path::PathBuf) {
 
 /// Through either node, over both families and protocols.
 fn check_clients_address(lab: &Lab) {
-    let (v4, v6) = ("web 192.0.2.100", "web fd12::100");
+    let v4 = "web 192.0.2.100";
+    let v6 = "web fd12::100";
     for number in [11, 12] {
         for (to, answer) in [(host_v4(number), v4), (host_v6(number), v6)] {
             assert_eq!(request(&lab.client, (to, 8080)).unwrap(), answer, "tcp through {to}");
@@ -381,7 +382,8 @@ fn two_containers_have_the_same_port_on_different_addresses_of_a_node() {
     in_lab(2, async |lab| {
         lab.add_network(INGRESS);
         lab.update_all().await;
-        let (host, path) = (&lab.hosts[0], lab.hosts[0].path.clone());
+        let host = &lab.hosts[0];
+        let path = lab.hosts[0].path.clone();
         run_in(&host.namespace, "ip addr add 192.0.2.50/24 dev eth0");
         run_in(&host.namespace, "ip addr add fd12::50/64 dev eth0 nodad");
         // The mesh learns of them.
@@ -398,7 +400,8 @@ fn two_containers_have_the_same_port_on_different_addresses_of_a_node() {
             host_ports: addresses.iter().flat_map(|address| ports(address)).collect(),
             ..plain(name)
         };
-        let (first, second) = (on("first", ["192.0.2.11", "fd12::11"]), ["192.0.2.50", "fd12::50"]);
+        let first = on("first", ["192.0.2.11", "fd12::11"]);
+        let second = ["192.0.2.50", "fd12::50"];
         let second = on("second", second);
         let first = path.attach(&first).await.unwrap();
         let again = path.attach(&second).await.unwrap();

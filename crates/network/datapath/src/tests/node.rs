@@ -150,7 +150,8 @@ fn containers_that_follow_each_other_are_connected_alike() {
         let path = lab.hosts[0].path.clone();
         for (row, networks) in rows.iter().enumerate() {
             for at in 0..4 {
-                let (name, number) = (format!("c{row}{at}"), number(row, at));
+                let name = format!("c{row}{at}");
+                let number = number(row, at);
                 let item = lab.attach(0, &wanted(&name, networks, number)).await;
                 is_connected(lab, &item.netns, networks, number);
                 assert_eq!(path.repair().await.unwrap(), 0, "after {name}");
@@ -222,12 +223,10 @@ fn removal_leaves_nothing_and_spares_others() {
     in_lab(1, async |lab| {
         let host = &lab.hosts[0];
         let two = tempfile::tempdir().unwrap();
-        let (a, b) =
-            (&host.path, open_in(&host.namespace, host_options(two.path(), "b", None)).await);
-        let (first, second) = (
-            a.attach(&plain("same")).await.unwrap().netns,
-            b.attach(&plain("same")).await.unwrap().netns,
-        );
+        let a = &host.path;
+        let b = open_in(&host.namespace, host_options(two.path(), "b", None)).await;
+        let first = a.attach(&plain("same")).await.unwrap().netns;
+        let second = b.attach(&plain("same")).await.unwrap().netns;
         assert!(addresses_of(a).is_disjoint(&addresses_of(&b)), "no address is given twice");
         a.detach("same").await.unwrap();
         a.detach("same").await.unwrap();
@@ -237,7 +236,8 @@ fn removal_leaves_nothing_and_spares_others() {
         reaches_the_world(lab, &second);
         let tables = || {
             let table = |path: &DataPath| path.inner.node().names.table.clone();
-            let (item, two) = (table(a), table(&b));
+            let item = table(a);
+            let two = table(&b);
             enter(&host.namespace, move || {
                 let mut socket = NftSocket::open()?;
                 let chains = socket.base_chains()?;
@@ -290,7 +290,8 @@ fn removal_reaches_the_mount_namespaces_of_shims() {
         let (go, gone) = std::sync::mpsc::sync_channel(0);
         let shim = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS).unwrap();
-            let (none, slave) = (None::<&str>, nix::mount::MsFlags::MS_SLAVE);
+            let none = None::<&str>;
+            let slave = nix::mount::MsFlags::MS_SLAVE;
             let flags = nix::mount::MsFlags::MS_REC | slave;
             nix::mount::mount(none, "/", none, flags, none).unwrap();
             let seen = || {

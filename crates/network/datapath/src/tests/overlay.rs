@@ -510,7 +510,8 @@ fn update_time_grows_linearly_with_services() {
         }
         // The shortest: most have to wait while others keep the cores busy.
         let shortest = |part: &[Duration]| part.iter().min().copied().unwrap();
-        let (first, last) = (shortest(&times[..100]), shortest(&times[400..]));
+        let first = shortest(&times[..100]);
+        let last = shortest(&times[400..]);
         println!("a service among the first 100: {first:?}, among the last 100: {last:?}");
         assert!(last < first * 4, "{first:?} {last:?}");
         assert_eq!(path.repair().await.unwrap(), 0);

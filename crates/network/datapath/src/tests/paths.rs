@@ -146,9 +146,10 @@ fn a_peer_behind_another_address_is_an_unknown_sender() {
         run_in(&lab.hosts[1].namespace, "ip addr add 192.0.2.77/24 dev eth0");
         let elsewhere: IpAddr = [192, 0, 2, 77].into();
         lab.hosts[1].path.set_address(Some(elsewhere)).await.unwrap();
-        let (near, far) = (&lab.hosts[0].path, &lab.hosts[1].path);
-        let (near, far) =
-            (near.diagnose(network).await.unwrap(), far.diagnose(network).await.unwrap());
+        let near = &lab.hosts[0].path;
+        let far = &lab.hosts[1].path;
+        let near = near.diagnose(network).await.unwrap();
+        let far = far.diagnose(network).await.unwrap();
         assert_eq!(near.paths[0].loss_percent(), 100);
         assert_eq!(far.paths[0].loss_percent(), 100);
         let seen = lab.hosts[0].path.diagnose(network).await.unwrap();

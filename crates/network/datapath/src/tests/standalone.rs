@@ -85,10 +85,12 @@ fn networks_come_and_go_while_it_runs_and_a_failure_changes_nothing() {
         let second = create(path, second).await.unwrap().id;
         let (inside, own) = attach(path, &on("web", &[first])).await;
         let state = || (run_in(&inside, "ip -4 -o addr"), run_in(&inside, "ip route"));
-        let (before, mut both) = (state(), on("web", &[first, second]));
+        let before = state();
+        let mut both = on("web", &[first, second]);
         let sysctl = |name| vec![(format!("net/ipv4/conf/IFNAME/{name}"), "1".to_owned())];
         let end = &mut both.container.links[1];
-        (end.interface, end.options.gateway_priority) = ("back".into(), 1);
+        end.interface = "back".into();
+        end.options.gateway_priority = 1;
         end.options.sysctls = sysctl("nosuch");
         end.options.link_local = vec![[169, 254, 3, 4].into()];
         path.attach_standalone(both.clone()).await.unwrap_err();

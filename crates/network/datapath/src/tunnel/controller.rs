@@ -76,7 +76,8 @@ impl Default for EncryptionState {
 
 impl EncryptionState {
     fn record_observation(&mut self, seen: Vec<TunnelObservation>) {
-        (self.observed, self.observed_at) = (seen, Instant::now());
+        self.observed = seen;
+        self.observed_at = Instant::now();
     }
 
     fn now(&self) -> Millis {

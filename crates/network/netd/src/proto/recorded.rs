@@ -254,7 +254,8 @@ fn chunks_v1() -> Vec<(&'static str, NetworkMapUpdate)> {
 }
 
 fn parts() -> NetworkMapUpdate {
-    let (network, service) = (NetworkId(id(1)), ServiceId(id(2)));
+    let network = NetworkId(id(1));
+    let service = ServiceId(id(2));
     let port = PortPart {
         name: "http".into(),
         protocol: PortProtocol::Tcp,

@@ -75,7 +75,8 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelSetupError> {
     if !meta.is_file() {
         return Err(fault(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")));
     }
-    let (mode, owner) = (meta.mode() & 0o7777, meta.uid());
+    let mode = meta.mode() & 0o7777;
+    let owner = meta.uid();
     if mode & 0o077 != 0 || owner != nix::unistd::geteuid().as_raw() {
         return Err(TunnelSetupError::KeyAccess { path: path.to_owned(), mode, owner });
     }

@@ -72,7 +72,8 @@ impl RunningTunnel {
             return Ok(ChangeResult::NeedsRestart);
         }
         if self.tunnel.mtu != tunnel.mtu {
-            let (engine, mtu) = (Arc::clone(&self.engine), tunnel.mtu);
+            let engine = Arc::clone(&self.engine);
+            let mtu = tunnel.mtu;
             let set = namespaces.run(&tunnel.netns, move || engine.tun().set_mtu(mtu));
             set.await.map_err(|source| TunnelSetupError::Device {
                 device: tunnel.device.clone(),
@@ -171,8 +172,10 @@ fn select_peers(
     own: PublicKey,
     address: std::net::Ipv4Addr,
 ) -> (Vec<PeerConfig>, Option<String>) {
-    let (mut keys, mut addresses) = (BTreeSet::from([own]), BTreeSet::from([address]));
-    let (mut fit, mut rejected) = (Vec::with_capacity(peers.len()), Vec::new());
+    let mut keys = BTreeSet::from([own]);
+    let mut addresses = BTreeSet::from([address]);
+    let mut fit = Vec::with_capacity(peers.len());
+    let mut rejected = Vec::new();
     for peer in peers {
         let key = PublicKey::from_bytes(peer.key.0);
         if keys.contains(&key) || addresses.contains(&peer.address) {

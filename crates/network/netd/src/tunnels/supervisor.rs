@@ -71,7 +71,8 @@ impl TunnelSet {
         stop_all(gone.map(|(_, hosted)| hosted).collect(), DeviceLifetime::Temporary).await;
         let mut changing = Vec::new();
         for tunnel in wanted.into_iter().map(Rc::new) {
-            let (generation, order) = (tunnel.generation, TunnelCommand::Serve(Rc::clone(&tunnel)));
+            let generation = tunnel.generation;
+            let order = TunnelCommand::Serve(Rc::clone(&tunnel));
             match self.hosted.get(&generation) {
                 Some(hosted) => {
                     hosted.orders.send_replace(order);
@@ -157,7 +158,8 @@ impl TunnelHandle {
     fn start(shared: &Rc<Shared>, order: TunnelCommand) -> Self {
         let (orders, receiver) = watch::channel(order);
         let (take, applied) = watch::channel(None);
-        let (shared, observation) = (Rc::clone(shared), Rc::default());
+        let shared = Rc::clone(shared);
+        let observation = Rc::default();
         let supervisor = TunnelSupervisor {
             shared,
             orders: receiver,

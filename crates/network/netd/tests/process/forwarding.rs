@@ -95,7 +95,8 @@ fn custom_server(mut say: impl FnMut(Message) -> Option<Message> + Send + 'stati
 }
 
 fn lost() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let mut requested = 0;
     let address = custom_server(move |question| {
@@ -117,7 +118,8 @@ fn with_cookie(message: &mut Message, cookie: &[u8]) {
 }
 
 fn neighbours() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let (received, hears) = std::sync::mpsc::sync_channel(16);
     let address = custom_server(move |question| {
@@ -150,7 +152,8 @@ fn neighbours() {
 }
 
 fn domains() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let address = custom_server(|question| {
         let is_there = question.queries[0].name().to_ascii() == "files.b.example.";
@@ -188,7 +191,8 @@ fn servers(list: &[(SocketAddr, QueryOrigin)]) -> Forwarding {
 }
 
 fn origins() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let (host, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
     let (inside, _) = space.run(|| server("127.0.0.1", 2, Some(ResponseCode::NoError)));
@@ -208,7 +212,8 @@ fn origins() {
 }
 
 fn in_turn() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let (silent, _) = server("127.0.0.1", 1, None);
     let (failing, failures) = server("127.0.0.1", 2, Some(ResponseCode::ServFail));
@@ -224,7 +229,8 @@ fn in_turn() {
 }
 
 fn cut() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let (address, _) = server("127.0.0.1", 1, Some(ResponseCode::NoError));
     let forward = servers(&[(address, QueryOrigin::Host)]);
@@ -236,7 +242,8 @@ fn cut() {
 }
 
 fn bounded() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let (silent, requested) = server("127.0.0.1", 1, None);
     let forward = servers(&[(silent, QueryOrigin::Host)]);
@@ -266,7 +273,8 @@ fn bounded() {
 }
 
 fn forged() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
@@ -292,7 +300,9 @@ fn forged() {
 }
 
 fn hostile() {
-    let (lab, space, other) = (Lab::new(), Namespace::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
+    let other = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let other_port = lab.serve(&client, "b", &other, &[1]);

@@ -23,7 +23,8 @@ pub(crate) const TESTS: &[Test] = &[
 ];
 
 fn killed() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -40,7 +41,9 @@ fn killed() {
 }
 
 fn usual_port() {
-    let (lab, free, taken) = (Lab::new(), Namespace::new(), Namespace::new());
+    let lab = Lab::new();
+    let free = Namespace::new();
+    let taken = Namespace::new();
     let client = lab.start();
     let at = ("0.0.0.0", netd::RESOLVER_PORT);
     let _application = taken.run(|| std::net::TcpListener::bind(at).unwrap());
@@ -53,7 +56,8 @@ fn usual_port() {
 }
 
 fn without_daemon() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -70,7 +74,8 @@ fn without_daemon() {
 }
 
 fn without_both() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -98,7 +103,8 @@ fn without_both() {
 }
 
 fn replaced() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let old_port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -146,7 +152,8 @@ fn replaced() {
 }
 
 fn hanging() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -160,7 +167,8 @@ fn hanging() {
 }
 
 fn stopped() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let mode = std::fs::metadata(lab.dir.path().join("netd.sock")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -176,11 +184,13 @@ fn stopped() {
 
 /// Whatever is sent to the control socket, netd keeps responding and does not grow.
 fn garbage() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
-    let (pid, before) = (lab.pid(&client), rss_kib(lab.pid(&client)));
+    let pid = lab.pid(&client);
+    let before = rss_kib(lab.pid(&client));
     let socket = lab.dir.path().join("netd.sock");
     let say = |bytes: &[u8]| {
         let mut stream = UnixStream::connect(&socket).unwrap();

@@ -19,7 +19,9 @@ pub(crate) const TESTS: &[Test] = &[
 ];
 
 fn own_networks() {
-    let (lab, front, both) = (Lab::new(), Namespace::new(), Namespace::new());
+    let lab = Lab::new();
+    let front = Namespace::new();
+    let both = Namespace::new();
     let client = lab.start();
     let front_port = lab.serve(&client, "a", &front, &[1]);
     let both_port = lab.serve(&client, "b", &both, &[2, 1]);
@@ -49,7 +51,8 @@ fn own_networks() {
 }
 
 fn changes() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
@@ -76,7 +79,8 @@ fn changes() {
 }
 
 fn released() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     for _ in 0..300 {
         let port = lab.serve(&client, "a", &space, &[1]);
@@ -89,7 +93,8 @@ fn released() {
 }
 
 fn sizes() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let addresses_of = |count: u128| -> Vec<EndpointPart> {
@@ -113,7 +118,8 @@ fn sizes() {
 }
 
 fn many_services() {
-    let (lab, space) = (Lab::new(), Namespace::new());
+    let lab = Lab::new();
+    let space = Namespace::new();
     let client = lab.start();
     let port = lab.serve(&client, "a", &space, &[1]);
     let services: Vec<ServicePart> = (0..10_000)
@@ -121,7 +127,8 @@ fn many_services() {
         .collect();
     let endpoints = (0..100_000)
         .map(|n| {
-            let (slot, service) = (n % 10, n / 10);
+            let slot = n % 10;
+            let service = n / 10;
             let address = format!("10.{}.{}.{}", 10 + n / 65_536, n / 256 % 256, n % 256);
             let names =
                 [format!("service-{service}.{slot}.{n}"), format!("service-{service}.{slot}")];

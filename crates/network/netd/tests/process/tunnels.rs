@@ -158,7 +158,8 @@ impl Host {
 
     /// Adds the route as soon as the device exists.
     fn route(&self, other: &Self, device: &str) {
-        let (to, own) = (inner(other.number), inner(self.number));
+        let to = inner(other.number);
+        let own = inner(self.number);
         self.inside(|| {
             let line = format!("route replace {to}/32 dev {device} src {own}");
             until("a route", || try_ip(&line));

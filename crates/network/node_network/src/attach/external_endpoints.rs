@@ -31,7 +31,8 @@ impl NetworkAttacher {
         known: &LocalContainer,
         plan: &mut LocalContainer,
     ) -> Result<(), Fault> {
-        let (mut held, mut wanted) = (connections(known), connections(plan));
+        let mut held = connections(known);
+        let mut wanted = connections(plan);
         let is_held = |item: &NetworkConnection| {
             known.names == plan.names
                 && held.iter().any(|own| {
@@ -56,7 +57,8 @@ impl NetworkAttacher {
         }
         for NetworkConnection { attachment, .. } in held {
             for end in plan.links.iter_mut().filter(|end| end.network == Some(attachment.network)) {
-                (end.v4, end.v6) = (attachment.v4.or(end.v4), attachment.v6.or(end.v6));
+                end.v4 = attachment.v4.or(end.v4);
+                end.v6 = attachment.v6.or(end.v6);
             }
         }
         Ok(())

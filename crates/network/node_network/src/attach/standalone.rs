@@ -137,7 +137,8 @@ impl NetworkAttacher {
 /// Finds a cluster network that the container is already on, which works without a manager.
 fn joined(container: &LocalContainer, text: &str) -> Option<TargetNetwork> {
     container.links.iter().filter(|end| end.asked_by == AttachedBy::Managers).find_map(|end| {
-        let (id, name) = (end.network?, end.options.network_name.clone());
+        let id = end.network?;
+        let name = end.options.network_name.clone();
         (name == text || id.to_string() == text).then_some(TargetNetwork {
             id,
             name,

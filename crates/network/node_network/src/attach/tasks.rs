@@ -169,7 +169,8 @@ impl NetworkAttacher {
             }
             found => ResolvedNetwork::from(found?),
         };
-        let (name, network) = (container.names.first().unwrap_or(&id), &known.name);
+        let name = container.names.first().unwrap_or(&id);
+        let network = &known.name;
         let end = container.links.iter().find(|end| end.network == Some(known.id));
         match (end.map(|end| end.asked_by), &known.local) {
             (None, _) => {
@@ -198,7 +199,8 @@ struct ResolvedNetwork {
 
 impl From<KnownNetwork> for ResolvedNetwork {
     fn from(known: KnownNetwork) -> Self {
-        let (id, name) = (known.id(), known.name().to_owned());
+        let id = known.id();
+        let name = known.name().to_owned();
         let local = match known {
             KnownNetwork::Local(network) => Some(network),
             KnownNetwork::Cluster(_) => None,

@@ -18,7 +18,8 @@ fn tcp_passes_at_every_offload_level() {
         near.await_sessions();
         echo_tcp(&near.inside, &far.inside, inner(2).into(), 8 << 20);
         echo_tcp(&far.inside, &near.inside, inner(1).into(), 1 << 20);
-        let (here, there) = (near.observe(), far.observe());
+        let here = near.observe();
+        let there = far.observe();
         assert_eq!((here.failure, there.failure), (None, None));
         let peer = &here.peers[0];
         assert!(peer.traffic.sent_bytes > 9 << 20 && peer.traffic.received_bytes > 9 << 20);
@@ -212,7 +213,8 @@ fn peers_that_cannot_be_told_apart_are_refused() {
         keepalive: None,
     };
     let engine = near.engine.as_ref().unwrap();
-    let (item, two) = (peer(2), peer(3));
+    let item = peer(2);
+    let two = peer(3);
     let same_key = PeerConfig { key: item.key, ..two };
     let result = engine.set_peers(&[item, same_key]);
     assert!(matches!(result, Err(TunnelError::SameKey { key }) if key == item.key));

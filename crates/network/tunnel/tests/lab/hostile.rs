@@ -27,8 +27,10 @@ impl Relay {
     fn between(wire: &Wire, near: &Node, far: &Node) -> Self {
         let host = wire.plug(66);
         let bind = |port: u16| host.enter(move || UdpSocket::bind((outer(66), port)).unwrap());
-        let (towards_near, towards_far) = (bind(1000), bind(2000));
-        let (kept, stop) = (Arc::default(), Arc::new(AtomicBool::new(false)));
+        let towards_near = bind(1000);
+        let towards_far = bind(2000);
+        let kept = Arc::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let mut middle = Self {
             kept: Arc::clone(&kept),
             towards_far: towards_far.try_clone().unwrap(),
@@ -101,8 +103,10 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     let echo = Echo::start(&far.inside, inner(2).into());
     let trip = || ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(5));
     trip().unwrap();
-    let (data, initiations) = (middle.kept(4), middle.kept(1));
-    let (data, initiation) = (data.last().unwrap(), initiations.last().unwrap());
+    let data = middle.kept(4);
+    let initiations = middle.kept(1);
+    let data = data.last().unwrap();
+    let initiation = initiations.last().unwrap();
     let received = far.observe().traffic.received_packets;
     let drops = |cause| far.peer().drops.get(cause);
     let counter = &(1_u64 << 40).to_le_bytes();
@@ -164,7 +168,8 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
     let attacker = wire.plug(66);
     let stop = Arc::new(AtomicBool::new(false));
     let flooding = {
-        let (stop, target) = (Arc::clone(&stop), SocketAddr::from((outer(2), PORT)));
+        let stop = Arc::clone(&stop);
+        let target = SocketAddr::from((outer(2), PORT));
         let socket = attacker.enter(|| UdpSocket::bind((outer(66), 0)).unwrap());
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {

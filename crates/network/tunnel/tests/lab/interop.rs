@@ -31,7 +31,8 @@ impl OtherImplementation {
         let nth = COUNTER.fetch_add(1, Ordering::Relaxed);
         let link = format!("wt{nth}x{}", std::process::id() % 1_000_000);
         let child = program.map(|program| {
-            let (program, name) = (program.to_owned(), link.clone());
+            let program = program.to_owned();
+            let name = link.clone();
             host.enter(move || {
                 let mut command = Command::new(&program);
                 command.arg("-f").env("WG_PROCESS_FOREGROUND", "1");
@@ -51,7 +52,8 @@ impl OtherImplementation {
     pub(crate) fn set_peer(&self, peer: &PeerConfig) {
         let file = tempfile::NamedTempFile::new().unwrap();
         let secret = base64(&*self.key.to_bytes());
-        let (key, address) = (peer.key, peer.address);
+        let key = peer.key;
+        let address = peer.address;
         let endpoint = peer.endpoint.unwrap();
         let text = format!(
             "[Interface]\nPrivateKey = {secret}\nListenPort = {PORT}\n\
@@ -109,7 +111,8 @@ pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
         assert!(answer.is_some(), "{:?}", ours.observe());
         echo_tcp(&ours.inside, &other.host, inner(2).into(), bytes);
         echo_tcp(&other.host, &ours.inside, inner(1).into(), bytes);
-        let (item, two) = (container(&ours.inside, 1, 2), container(&other.host, 2, 1));
+        let item = container(&ours.inside, 1, 2);
+        let two = container(&other.host, 2, 1);
         echo_tcp(&item, &two, [10, 77, 0, 2].into(), bytes);
         echo_tcp(&two, &item, [10, 77, 0, 1].into(), bytes);
         // Before the other side knew of us, there was no session to wait for; and initiations that

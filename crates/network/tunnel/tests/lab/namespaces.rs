@@ -109,7 +109,8 @@ pub(crate) struct Node {
 impl Node {
     /// Without an engine.
     pub(crate) fn new(wire: &Wire, number: u8) -> Self {
-        let (host, inside) = (wire.plug(number), Namespace::new());
+        let host = wire.plug(number);
+        let inside = Namespace::new();
         inside.run(&format!("ip addr add {}/32 dev lo", inner(number)));
         let key = PrivateKey::generate().unwrap();
         Self { number, host, inside, key, port: PORT, engine: None, _wire: wire.0.try_clone() }
@@ -309,7 +310,8 @@ fn is_silence(error: &io::Error) -> bool {
 /// and then moved.
 pub(crate) fn container(inside: &Namespace, own: u8, remote: u8) -> Namespace {
     let namespace = Namespace::new();
-    let (local, far) = (inner(own), inner(remote));
+    let local = inner(own);
+    let far = inner(remote);
     inside.run(&format!(
         "ip link add vx type vxlan id 4097 local {local} remote {far} dstport 4789 \
          nolearning noudpcsum"

@@ -37,7 +37,8 @@ fn descriptors_are_handed_to_a_successor() {
     let [mut near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     let engine = near.engine.take().unwrap();
-    let (tun, socket) = (engine.tun().try_clone_fd().unwrap(), engine.socket().try_clone());
+    let tun = engine.tun().try_clone_fd().unwrap();
+    let socket = engine.socket().try_clone();
     let link = near.inside.run("ip -o link show wg0");
     engine.stop();
     let tun = Tun::adopt(tun, Offload::Tunnel).unwrap();
@@ -90,7 +91,9 @@ fn engine_of_another_process() {
     };
     let (host, inside) = spaces.split_once(' ').unwrap();
     let mut input = std::io::stdin().lock();
-    let (mut own, mut peer, mut number) = ([0; 32], [0; 32], [0]);
+    let mut own = [0; 32];
+    let mut peer = [0; 32];
+    let mut number = [0];
     input.read_exact(&mut own).unwrap();
     input.read_exact(&mut peer).unwrap();
     input.read_exact(&mut number).unwrap();
@@ -121,7 +124,8 @@ fn engine_of_another_process() {
 /// Nodes 1 and 2, of which the first has a persistent device and an engine in another process.
 fn with_child(clock: Option<&str>) -> (Node, Node, Child) {
     let wire = Wire::new();
-    let (mut near, far) = (Node::new(&wire, 1), Node::started(&wire, 2));
+    let mut near = Node::new(&wire, 1);
+    let far = Node::started(&wire, 2);
     near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);
     near.stop();
     far.set_peers(&[near.config()]);
@@ -215,7 +219,8 @@ fn keys_are_rotated_without_a_lost_packet() {
         }
     });
     let switch = |node: &Node| {
-        let (own, other) = (inner(node.number), inner(3 - node.number));
+        let own = inner(node.number);
+        let other = inner(3 - node.number);
         node.inside.run(&format!("ip route add {other}/32 dev wg1 src {own}"));
     };
     let has_session = |engine: &TunnelEngine| engine.status().peers[0].has_session;

@@ -35,14 +35,18 @@ where
         }
         let parts = std::mem::take(&mut session.partial);
         let Some(last) = parts.last() else { return Ok(()) };
-        let (epoch, index, full) = (last.epoch, last.index, last.full);
+        let epoch = last.epoch;
+        let index = last.index;
+        let full = last.full;
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
             tracing::warn!(raft.index = index, "assignments older than the last ones, refused");
             return Ok(());
         }
-        (self.stored.epoch, self.stored.index) = (epoch, index);
+        self.stored.epoch = epoch;
+        self.stored.index = index;
         let mut batch = Batch { node: Some(self.stored.clone()), ..Batch::default() };
-        let (mut named, mut complete) = (Vec::new(), true);
+        let mut named = Vec::new();
+        let mut complete = true;
         let mut removed: Vec<TaskId> = Vec::new();
         for part in parts {
             for revision in part.revisions {

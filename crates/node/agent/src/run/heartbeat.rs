@@ -22,7 +22,8 @@ where
 {
     /// Sends a heartbeat, and the next one a period later.
     pub(super) fn send_heartbeat(&mut self) {
-        let (now, lease) = (self.node.clock.monotonic(), self.shortest_lease());
+        let now = self.node.clock.monotonic();
+        let lease = self.shortest_lease();
         let Connection::Up(session) = &mut self.connection else { return };
         session.lease = lease;
         session.next_heartbeat = Millis(now.0 + heartbeat_period(session.heartbeat).0);

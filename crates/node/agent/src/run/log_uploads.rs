@@ -29,7 +29,8 @@ where
             tracing::warn!("too many log uploads, one more refused");
             return;
         }
-        let (node, dialer) = (Arc::clone(&self.node), Arc::clone(&self.dialer));
+        let node = Arc::clone(&self.node);
+        let dialer = Arc::clone(&self.dialer);
         let address = session.address.clone();
         let upload = self.upload_tasks.spawn(async move {
             let (tx, rx) = mpsc::channel(16);

@@ -97,7 +97,8 @@ pub(crate) async fn apply_queued<R: ContainerBackend, N: NodeNetworking, C: Cloc
 ) {
     loop {
         let item = queue.pop().await;
-        let (epoch, index) = (item.epoch, item.update.index);
+        let epoch = item.epoch;
+        let index = item.update.index;
         if try_until_done(&node, &queue, item.update).await {
             carried.send_replace(item.number);
             // An agent that is gone needs no word.
@@ -136,7 +137,8 @@ where
     /// Gathers the parts of an update, then queues it as a whole.
     pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) -> Result<(), DbError> {
         let Connection::Up(session) = &mut self.connection else { return Ok(()) };
-        let (epoch, more) = (message.epoch, message.more);
+        let epoch = message.epoch;
+        let more = message.more;
         let part: NetworkMapUpdate = match message.try_into() {
             Ok(part) => part,
             Err(fault) => {

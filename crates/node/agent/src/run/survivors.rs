@@ -25,7 +25,8 @@ where
 {
     /// Takes the welcome; the session ends if the managers are not those that this node follows.
     pub(super) fn follow(&mut self, welcome: v1::Welcome) -> Result<(), DbError> {
-        let (epoch, is_other) = (self.stored.epoch, welcome.incarnation != self.stored.incarnation);
+        let epoch = self.stored.epoch;
+        let is_other = welcome.incarnation != self.stored.incarnation;
         // An older release on this node may have followed the epoch without noting its incarnation.
         let is_bound = self.stored.incarnation != 0 && welcome.epoch == epoch;
         if is_other && (welcome.epoch < epoch || is_bound) {
@@ -37,7 +38,8 @@ where
             let runs = DesiredTask::Desired(TaskState::Running);
             let wanted = self.tasks.iter().filter(|(_, task)| *task.wanted.borrow() == runs);
             self.stored.survivors = wanted.map(|(id, _)| wire::id_bytes(id.0)).collect();
-            (self.stored.epoch, self.stored.index) = (welcome.epoch, 0);
+            self.stored.epoch = welcome.epoch;
+            self.stored.index = 0;
             self.stored.incarnation = welcome.incarnation;
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
         }
@@ -57,7 +59,8 @@ where
     }
 
     fn report_survivors(&mut self) {
-        let (mut revisions, mut tasks) = (BTreeMap::new(), Vec::new());
+        let mut revisions = BTreeMap::new();
+        let mut tasks = Vec::new();
         for task in self.survivors().filter_map(|id| self.tasks.get(&id)) {
             revisions.extend(
                 task.stored.revision.iter().map(|item| ((&item.service, item.revision), item)),

@@ -120,7 +120,8 @@ where
             }
         };
         let volumes = self.volumes_of(service, &spec, assignment);
-        let (mounted, isolation_stop) = (volumes.mounted.clone(), spec.container.isolation_stop());
+        let mounted = volumes.mounted.clone();
+        let isolation_stop = spec.container.isolation_stop();
         let wanted = desired_task(assignment.desired);
         let (tx, rx) = watch::channel(wanted);
         // What it refers to came before it, in this session or in the one to come.
@@ -149,7 +150,8 @@ where
             }
             .run(),
         );
-        let (wanted, connected) = (tx, connect);
+        let wanted = tx;
+        let connected = connect;
         self.tasks
             .insert(id, LocalTask { stored, status, wanted, connected, mounted, isolation_stop });
     }

@@ -60,17 +60,19 @@ impl Volumes {
     /// Waits for a report from the volume workers.
     pub(super) async fn changed(&mut self, clock: &impl Clock) {
         tokio::select! {
-            biased;
-            Ok(()) = self.report.changed() => {
-                (self.reported_at, self.may_differ) = (clock.monotonic(), true);
-            }
-            Ok(()) = self.answers.changed() => {}
-            else => std::future::pending().await,
-        }
+                    biased;
+                    Ok(()) = self.report.changed() => {
+                        self.reported_at = clock.monotonic();
+        self.may_differ = true;
+                    }
+                    Ok(()) = self.answers.changed() => {}
+                    else => std::future::pending().await,
+                }
     }
 
     pub(super) fn forget_sent(&mut self) {
-        (self.sent, self.may_differ) = (None, true);
+        self.sent = None;
+        self.may_differ = true;
     }
 
     /// Returns `true` if the node is the primary of a volume whose tasks run on a lease.
@@ -91,7 +93,8 @@ impl Volumes {
     }
 
     fn standings(&mut self) -> BTreeMap<String, VolumeStatus> {
-        let (known, mut standings) = (std::mem::take(&mut self.asked), BTreeMap::new());
+        let known = std::mem::take(&mut self.asked);
+        let mut standings = BTreeMap::new();
         for VolumeOrder { volume, .. } in self.orders.borrow().iter() {
             let key = (volume.id, volume.generation);
             let response = self.answers.borrow().get(&volume.id).copied();
@@ -174,7 +177,9 @@ where
     ) -> Result<(), DbError> {
         let orders = read(&forms);
         for form in &mut forms {
-            (form.password, form.target_secret, form.verify) = (None, None, None);
+            form.password = None;
+            form.target_secret = None;
+            form.verify = None;
         }
         if forms != self.stored.volumes {
             self.prefetch_images(&forms);

@@ -63,7 +63,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
     fn keep_lease(&self) -> impl Future<Output = std::convert::Infallible> + use<R, N, C> {
         let runs = matches!(self.observed, TaskObservation::Running { .. });
-        let (node, id) = (Arc::clone(&self.node), self.id());
+        let node = Arc::clone(&self.node);
+        let id = self.id();
         let mut volumes = TaskVolumes { given: None, ..self.volumes.clone() };
         async move {
             while runs && !volumes.mounted.is_empty() {
@@ -87,7 +88,8 @@ async fn renew<R: ContainerBackend, N, C: Clock>(
     id: &str,
     volumes: &mut TaskVolumes,
 ) {
-    let (lease, now) = (volumes.lease(), node.clock.monotonic());
+    let lease = volumes.lease();
+    let now = node.clock.monotonic();
     let kill_at = |kill_at: Millis| VolumeLease { kill_at, pause_at: None };
     let lease = match (volumes.given.replace(lease), lease) {
         (Some(given), _) if given == lease => return,

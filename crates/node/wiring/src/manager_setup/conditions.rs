@@ -23,7 +23,8 @@ pub(super) async fn run(
     reported: watch::Sender<Vec<NodeCondition>>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let (mut space, mut halted) = (store.raft().space(), store.raft().halted());
+    let mut space = store.raft().space();
+    let mut halted = store.raft().halted();
     loop {
         let reason = halted.borrow_and_update().clone();
         let found = current_conditions(&space.borrow_and_update(), reason.as_ref(), &data_dir);

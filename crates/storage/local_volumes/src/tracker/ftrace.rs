@@ -50,7 +50,8 @@ impl TraceInstance {
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         let dir = root.join(format!("instances/{PREFIX}{owner}-{}-{serial}", clock::now_ms()));
         fs::create_dir(&dir)?;
-        let (pipes, layouts) = (Vec::new(), Vec::new());
+        let pipes = Vec::new();
+        let layouts = Vec::new();
         let mut trace = Self { _mount: mount, dir, switch: None, pipes, layouts, commit, data };
         fs::write(trace.dir.join("options/disable_on_free"), "1")?;
         trace.switch = Some(File::options().write(true).open(trace.dir.join("free_buffer"))?);
@@ -133,7 +134,8 @@ impl TraceInstance {
 
 impl Drop for TraceInstance {
     fn drop(&mut self) {
-        (self.switch, self.pipes) = (None, Vec::new());
+        self.switch = None;
+        self.pipes = Vec::new();
         let _ = fs::remove_dir(&self.dir);
     }
 }

@@ -48,13 +48,15 @@ impl PerfRing {
             wakeup_watermark: RING_BYTES as u32 / 4,
             ..PerfEventAttr::default()
         };
-        let (call, close_on_exec) = (libc::SYS_perf_event_open, 8u64);
+        let call = libc::SYS_perf_event_open;
+        let close_on_exec = 8u64;
         // SAFETY: the kernel reads `size` bytes of the attributes; the mapping is a new one.
         unsafe {
             let fd =
                 owned_fd(libc::syscall(call, &raw const attributes, -1, cpu, -1, close_on_exec))?;
             let page = libc::sysconf(libc::_SC_PAGESIZE) as usize;
-            let (any, access) = (std::ptr::null_mut(), libc::PROT_READ | libc::PROT_WRITE);
+            let any = std::ptr::null_mut();
+            let access = libc::PROT_READ | libc::PROT_WRITE;
             match libc::mmap(any, page + RING_BYTES, access, libc::MAP_SHARED, fd.as_raw_fd(), 0) {
                 libc::MAP_FAILED => Err(io::Error::last_os_error()),
                 address => Ok(Self { fd, address: address as usize, page }),
@@ -68,7 +70,8 @@ impl PerfRing {
 
     /// Reads all pending records. Only one caller may do so at a time.
     pub(super) fn drain(&self, device: u64, emit: &mut dyn FnMut(Event)) {
-        let (first, head) = (self.load(TAIL) as usize, self.load(HEAD) as usize);
+        let first = self.load(TAIL) as usize;
+        let head = self.load(HEAD) as usize;
         let mut at = first;
         while at < head {
             let word = |index: usize| self.load(self.page + (at + 8 * index) % RING_BYTES);

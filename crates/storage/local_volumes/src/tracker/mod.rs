@@ -99,7 +99,8 @@ impl WriteTracker {
     /// Starts tracking the file system that holds `dir`. `owner` becomes part of the trace
     /// instance's name.
     pub(crate) fn start(dir: &Path, owner: &str) -> io::Result<Arc<Self>> {
-        let (device, cpus) = (dir.metadata()?.dev(), std::fs::read_to_string(ONLINE_CPUS_PATH)?);
+        let device = dir.metadata()?.dev();
+        let cpus = std::fs::read_to_string(ONLINE_CPUS_PATH)?;
         let numbers = parse_cpu_list(&cpus).ok_or(io::ErrorKind::InvalidData)?;
         let wanted = tracepoints::for_file_system(dir)?;
         let about = |what| move |error| io::Error::other(format!("{what}: {error}"));

@@ -41,10 +41,12 @@ pub(super) fn rate(namespace: &File, requested: &Queries, core: usize) -> Result
     let requested = requested.clone();
     enter(namespace, move || {
         let socket = begin(core)?;
-        let (mut buffers, mut next) = (vec![[0; ANSWER_BYTES]; BATCH], 0);
+        let mut buffers = vec![[0; ANSWER_BYTES]; BATCH];
+        let mut next = 0;
         let mut headers: MultiHeaders<SockaddrIn> = MultiHeaders::preallocate(BATCH, None);
         let mut counted: Option<Instant> = None;
-        let (mut under_way, mut answers) = (0, 0_u64);
+        let mut under_way = 0;
+        let mut answers = 0_u64;
         let started = Instant::now();
         loop {
             while under_way < WINDOW {
@@ -73,7 +75,8 @@ pub(super) fn latencies(namespace: &File, requested: &Queries, core: usize) -> R
     let requested = requested.clone();
     enter(namespace, move || {
         let socket = begin(core)?;
-        let (mut buffer, mut times) = ([0; ANSWER_BYTES], Vec::new());
+        let mut buffer = [0; ANSWER_BYTES];
+        let mut times = Vec::new();
         let started = Instant::now();
         for question in requested.0.iter().cycle() {
             let sent = Instant::now();

@@ -119,7 +119,8 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
     for (network, v4, backend) in
         [(1, [10, 8, 0, 1], [10, 9, 0, 2]), (INGRESS, [10, 255, 9, 9], [10, 255, 0, 2])]
     {
-        let (network, service) = (id(1000 + u128::from(network)), id(2000 + u128::from(network)));
+        let service = id(2000 + u128::from(network));
+        let network = id(1000 + u128::from(network));
         reported.services.push(ServicePart {
             network,
             service,
@@ -320,7 +321,8 @@ pub(super) fn microseconds_per_connection(line: &TrafficPath) -> Result<f64> {
         for _ in 0..WARM_UP {
             fetch(to, ANSWER)?;
         }
-        let (begin, mut count) = (Instant::now(), 0u32);
+        let begin = Instant::now();
+        let mut count = 0u32;
         while begin.elapsed() < MEASURED {
             fetch(to, ANSWER)?;
             count += 1;
@@ -338,7 +340,9 @@ pub(super) fn microseconds_per_round_trip(line: &TrafficPath) -> Result<f64> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&ECHO.to_be_bytes())?;
-        let (mut begin, mut count, mut byte) = (Instant::now(), 0u32, [0]);
+        let mut begin = Instant::now();
+        let mut count = 0u32;
+        let mut byte = [0];
         while begin.elapsed() < MEASURED {
             stream.write_all(b"?")?;
             stream.read_exact(&mut byte)?;

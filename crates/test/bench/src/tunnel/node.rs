@@ -190,8 +190,10 @@ impl Drop for TunnelNode {
 pub fn run(arguments: &str) -> Result<()> {
     let mut words = arguments.splitn(4, ',');
     let mut word = || words.next().context("NUMBER,GENERATION,LINK,NAMESPACE");
-    let (number, generation) = (word()?.parse()?, word()?.parse()?);
-    let (link, space) = (word()?.to_owned(), word()?.to_owned());
+    let number = word()?.parse()?;
+    let generation = word()?.parse()?;
+    let link = word()?.to_owned();
+    let space = word()?.to_owned();
     let opened = std::thread::spawn(move || -> Result<Tun> {
         setns(std::fs::File::open(space)?, CloneFlags::CLONE_NEWNET)?;
         Ok(Tun::open(&link, DeviceLifetime::Temporary, Offload::Tunnel)?)

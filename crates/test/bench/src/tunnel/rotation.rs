@@ -36,14 +36,16 @@ pub(super) fn rotate_keys() -> Result<DatagramCounts> {
         node.await_sessions()?;
     }
     for (number, node) in (1..).zip(&new) {
-        let (own, other) = (inner(number), inner(3 - number));
+        let own = inner(number);
+        let other = inner(3 - number);
         let space = &spaces[usize::from(number) - 1];
         space.run(&format!("ip route add {other}/32 dev {} src {own}", node.link))?;
         std::thread::sleep(SKEW);
     }
     drop(old);
     std::thread::sleep(AFTER);
-    let (there, back) = (there.finish()?, back.finish()?);
+    let there = there.finish()?;
+    let back = back.finish()?;
     let sent = there.sent + back.sent;
     Ok(DatagramCounts { sent, lost: sent - there.received - back.received })
 }

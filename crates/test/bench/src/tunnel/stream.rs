@@ -98,7 +98,8 @@ fn builtin_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) ->
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut buffer = vec![0; 1 << 20];
         let mut read = |limit: Duration| -> Result<(f64, f64)> {
-            let (started, mut bytes) = (Instant::now(), 0);
+            let started = Instant::now();
+            let mut bytes = 0;
             while started.elapsed() < limit {
                 bytes += stream.read(&mut buffer)?;
             }

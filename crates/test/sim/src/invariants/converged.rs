@@ -26,7 +26,8 @@ pub(crate) fn check_converged(
     check_updates(view)?;
     let mut wanted = BTreeSet::new();
     for service in known.iter().filter_map(|id| view.service(*id)) {
-        let (name, replicas) = (&service.spec.name, replicas(view, service)?);
+        let name = &service.spec.name;
+        let replicas = replicas(view, service)?;
         let tasks: Vec<_> = view
             .tasks_of_service(service.id)
             .filter(|task| task.desired == TaskState::Running)

@@ -19,7 +19,8 @@ impl MonotonicCheck {
         if view.index() < self.index || view.time() < self.time {
             return Err(format!("index or time went back to {} {}", view.index(), view.time()));
         }
-        (self.index, self.time) = (view.index(), view.time());
+        self.index = view.index();
+        self.time = view.time();
         for task in view.tasks() {
             let now = (task.desired, task.status.state);
             let before = self.tasks.insert(task.id, now);

@@ -5,16 +5,19 @@ use super::*;
 pub(super) fn describe(view: &Snapshot) -> String {
     let mut text = String::new();
     for node in view.nodes() {
-        let (state, since) = (node.status.state.name(), node.status.since);
+        let state = node.status.state.name();
+        let since = node.status.since;
         let _ = writeln!(text, "  node {} {state} since {since}", node.id);
     }
     for service in view.services() {
-        let (name, update) = (&service.spec.name, &service.update);
+        let name = &service.spec.name;
+        let update = &service.update;
         let update =
             update.as_ref().map(|update| format!("{:?}: {}", update.state, update.message));
         let _ = writeln!(text, "  {name} revision {} {update:?}", service.revision);
         for task in view.tasks_of_service(service.id) {
-            let (status, desired) = (&task.status, task.desired.name());
+            let status = &task.status;
+            let desired = task.desired.name();
             let _ = writeln!(
                 text,
                 "    {:?} {} {} since {}, wanted {desired}, node {:?}, revision {}",

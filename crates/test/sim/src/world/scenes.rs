@@ -108,14 +108,16 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     for seed in 0..24 {
         in_virtual_time(async {
             let plan = SimPlan { managers: 5, ..SimPlan::for_volumes(seed) };
-            let (mut world, mut lines) = (World::new(plan).await, PeerLinks::default());
+            let mut world = World::new(plan).await;
+            let mut lines = PeerLinks::default();
             world.use_default_timing().await;
             if seed % 2 == 0 {
                 world.create_database().await;
             } else {
                 let mut spec = spec("ledger".into(), 1, "app:1");
                 spec.task.container.labels.insert(labels::ISOLATION_STOP.into(), "15s".into());
-                let (id, spec) = (ServiceId(world.random.generate()), Arc::new(spec));
+                let id = ServiceId(world.random.generate());
+                let spec = Arc::new(spec);
                 assert!(world.write(Change::CreateService { id, spec }).await);
             }
             assert_eq!(world.pass(&mut lines, 300).await, Ok(()));

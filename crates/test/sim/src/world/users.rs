@@ -44,7 +44,8 @@ impl World {
             return;
         }
         self.names += 1;
-        let (id, spec) = (ServiceId(self.random.generate()), self.random_spec());
+        let id = ServiceId(self.random.generate());
+        let spec = self.random_spec();
         let done = self.write(Change::CreateService { id, spec: Arc::new(spec) }).await;
         if done || self.group.committed().service(id).is_some() {
             self.known.insert(id);
@@ -52,7 +53,8 @@ impl World {
     }
 
     fn random_spec(&mut self) -> ServiceSpec {
-        let (name, replicas) = (format!("s{}", self.names), self.random.random_below(8));
+        let name = format!("s{}", self.names);
+        let replicas = self.random.random_below(8);
         let mut spec = spec(name, replicas, "app:1");
         match self.random.random_below(10) {
             0 => spec.mode = ServiceMode::Global,

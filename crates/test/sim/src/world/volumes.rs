@@ -28,8 +28,8 @@ impl World {
             let outdated = self.hosts.iter().skip(self.plan.seed as usize / 4 % 2).step_by(2);
             outdated.for_each(|host| self.disks.set_outdated(host.node));
         }
-        let (mut lines, end) =
-            (PeerLinks::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
+        let mut lines = PeerLinks::default();
+        let end = Millis(self.clock.monotonic().0 + self.plan.chaos.0);
         while self.clock.monotonic() < end {
             let steps = self.random.random_below(250);
             self.pass(&mut lines, steps).await?;
@@ -81,7 +81,8 @@ impl World {
         };
         let mut spec = users::spec("db".into(), 1, "app:1");
         spec.task.container.mounts = (0..=self.random.random_below(2)).map(mount).collect();
-        let (id, spec) = (ServiceId(self.random.generate()), Arc::new(spec));
+        let id = ServiceId(self.random.generate());
+        let spec = Arc::new(spec);
         while !self.write(Change::CreateService { id, spec: Arc::clone(&spec) }).await
             && self.group.committed().service(id).is_none()
         {}
@@ -172,7 +173,8 @@ impl World {
         ];
         let host = aims[self.random.random_below(5) as usize].unwrap_or(any);
         let until = Millis(self.clock.monotonic().0 + 1_000 + self.random.random_below(45_000));
-        let (node, is_up) = (self.hosts[host].node, self.hosts[host].down_until.is_none());
+        let node = self.hosts[host].node;
+        let is_up = self.hosts[host].down_until.is_none();
         self.faults += 1;
         let is_cut = aims[0].is_some_and(|primary| self.hosts[primary].cut_until.is_some());
         match if is_cut && self.random.random_below(2) == 0 {

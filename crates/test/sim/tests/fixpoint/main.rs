@@ -141,7 +141,9 @@ impl Board {
     /// Decides until no key is dirty.
     fn settle(&mut self) -> Result<(), String> {
         for _ in 0..DECISIONS_MAX {
-            let (view, now, ids) = (self.view.clone(), self.now, &mut self.ids);
+            let view = self.view.clone();
+            let now = self.now;
+            let ids = &mut self.ids;
             let plan = None
                 .or_else(|| self.orphans.decide(&view, now, ids))
                 .or_else(|| self.orchestrator.decide(&view, now, ids))
@@ -169,7 +171,9 @@ impl Board {
     }
 
     fn check_settled(&mut self) -> Result<(), String> {
-        let (view, now, ids) = (&self.view, self.now, &mut self.ids);
+        let view = &self.view;
+        let now = self.now;
+        let ids = &mut self.ids;
         self.orphans.left(view, now, ids)?;
         self.orchestrator.left(view, now, ids)?;
         self.allocator.left(view, now, ids)?;
@@ -216,9 +220,11 @@ fn check_forward(before: &Snapshot, after: &Snapshot) -> Result<(), String> {
 fn check_placed(view: &Snapshot, change: &Change) -> Result<(), String> {
     let Change::AssignTasks(pairs) = change else { return Ok(()) };
     for (task, node) in pairs {
-        let (task, node) = (view.task(*task).unwrap(), view.node(*node).unwrap());
+        let task = view.task(*task).unwrap();
+        let node = view.node(*node).unwrap();
         let revision = view.revision(task.service, task.revision).unwrap();
-        let (usage, has) = (view.usage(node.id), &node.description.resources);
+        let usage = view.usage(node.id);
+        let has = &node.description.resources;
         let wants = &revision.spec.resources.reservations;
         if wants.cpu_nanos > 0 && usage.cpu_nanos > has.cpu_nanos
             || wants.memory_bytes > 0 && usage.memory_bytes > has.memory_bytes
@@ -257,7 +263,8 @@ fn check_counts(view: &Snapshot) -> Result<(), String> {
             let works = |at| (TaskState::Assigned..=TaskState::Running).contains(&state(at));
             let is_pair = tasks.len() == 2 && works(0) && state(1) != TaskState::Running;
             if tasks.len() > 1 && !is_pair {
-                let (name, count) = (&service.spec.name, tasks.len());
+                let name = &service.spec.name;
+                let count = tasks.len();
                 return Err(format!("{name} wants {count} tasks in {slot:?}"));
             }
         }

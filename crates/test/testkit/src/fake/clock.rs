@@ -115,7 +115,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_suspended_node_sees_its_timers_when_it_resumes() {
-        let (gate, truth) = (SuspendGate::default(), SimClock::default());
+        let gate = SuspendGate::default();
+        let truth = SimClock::default();
         let clock = truth.of_node(&gate);
         clock.set_skew(-5_000);
         assert_eq!(clock.now().0 + 5_000, truth.now().0);

@@ -257,7 +257,8 @@ impl ContainerBackend for FakeHost {
             return Ok(());
         }
         if is_missing(&config.spec.image) {
-            let (reference, detail) = (config.spec.image.clone(), String::new());
+            let reference = config.spec.image.clone();
+            let detail = String::new();
             return Err(RuntimeError::ImageMissing { reference, detail });
         }
         inner.containers.insert(config.id.clone(), ContainerState::Created);
@@ -335,7 +336,8 @@ impl ContainerBackend for FakeHost {
         self.lock().kills.remove(id);
         let Some(lease) = lease else { return };
         self.lock().kills.insert(id.to_owned(), lease);
-        let (host, id) = (self.clone(), id.to_owned());
+        let host = self.clone();
+        let id = id.to_owned();
         tokio::spawn(async move {
             host.clock.sleep_until(lease.kill_at).await;
             if host.lock().kills.get(&id) == Some(&lease) {

@@ -110,8 +110,8 @@ pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) async fn unknown(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &turn.view;
     let shown = |(item, reason): (dispatch::UnknownTask, String)| {
-        let (node, state) =
-            (item.task.node.map(|node| view.node_name(node)), item.task.status.state.name());
+        let node = item.task.node.map(|node| view.node_name(node));
+        let state = item.task.status.state.name();
         json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
     };
     let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();

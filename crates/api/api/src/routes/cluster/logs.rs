@@ -24,7 +24,8 @@ pub(crate) async fn task_logs(turn: ClusterRequest, request: ApiRequest) -> ApiR
     let task = find::task(&turn.view, &request.parameter)?;
     let revision = turn.view.revision(task.service, task.revision);
     let tty = revision.is_some_and(|revision| revision.spec.container.tty);
-    let (form, id) = (LogFormat { tty, ..LogFormat::parse(&request)? }, task.id.to_string());
+    let form = LogFormat { tty, ..LogFormat::parse(&request)? };
+    let id = task.id.to_string();
     logs(turn, request, vec![id], form).await
 }
 
@@ -55,12 +56,14 @@ struct LogFormat {
 impl LogFormat {
     fn parse(request: &ApiRequest) -> Result<Self, Fault> {
         let flag = |name| request.query.flag(name);
-        let (stdout, stderr) = (flag("stdout"), flag("stderr"));
+        let stdout = flag("stdout");
+        let stderr = flag("stderr");
         if !stdout && !stderr {
             let message = "Bad parameters: you must choose at least one stream";
             return Err(Fault::new(ErrorCode::Invalid, message));
         }
-        let (timestamps, details) = (flag("timestamps"), flag("details"));
+        let timestamps = flag("timestamps");
+        let details = flag("details");
         Ok(Self { stdout, stderr, timestamps, details, names: false, tty: false })
     }
 }
@@ -84,7 +87,8 @@ async fn logs(
         until: docker_api::time_param(query, "until", turn.api.now())?,
     };
     let items = turn.logs(wanted).await?;
-    let (cluster, mut attributes) = (turn.api, Attributes::new());
+    let cluster = turn.api;
+    let mut attributes = Attributes::new();
     let frames = items.filter_map(move |item| {
         ready(match item {
             Ok(LogItem::Line(line)) => {
@@ -137,7 +141,8 @@ fn encode_line(form: LogFormat, line: &TaskLine, attributes: &[(String, String)]
         head = base::time::format_rfc3339_ns(line.at_ns) + " ";
     }
     if form.details {
-        let (node, service) = (line.node.to_string(), line.service.to_string());
+        let node = line.node.to_string();
+        let service = line.service.to_string();
         let task = line.task.to_string();
         let mut pairs = vec![
             ("com.docker.swarm.node.id", node.as_str()),

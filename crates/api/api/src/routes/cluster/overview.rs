@@ -17,7 +17,8 @@ use types::{
 };
 
 pub(crate) async fn cluster(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let (view, hindrances) = (&turn.view, turn.reachability_problems());
+    let view = &turn.view;
+    let hindrances = turn.reachability_problems();
     let services = view.services().map(|item| service(&turn, item, &hindrances.reasons(item)));
     let parts: [(&str, Json); 5] = [
         ("Now", turn.api.now().0.into()),
@@ -43,7 +44,8 @@ pub(crate) async fn tasks(turn: ClusterRequest, request: ApiRequest) -> ApiResul
 
 fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
     let view = &turn.view;
-    let (spec, container) = (&service.spec, &service.spec.task.container);
+    let spec = &service.spec;
+    let container = &service.spec.task.container;
     let (running, desired) = task_counts(view, service);
     let reason = |item: &ServiceReason| json!({ "Code": item.code, "Message": item.message, "Count": item.count });
     let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
@@ -88,7 +90,8 @@ fn slow_start(turn: &ClusterRequest, service: &Service) -> Option<Json> {
 }
 
 fn node(turn: &ClusterRequest, node: &Node) -> Json {
-    let (facts, described) = (turn.api.node_facts(&turn.view, node), &node.description);
+    let facts = turn.api.node_facts(&turn.view, node);
+    let described = &node.description;
     let conditions = facts.conditions.iter();
     let conditions =
         conditions.map(|item| json!({ "Code": item.code as i32, "Message": item.message }));
@@ -126,7 +129,8 @@ fn network(view: &Snapshot, network: &Network) -> Json {
 }
 
 fn secret_or_config(file: &SecretOrConfig) -> Json {
-    let (id, kind) = (file.id.to_string(), file.kind.name());
+    let id = file.id.to_string();
+    let kind = file.kind.name();
     json!({ "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0 })
 }
 

@@ -233,7 +233,8 @@ mod tests {
             move_networks(&mut spec);
             spec["TaskTemplate"]["Networks"].clone()
         };
-        let (a, b) = (json!([{ "Target": "a" }]), json!([{ "Target": "b" }]));
+        let a = json!([{ "Target": "a" }]);
+        let b = json!([{ "Target": "b" }]);
         assert_eq!(moved(json!({ "Networks": a, "TaskTemplate": {} })), a);
         assert_eq!(moved(json!({ "networks": a, "TaskTemplate": { "Networks": b } })), b);
         let none = json!([]);

@@ -46,7 +46,8 @@ pub(crate) async fn grpc(server: ApiServer, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn session(server: ApiServer, request: ApiRequest) -> ApiResult {
-    let (protocol, headers) = (server.builds().protocol.clone(), request.headers().clone());
+    let protocol = server.builds().protocol.clone();
+    let headers = request.headers().clone();
     upgrade(request, |stream| protocol.attach(headers, Box::new(stream)).boxed())
 }
 
@@ -69,11 +70,13 @@ fn upgrade(
 }
 
 pub(crate) async fn prune(server: ApiServer, request: ApiRequest) -> ApiResult {
-    let (query, now) = (&request.query, server.node().now());
+    let query = &request.query;
+    let now = server.node().now();
     // `system prune` sends its label filters to every kind of object.
     let filters = query.filters(&[&FIELDS[..], &["until", "label", "label!"]].concat())?;
     let terms = |field: &&'static str| {
-        let (field, operator) = (*field, if *field == "id" { "~=" } else { "==" });
+        let operator = if *field == "id" { "~=" } else { "==" };
+        let field = *field;
         filters.values(field).iter().map(move |value| format!("{field}{operator}{value}"))
     };
     let bytes = |name| query.number::<i64>(name).map(Option::unwrap_or_default);

@@ -42,7 +42,8 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let image = NewImage { config: json!(config), ..new_image(query, "comment")? };
     let pauses = query.get("pause").is_empty() || query.flag("pause");
     let committed = run_to_completion(async move {
-        let (comment, reference) = (image.comment.clone(), image.reference.clone());
+        let comment = image.comment.clone();
+        let reference = image.reference.clone();
         // A stopped or paused container can't be paused, and doesn't need to be.
         let paused = match node.containers.get(&facts.id).filter(|_| pauses) {
             Some(container) => node.containers.pause(&container).await.ok().map(|()| container),
@@ -79,7 +80,8 @@ async fn config_of(node: &Node, facts: &ContainerInfo) -> Result<ContainerCreate
 }
 
 pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let (runtime, source) = (&node.runtime, request.query.get("fromSrc").to_owned());
+    let runtime = &node.runtime;
+    let source = request.query.get("fromSrc").to_owned();
     let mut image = new_image(&request.query, "message")?;
     if image.comment.is_empty() {
         image.comment = format!("Imported from {source}");

@@ -39,7 +39,8 @@ pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiRes
     };
     let mut shown = json!({});
     if wants("image") {
-        let (mut images, layers) = (images::summaries(node).await?, images::layers(node).await?);
+        let mut images = images::summaries(node).await?;
+        let layers = images::layers(node).await?;
         add_shared(&mut images, &layers);
         let usage = usage_of_images(&images, &layers);
         if form.old {
@@ -61,7 +62,8 @@ pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiRes
         form.add(&mut shown, "Volume", json!(all), usage);
     }
     if wants("build-cache") {
-        let (all, mut usage) = (server.builds().usage().await?, KindUsage::default());
+        let all = server.builds().usage().await?;
+        let mut usage = KindUsage::default();
         all.iter().for_each(|item| {
             usage.add(if item.shared { 0 } else { item.size as u64 }, item.in_use)
         });
@@ -71,7 +73,8 @@ pub(crate) async fn disk_usage(server: ApiServer, request: ApiRequest) -> ApiRes
 }
 
 async fn volumes(node: &Node) -> Result<(Vec<Value>, KindUsage), Fault> {
-    let (mut all, mut usage) = (Vec::new(), KindUsage::default());
+    let mut all = Vec::new();
+    let mut usage = KindUsage::default();
     for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
         let is_used = node.runtime.is_volume_used(&volume.name);
         let size = node.runtime.volumes().size(&volume.name).await;

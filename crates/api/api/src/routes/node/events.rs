@@ -135,7 +135,8 @@ fn exact_ns(text: &str) -> Option<u64> {
 fn in_version(event: &Event, version: (u32, u32)) -> Value {
     let mut shown = json!(event);
     if version < (1, 52) && matches!(event.kind.as_str(), "container" | "image") {
-        (shown["status"], shown["id"]) = (json!(event.action), json!(event.actor.id));
+        shown["status"] = json!(event.action);
+        shown["id"] = json!(event.actor.id);
         if let Some(image) = event.actor.attributes.get("image") {
             shown["from"] = json!(image);
         }

@@ -235,7 +235,8 @@ pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> Ap
     let (rows, columns) = window(&request)?;
     let facts = find_running(&node, &request.parameter)?;
     node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;
-    let (height, width) = (rows.to_string(), columns.to_string());
+    let height = rows.to_string();
+    let width = columns.to_string();
     node.events.container(&facts, "resize", &[("height", &height), ("width", &width)]);
     Ok(docker_api::empty())
 }

@@ -272,7 +272,8 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         return super::container_fs::import(node, request).await;
     }
     check_platform(&node, &request)?;
-    let (image, tag) = (request.query.get("fromImage"), request.query.get("tag"));
+    let image = request.query.get("fromImage");
+    let tag = request.query.get("tag");
     if image.is_empty() {
         return Err(Fault::invalid("fromImage", "name an image, or an archive with fromSrc"));
     }
@@ -411,7 +412,8 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 
 pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let image = find(&node, &request.parameter).await?;
-    let (repository, tag) = (request.query.get("repo"), request.query.get("tag"));
+    let repository = request.query.get("repo");
+    let tag = request.query.get("tag");
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
     let whole_name = parse_name(&name)?.to_string();
     node.runtime

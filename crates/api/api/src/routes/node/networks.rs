@@ -40,7 +40,8 @@ async fn ask_cluster<T: DeserializeOwned + Default>(
 }
 
 fn to_api(view: &NetworkView) -> Network {
-    let (network, spec) = (&view.network, &view.network.spec);
+    let network = &view.network;
+    let spec = &view.network.spec;
     let mut shown = Network {
         id: network.id.to_string(),
         created: network.created,
@@ -160,7 +161,8 @@ async fn find(
     (name, query): (&str, &Query),
     headers: &HeaderMap,
 ) -> Result<KnownNetwork, Fault> {
-    let (scope, verbose) = (query.get("scope"), query.strict_flag("verbose")?);
+    let scope = query.get("scope");
+    let verbose = query.strict_flag("verbose")?;
     let here = server.node().network.get(name).await;
     let path = format!("/networks/{}?verbose={verbose}", percent_encode(name));
     let there = ask_cluster::<Network>(server, (Method::GET, &path), headers).await;
@@ -197,7 +199,8 @@ async fn find(
                     return Ok(KnownNetwork::Local(here));
                 }
                 if here.id == there.id {
-                    (there.containers, there.tunnels) = (here.containers, here.tunnels);
+                    there.containers = here.containers;
+                    there.tunnels = here.tunnels;
                 }
             }
             Ok(KnownNetwork::Cluster(there))
@@ -231,7 +234,8 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         return server.ask_cluster(&cluster, question, body, request.headers()).await;
     }
     let spec = wanted.spec()?;
-    let (name, driver) = (spec.name.clone(), spec.driver.name());
+    let name = spec.name.clone();
+    let driver = spec.driver.name();
     let id =
         run_to_completion(
             async move { node.attacher.create_network(spec).await.map_err(forbidden) },
@@ -259,7 +263,8 @@ pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult 
         }
         KnownNetwork::Cluster(network) => {
             let path = format!("/networks/{}", network.id);
-            let (question, body) = ((Method::DELETE, path.as_str()), docker_api::Body::default());
+            let question = (Method::DELETE, path.as_str());
+            let body = docker_api::Body::default();
             let cluster = server.cluster().await?;
             server.ask_cluster(&cluster, question, body, request.headers()).await
         }
@@ -326,14 +331,16 @@ struct ConnectStandalone {
 pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let body = request.document().await?;
     let Connect { container: name, endpoint_config } = docker_api::decode_value(body.clone())?;
-    let (network, id) = (request.parameter, container(&node, &name));
+    let network = request.parameter;
+    let id = container(&node, &name);
     let connected = run_to_completion(async move {
         if let Some(container) = node.containers.get(&id) {
             let ConnectStandalone { endpoint_config } = docker_api::decode_value(body)?;
             return node.containers.connect(&container, &network, endpoint_config).await;
         }
         endpoint_config.reject_unsupported()?;
-        let (addresses, aliases) = (endpoint_config.ipam_config, endpoint_config.aliases);
+        let addresses = endpoint_config.ipam_config;
+        let aliases = endpoint_config.aliases;
         let options =
             ConnectSettings::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
         node.attacher.connect_network(&node.runtime, &network, &id, options).await
@@ -343,7 +350,8 @@ pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> ApiResu
 
 pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let Disconnect { container: name, force } = request.json().await?;
-    let (network, id) = (request.parameter, container(&node, &name));
+    let network = request.parameter;
+    let id = container(&node, &name);
     let disconnected = run_to_completion(async move {
         match node.containers.get(&id) {
             Some(container) => node.containers.disconnect(&container, &network).await,

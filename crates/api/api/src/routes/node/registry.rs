@@ -54,7 +54,8 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 
 pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(&["is-automated", "is-official", "stars"])?;
-    let (official, automated) = (filters.flag("is-official")?, filters.flag("is-automated")?);
+    let official = filters.flag("is-official")?;
+    let automated = filters.flag("is-automated")?;
     let mut stars = 0;
     for text in filters.values("stars") {
         let wrong = |_| Fault::invalid("filters", format!("stars={text}: write a number"));

@@ -22,7 +22,8 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let facts = find(&node, &request.parameter)?;
     let follows = request.query.get("stream").is_empty() || request.query.flag("stream");
     let at_once = !follows && request.query.flag("one-shot");
-    let (id, name) = (long_id(&facts), format!("/{}", facts.name));
+    let id = long_id(&facts);
+    let name = format!("/{}", facts.name);
     let first = read(&node, &facts.id).await?;
     let shown = move |(usage, before): &(Reading, Reading)| ContainerStats {
         name: name.clone(),
@@ -89,10 +90,8 @@ fn stats_of(now: &Reading, before: &Reading) -> ContainerStats {
         limit: usage.memory_limit,
     };
     let interface = |item: &runtime::InterfaceUsage| {
-        let (
-            [rx_bytes, rx_packets, rx_errors, rx_dropped],
-            [tx_bytes, tx_packets, tx_errors, tx_dropped],
-        ) = (item.received, item.sent);
+        let [rx_bytes, rx_packets, rx_errors, rx_dropped] = item.received;
+        let [tx_bytes, tx_packets, tx_errors, tx_dropped] = item.sent;
         Interface {
             rx_bytes,
             rx_packets,

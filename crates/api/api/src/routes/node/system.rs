@@ -60,11 +60,13 @@ fn dotted((major, minor): (u32, u32)) -> String {
 }
 
 pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> ApiResult {
-    let (api, oldest) = (dotted(docker_api::API_VERSION), dotted(docker_api::API_VERSION_MIN));
+    let api = dotted(docker_api::API_VERSION);
+    let oldest = dotted(docker_api::API_VERSION_MIN);
     let details = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     };
-    let (arch, kernel) = (architecture(&node), node.machine.kernel.clone());
+    let arch = architecture(&node);
+    let kernel = node.machine.kernel.clone();
     let commit = node.options.commit;
     let engine = details(&[
         ("ApiVersion", &api),
@@ -193,7 +195,8 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
             let id = managers.get(peer.addr.as_str());
             peer.node_id = id.map(|id| id.to_string()).unwrap_or_default();
         }
-        (swarm.nodes, swarm.managers) = (view.node_count() as u64, managers.len() as u64);
+        swarm.nodes = view.node_count() as u64;
+        swarm.managers = managers.len() as u64;
         swarm.cluster = view.cluster().map(|cluster| settings::to_api(cluster));
         if managers.len() == 2 {
             warnings.push(

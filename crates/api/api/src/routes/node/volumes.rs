@@ -80,7 +80,8 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     }
     check_policy(&node, &wanted)?;
     let mut volume = Volume::default();
-    (volume.options, volume.labels) = (wanted.driver_opts, wanted.labels);
+    volume.options = wanted.driver_opts;
+    volume.labels = wanted.labels;
     let created = node.runtime.volumes().create(&wanted.name, volume).await;
     let created = created.map_err(|error| fault(&error))?;
     set_object_name(&request, &created.name);
@@ -132,7 +133,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
-    let (mut removed, mut bytes) = (Vec::new(), 0);
+    let mut removed = Vec::new();
+    let mut bytes = 0;
     for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
         // While no manager is connected, any volume of the cluster may belong to a service.
         let is_unknown = node

@@ -72,8 +72,8 @@ pub(super) async fn build(at: ProjectLoader<'_>, args: &Build) -> Result<(), Cli
     if names.is_empty() {
         context.board.warn("no service has `build`");
     }
-    let (responses, mut failures) =
-        (context.build(names, &args.overrides).await?, Failures::default());
+    let responses = context.build(names, &args.overrides).await?;
+    let mut failures = Failures::default();
     for (name, response) in responses.iter().filter(|_| args.overrides.check) {
         print_line(format!("{name}:"))?;
         failures.collect(print_call_result(response));
@@ -107,7 +107,8 @@ impl ComposeContext<'_> {
         if names.is_empty() {
             return Ok(Responses::new());
         }
-        let (mut rounds, mut responses) = (Vec::new(), Responses::new());
+        let mut rounds = Vec::new();
+        let mut responses = Responses::new();
         for round in self.project.build_order(names)? {
             let request =
                 |name| request(&self.project, name, overrides).map(|request| (name, request));

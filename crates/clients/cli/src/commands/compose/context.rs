@@ -151,7 +151,8 @@ impl ComposeContext<'_> {
 
     /// The same project for one service alone.
     pub(super) fn for_service(&self, service: &str) -> Self {
-        let (project, selected) = (self.project.clone(), [service.to_owned()].into());
+        let project = self.project.clone();
+        let selected = [service.to_owned()].into();
         let board = ProgressBoard::new(self.board.finish_lines());
         Self { host: self.host, idle: RefCell::default(), project, selected, board }
     }
@@ -258,8 +259,10 @@ impl ComposeContext<'_> {
     ) -> Result<(), CliError> {
         let needs = |item: &str, other: &str| self.service(item)["depends_on"][other].is_present();
         let mut waiting: BTreeSet<&str> = self.selected.iter().map(String::as_str).collect();
-        let (mut unfinished, mut running) = (waiting.clone(), FuturesUnordered::new());
-        let (work, mut result) = (&work, Ok(()));
+        let mut unfinished = waiting.clone();
+        let mut running = FuturesUnordered::new();
+        let work = &work;
+        let mut result = Ok(());
         loop {
             let is_free = |name: &&str| {
                 !unfinished.iter().any(|other| match order {

@@ -132,7 +132,8 @@ pub(super) async fn rm(at: ProjectLoader<'_>, args: &Rm) -> Result<(), CliError>
 
 pub(super) async fn down(at: ProjectLoader<'_>, args: &Down) -> Result<(), CliError> {
     let mut context = at.open(&args.stop.services.names).await?;
-    let (timeout, query) = (args.stop.timeout, format!("v={}", args.volumes));
+    let timeout = args.stop.timeout;
+    let query = format!("v={}", args.volumes);
     context.add_dependents(YamlNode::is_present);
     let mut all = context.all().await?;
     all.retain(|item| !item.is_one_off() || args.remove_orphans);

@@ -102,8 +102,8 @@ impl ComposeContext<'_> {
     fn count(&self, name: &str, policy: &Policy) -> Result<u64, compose::ComposeError> {
         let requested =
             policy.scale.iter().rfind(|(service, _)| service == name).map(|(_, count)| *count);
-        let (count, service) =
-            (requested.or(self.project.replicas(name)).unwrap_or(1), self.service(name));
+        let count = requested.or(self.project.replicas(name)).unwrap_or(1);
+        let service = self.service(name);
         if count > 1 && service["container_name"].is_set() {
             return Err(service["container_name"].error("several replicas cannot share one name"));
         }
@@ -116,8 +116,8 @@ impl ComposeContext<'_> {
     /// `named` are the services of the command line: only they are replaced by force.
     pub(super) async fn converge(&self, policy: &Policy, named: &[String]) -> Result<(), CliError> {
         let service = async |name: &str| {
-            let (count, mut old) =
-                (self.count(name, policy)? as usize, self.finish_replacements(name).await?);
+            let count = self.count(name, policy)? as usize;
+            let mut old = self.finish_replacements(name).await?;
             let surplus = old.split_off(count.min(old.len()));
             for_each_concurrent(&surplus, async |item| {
                 self.remove_container(item, policy.timeout, "").await
@@ -151,8 +151,8 @@ impl ComposeContext<'_> {
             let create = async |number| {
                 let container = self.name_of(name, number);
                 let body = self.body(&template, &container, Some(number))?;
-                let (line, created) =
-                    (format!("container {container}"), self.create(name, &container, &body));
+                let line = format!("container {container}");
+                let created = self.create(name, &container, &body);
                 self.board.step(&line, ("Creating", "Created"), created).await.map(drop)
             };
             for_each_concurrent(new, create).await
@@ -170,7 +170,8 @@ impl ComposeContext<'_> {
     /// Returns the replicas, after removing or renaming those that still have a replacement's
     /// temporary name.
     async fn finish_replacements(&self, service: &str) -> Result<Vec<Container>, CliError> {
-        let (all, mut is_changed) = (self.replicas(service).await?, false);
+        let all = self.replicas(service).await?;
+        let mut is_changed = false;
         for item in &all {
             let name = self.name_of(service, item.number());
             let Some((old, _)) =
@@ -191,7 +192,8 @@ impl ComposeContext<'_> {
     }
 
     pub(super) async fn template<'a>(&self, name: &'a str) -> Result<Template<'a>, CliError> {
-        let (mut service, mut links) = (self.service(name).clone(), Vec::new());
+        let mut service = self.service(name).clone();
+        let mut links = Vec::new();
         let first_of = async |other: &str| {
             let first = self.replicas(other).await?.into_iter().next().map(|item| item.0.id);
             first.ok_or_else(|| CliError::failed(format!("{name} needs a container of {other}")))

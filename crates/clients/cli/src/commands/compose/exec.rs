@@ -131,7 +131,8 @@ pub(super) async fn exec(
     if command.is_empty() {
         return Err(CliError::usage("COMMAND", "name the program after the service"));
     }
-    let (context, streams) = (at.open(service).await?, program.streams());
+    let context = at.open(service).await?;
+    let streams = program.streams();
     let args = exec::Exec {
         container: context.running(&service[0], index).await?.0.id,
         command: command.to_vec(),
@@ -149,8 +150,10 @@ pub(super) async fn exec(
 }
 
 pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliError> {
-    let (program, service) = (&args.program, &args.program.words[0]);
-    let (mut context, mut policy) = (at.load(&program.words[..1])?, Policy::default());
+    let program = &args.program;
+    let service = &args.program.words[0];
+    let mut context = at.load(&program.words[..1])?;
+    let mut policy = Policy::default();
     policy.images = args.images.clone();
     override_service(&mut context, args)?;
     if !args.no_deps {
@@ -173,7 +176,8 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliErro
         context.execute(&format!("{path}/start")).await?;
         return print_line(name);
     }
-    let (streams, keys) = (program.streams(), &program.detach_keys);
+    let streams = program.streams();
+    let keys = &program.detach_keys;
     let foreground =
         Foreground { path: &path, streams, keys, signals: ALL_SIGNALS, auto_remove: args.rm };
     exit_with(foreground.start(&mut context.daemon().await?).await?)
@@ -181,8 +185,10 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Run) -> Result<(), CliErro
 
 /// Treats the options as one more file.
 fn override_service(context: &mut ComposeContext<'_>, args: &Run) -> Result<(), CliError> {
-    let (program, project) = (&args.program, &mut context.project);
-    let (service, command) = (&program.words[0], &program.words[1..]);
+    let program = &args.program;
+    let project = &mut context.project;
+    let service = &program.words[0];
+    let command = &program.words[1..];
     let mut fields = json!({
         "environment": program.env, "labels": args.label, "ports": args.publish,
         "volumes": args.volume, "cap_add": args.cap_add, "cap_drop": args.cap_drop,
@@ -202,8 +208,8 @@ fn override_service(context: &mut ComposeContext<'_>, args: &Run) -> Result<(), 
 }
 
 async fn one_off(context: &ComposeContext<'_>, args: &Run, name: &str) -> Result<Json, CliError> {
-    let (template, streams) =
-        (context.template(&args.program.words[0]).await?, args.program.streams());
+    let template = context.template(&args.program.words[0]).await?;
+    let streams = args.program.streams();
     let mut body = context.body(&template, name, None)?;
     if args.use_aliases {
         body["NetworkingConfig"] =
@@ -214,7 +220,8 @@ async fn one_off(context: &ComposeContext<'_>, args: &Run, name: &str) -> Result
     }
     body["Tty"] = json!(streams.tty);
     let host = &mut body["HostConfig"];
-    (host["AutoRemove"], host["RestartPolicy"]) = (json!(args.rm), Json::Null);
+    host["AutoRemove"] = json!(args.rm);
+    host["RestartPolicy"] = Json::Null;
     host["ConsoleSize"] = json!(terminal_size());
     Ok(body)
 }

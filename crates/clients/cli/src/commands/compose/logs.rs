@@ -86,9 +86,10 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Logs) -> Result<(), CliErr
     let look = Look { timestamps: args.times || args.look.timestamps, ..args.look };
     let mut follower = Follower::new(&context, look, context.selected.clone());
     let time = |name, text: &Option<String>| time_param(name, text.as_deref().unwrap_or_default());
-    let (since, until) = (time("since", &args.since)?, time("until", &args.until)?);
-    (follower.index, follower.first_query) =
-        (args.index, format!("tail={}{since}{until}", args.tail));
+    let since = time("since", &args.since)?;
+    let until = time("until", &args.until)?;
+    follower.index = args.index;
+    follower.first_query = format!("tail={}{since}{until}", args.tail);
     if args.follow {
         return follower.follow(&Cell::new(true), &|_, _| ()).await;
     }
@@ -110,7 +111,8 @@ impl<'a> Follower<'a> {
         look: &Look,
         shown: BTreeSet<String>,
     ) -> Result<Self, CliError> {
-        let (this, info) = (Self::new(context, *look, shown), context.get::<Json>("/info").await?);
+        let this = Self::new(context, *look, shown);
+        let info = context.get::<Json>("/info").await?;
         let line_ns = info["SystemTime"].as_str().and_then(parse_rfc3339_ns);
         for item in this.containers().await? {
             let end = context.get::<Json>(&item.path("/json")).await?["State"]["FinishedAt"].take();
@@ -138,10 +140,12 @@ impl<'a> Follower<'a> {
         may_end: &Cell<bool>,
         on_exit: &dyn Fn(&str, i32),
     ) -> Result<(), CliError> {
-        let (mut runs, mut busy, mut seen) =
-            (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
+        let mut runs = FuturesUnordered::new();
+        let mut busy = BTreeMap::new();
+        let mut seen = BTreeMap::new();
         loop {
-            let (is_last, all) = (may_end.get(), self.containers().await?);
+            let is_last = may_end.get();
+            let all = self.containers().await?;
             for item in all.into_iter().filter(|item| item.0.state != "created") {
                 let id = item.0.id.clone();
                 if busy.contains_key(&id) {

@@ -137,13 +137,11 @@ impl ComposeContext<'_> {
     }
 
     async fn ensure_resource(&self, kind: &str, key: &str) -> Result<(), CliError> {
-        let (node, body) =
-            (&self.project.root[kind][key], container::resource_request(&self.project, kind, key));
+        let node = &self.project.root[kind][key];
+        let body = container::resource_request(&self.project, kind, key);
         let name = node["name"].text();
-        let (line, path) = (
-            format!("{} {name}", kind.trim_end_matches('s')),
-            format!("/{kind}/{}", percent_encode(name)),
-        );
+        let line = format!("{} {name}", kind.trim_end_matches('s'));
+        let path = format!("/{kind}/{}", percent_encode(name));
         // A network is also found by the beginning of its id.
         let old = self.find(&path).await?.filter(|old| old["Name"] == name || old["Id"] == name);
         if node["external"].is_set() {

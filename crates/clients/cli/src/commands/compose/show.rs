@@ -183,7 +183,8 @@ pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliEr
         .iter()
         .filter(|item| item["PrivatePort"] == *port && item["Type"] == **protocol);
     let found = ports.find_map(|port| {
-        let (address, port) = (port["IP"].as_str()?.parse().ok()?, port["PublicPort"].as_u64()?);
+        let address = port["IP"].as_str()?.parse().ok()?;
+        let port = port["PublicPort"].as_u64()?;
         Some(std::net::SocketAddr::new(address, port as u16))
     });
     let missing = || {
@@ -194,7 +195,8 @@ pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliEr
 
 pub(super) async fn events(at: ProjectLoader<'_>, args: &Events) -> Result<(), CliError> {
     let context = at.open(&args.services.names).await?;
-    let (mut filters, mut daemon) = (context.filters(), context.daemon().await?);
+    let mut filters = context.filters();
+    let mut daemon = context.daemon().await?;
     filters.add("label", format!("{}=False", label::ONE_OFF));
     let mut path = filters.append_to("/events");
     for (name, text) in [("since", &args.since), ("until", &args.until)] {
@@ -210,7 +212,8 @@ pub(super) async fn events(at: ProjectLoader<'_>, args: &Events) -> Result<(), C
             continue;
         }
         actor.attributes.retain(|key, _| !key.starts_with("com.docker.compose."));
-        let (time, id) = (base::time::format_rfc3339_ns(time_nano), actor.id);
+        let time = base::time::format_rfc3339_ns(time_nano);
+        let id = actor.id;
         if args.json {
             print_line(json!({
                 "action": action, "attributes": actor.attributes, "id": id, "service": service,

@@ -151,7 +151,8 @@ impl ComposeContext<'_> {
         step: &str,
         mut body: Json,
     ) -> Result<(), CliError> {
-        (body["AttachStdout"], body["AttachStderr"]) = (json!(true), json!(true));
+        body["AttachStdout"] = json!(true);
+        body["AttachStderr"] = json!(true);
         let created = self.post(&container.path("/exec"), &body).await?;
         let path = format!("/exec/{}", created["Id"].as_str().unwrap_or_default());
         let output = self.last_output(Method::POST, &format!("{path}/start")).await?;
@@ -159,7 +160,8 @@ impl ComposeContext<'_> {
     }
 
     async fn last_output(&self, method: Method, path: &str) -> Result<Vec<u8>, CliError> {
-        let (mut daemon, mut last) = (self.daemon().await?, Vec::new());
+        let mut daemon = self.daemon().await?;
+        let mut last = Vec::new();
         let mut output = Output::open(&mut daemon, method, path).await?;
         while let Some((_, bytes)) = output.next().await? {
             last.extend(bytes);
@@ -170,7 +172,8 @@ impl ComposeContext<'_> {
 
     /// A `pre_start` hook: a container of its own, with the networks and volumes of `container`.
     async fn run_before(&self, container: &Container, hook: &YamlNode) -> Result<(), CliError> {
-        let (name, service) = (format!("{}-pre-start", container.name()), container.service());
+        let name = format!("{}-pre-start", container.name());
+        let service = container.service();
         let like = self.body(&self.template(service).await?, &name, None)?;
         let mut body = process(hook);
         let variables = [&self.service(service)["environment"], &hook["environment"]];
@@ -276,7 +279,8 @@ impl Goal {
     /// Returns the name of the state once it is reached, or why it never will be. `None` means keep
     /// waiting.
     fn evaluate(self, state: &Json) -> Option<Result<&'static str, String>> {
-        let (code, health) = (&state["ExitCode"], &state["Health"]);
+        let code = &state["ExitCode"];
+        let health = &state["Health"];
         let ended = Some(Err(format!("exited with code {code}")));
         match (state["Status"].as_str().unwrap_or_default(), health["Status"].as_str()) {
             ("exited", _) if self == Self::Completed && code == 0 => Some(Ok("Completed")),

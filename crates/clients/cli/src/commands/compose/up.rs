@@ -111,14 +111,16 @@ pub(super) async fn create(at: ProjectLoader<'_>, args: &Create) -> Result<(), C
 
 pub(super) async fn scale(at: ProjectLoader<'_>, args: Scale) -> Result<(), CliError> {
     let mut create = Create::of(args.counts.iter().map(|(name, _)| name.clone()).collect());
-    (create.policy.scale, create.no_deps) = (args.counts, args.no_deps);
+    create.policy.scale = args.counts;
+    create.no_deps = args.no_deps;
     let context = create.load(at)?;
     create.perform(&context).await?;
     context.start().await
 }
 
 pub(super) async fn up(at: ProjectLoader<'_>, args: &Up) -> Result<(), CliError> {
-    let (mut context, options) = (args.create.load(at)?, &args.foreground);
+    let mut context = args.create.load(at)?;
+    let options = &args.foreground;
     for name in options.attach.iter().chain(&options.no_attach).chain(&options.exit_code_from) {
         context.project.service(name)?;
     }
@@ -154,7 +156,8 @@ async fn start(context: &ComposeContext<'_>, args: &Up) -> Result<(), CliError> 
 
 /// Shows the output until all containers have ended, or are to be stopped. Returns the exit code.
 async fn foreground(context: &ComposeContext<'_>, args: &Up) -> Result<i32, CliError> {
-    let (options, named) = (&args.foreground, &args.create.services.names);
+    let options = &args.foreground;
+    let named = &args.create.services.names;
     let is_shown = |name: &&String| {
         let attach = &context.service(name)["attach"];
         let by_default = (named.is_empty() || options.attach_dependencies || named.contains(name))
@@ -165,8 +168,8 @@ async fn foreground(context: &ComposeContext<'_>, args: &Up) -> Result<i32, CliE
     };
     let shown = context.selected.iter().filter(is_shown).cloned().collect();
     let follower = Follower::from_now(context, &args.look, shown).await?;
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let (abort, mut aborted) = tokio::sync::mpsc::channel(1);
     let may_end = Cell::new(false);
     let on_exit = |service: &str, code: i32| {

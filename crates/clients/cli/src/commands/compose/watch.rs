@@ -108,7 +108,8 @@ async fn rebuild(context: &ComposeContext<'_>, policy: &Policy) -> Result<(), Cl
     let old = context.containers().await?;
     context.build(context.buildable().collect(), &Overrides::default()).await?;
     let mut replacing = Policy::default();
-    (replacing.scale, replacing.timeout) = (policy.scale.clone(), policy.timeout);
+    replacing.scale = policy.scale.clone();
+    replacing.timeout = policy.timeout;
     context.converge(&replacing, &[]).await?;
     context.start().await?;
     // Each saved file would leave an image behind. One that is still in use is refused, and stays.
@@ -195,7 +196,8 @@ impl<'a> Filter<'a> {
     }
 
     fn scan(&self) -> Scan {
-        let (mut all, mut open) = (Scan::new(), vec![PathBuf::from(self.rule["path"].text())]);
+        let mut all = Scan::new();
+        let mut open = vec![PathBuf::from(self.rule["path"].text())];
         while let Some(path) = open.pop() {
             let (name, Ok(meta)) = (relative(self.rule, &path), path.metadata()) else { continue };
             let fits = if meta.is_dir() {

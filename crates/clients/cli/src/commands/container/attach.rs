@@ -120,7 +120,8 @@ pub(crate) struct Foreground<'a> {
 impl<'a> Foreground<'a> {
     fn of(path: &'a str, details: &Json, keys: &'a DetachKeys) -> Self {
         let config = &details["Config"];
-        let (stdin, tty) = (config["OpenStdin"] == true, config["Tty"] == true);
+        let stdin = config["OpenStdin"] == true;
+        let tty = config["Tty"] == true;
         Self {
             path,
             streams: Streams { stdin, stdout: true, stderr: true, tty },
@@ -158,7 +159,8 @@ async fn attach_streams(
     streams: Streams,
     keys: &DetachKeys,
 ) -> Result<(String, HijackedStream), CliError> {
-    let (Streams { stdin, stdout, stderr, .. }, keys) = (streams, percent_encode(keys.text()));
+    let Streams { stdin, stdout, stderr, .. } = streams;
+    let keys = percent_encode(keys.text());
     let query = format!("stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&detachKeys={keys}");
     daemon.hijack(&format!("{path}/attach?{query}"), None).await
 }

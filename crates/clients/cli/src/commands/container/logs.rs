@@ -58,7 +58,8 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
         Err(error) => return Err(hint_at_service_logs(daemon, &args.container, error).await),
     };
     while let Some((stream, bytes)) = output.next().await? {
-        let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
+        let mut out = std::io::stdout();
+        let mut err = std::io::stderr();
         let to: &mut dyn Write = if stream == StdStream::Stdout { &mut out } else { &mut err };
         to.write_all(&bytes)?;
         to.flush()?;

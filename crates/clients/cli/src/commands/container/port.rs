@@ -66,7 +66,8 @@ pub(super) struct ListedPort {
 pub(super) fn column(ports: &[ListedPort]) -> String {
     let mut ports: Vec<&ListedPort> = ports.iter().collect();
     ports.sort();
-    let (mut ranges, mut mapped) = (Vec::<(&ListedPort, u16)>::new(), Vec::new());
+    let mut ranges = Vec::<(&ListedPort, u16)>::new();
+    let mut mapped = Vec::new();
     let mut latest = BTreeMap::<_, usize>::new();
     for port in ports {
         let ListedPort { private_port, ip, public_port, protocol } = port;

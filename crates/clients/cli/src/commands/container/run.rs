@@ -56,7 +56,8 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError>
         return started.map_err(with_run_exit_code).and(printed);
     }
     let signals = if args.sig_proxy { ALL_SIGNALS } else { &[] };
-    let (keys, auto_remove) = (&args.detach_keys, args.create.rm);
+    let keys = &args.detach_keys;
+    let auto_remove = args.create.rm;
     let foreground = Foreground { path: &path, streams, keys, signals, auto_remove };
     exit_with(foreground.start(daemon).await.map_err(with_run_exit_code)?)
 }
@@ -110,7 +111,8 @@ async fn pull_and_create(
     args: &CreateOptions,
     body: &Json,
 ) -> Result<String, CliError> {
-    let (reference, platform) = (image::tagged(args.image()), args.platform.as_deref());
+    let reference = image::tagged(args.image());
+    let platform = args.platform.as_deref();
     let pull = async |daemon: &mut Daemon| {
         let output = image::fetch(daemon, &reference, platform, args.quiet).await?;
         output.iter().filter(|_| !args.quiet).for_each(|line| eprintln!("{line}"));

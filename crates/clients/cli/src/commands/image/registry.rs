@@ -74,7 +74,8 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
     for (key, value) in &args.filters.filters {
         wanted.add(key, value.clone());
     }
-    let (term, limit) = (percent_encode(&args.term), args.limit);
+    let term = percent_encode(&args.term);
+    let limit = args.limit;
     let path = wanted.append_to(&format!("/images/search?term={term}&limit={limit}"));
     // A term need not be a name; its registry is that of any name with the same beginning.
     let is_host = |first: &&str| *first == "localhost" || first.contains(['.', ':']);

@@ -48,8 +48,8 @@ impl ResourceChange {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let (plan, mut lines) =
-        (DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?, Vec::new());
+    let plan = DeployPlan::new(daemon, &args.files.load()?, &args.plan).await?;
+    let mut lines = Vec::new();
     for change in &plan.resources {
         lines.push(match change.update {
             None => format!("+ {}", change.line()),
@@ -85,7 +85,8 @@ pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), Cli
     let since = now();
     // First, because a renamed service wants its ports again.
     for name in pruned(&plan, &args.plan) {
-        let (line, path) = (format!("service {name}"), format!("/services/{name}"));
+        let line = format!("service {name}");
+        let path = format!("/services/{name}");
         board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await?;
     }
     for change in &plan.resources {
@@ -116,7 +117,8 @@ async fn apply(
     ids: &Ids,
     ServiceChange { mut spec, old, differences, login }: ServiceChange,
 ) -> Result<&'static str, CliError> {
-    let (line, container) = (format!("service {}", spec.name), &mut spec.task.container);
+    let line = format!("service {}", spec.name);
+    let container = &mut spec.task.container;
     for (kind, files) in [("secrets", &mut container.secrets), ("configs", &mut container.configs)]
     {
         for file in files {

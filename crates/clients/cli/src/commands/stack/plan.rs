@@ -79,7 +79,8 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
             .map(|()| spec)
             .map_err(|reason| wrong(reason.to_string()))
     };
-    let (mut specs, mut faults) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut faults = Vec::new();
     for name in project.start_order()? {
         match spec(name) {
             Ok(spec) => specs.push((name, spec)),
@@ -95,7 +96,8 @@ impl DeployPlan {
         project: &Project,
         options: &PlanOptions,
     ) -> Result<Self, CliError> {
-        let (specs, mut plan) = (specs(project)?, Self::default());
+        let specs = specs(project)?;
+        let mut plan = Self::default();
         let mut old: Vec<object::Service> =
             daemon.list("/services", &super::stack_filter(&project.name)).await?;
         for kind in ["networks", "secrets", "configs"] {
@@ -237,8 +239,8 @@ pub(in crate::commands) fn compare(path: &str, old: &Json, new: &Json, lines: &m
             compare(&format!("{path}.{key}"), &old[key], &new[key], lines);
         }
     } else if matches!(name, "Env" | "Mounts" | "Networks" | "EndpointSpec.Ports") {
-        let ([old, new], before) =
-            ([old, new].map(|list| list.as_array().cloned().unwrap_or_default()), lines.len());
+        let [old, new] = [old, new].map(|list| list.as_array().cloned().unwrap_or_default());
+        let before = lines.len();
         for (sign, these, others) in [('-', &old, &new), ('+', &new, &old)] {
             let only = these.iter().filter(|item| !others.contains(item));
             lines.extend(only.map(|item| format!("{name}: {sign} {item}")));

@@ -166,8 +166,8 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
         Some(path) => read_text("--key-file", path)?,
         None => crate::commands::login::read_secret("Enter the key of the file: ")?,
     };
-    let (addresses, availability) =
-        (&args.addresses, args.addresses.availability.to_possible_value());
+    let addresses = &args.addresses;
+    let availability = args.addresses.availability.to_possible_value();
     let options = query([
         ("listen-addr", Some(&*addresses.listen_addr)),
         ("advertise-addr", Some(&*addresses.advertise_addr)),

@@ -144,7 +144,8 @@ fn parse_backup_time(text: &str) -> Result<Timestamp, CliError> {
 }
 
 pub(super) async fn ls(daemon: &mut Daemon, args: &super::Ls) -> Result<(), CliError> {
-    let (mut names, mut nodes) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut nodes = Vec::new();
     for (key, value) in &args.filters.filters {
         match key.as_str() {
             "name" => names.push(value),

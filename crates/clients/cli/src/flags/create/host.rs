@@ -87,7 +87,8 @@ pub(super) struct HostAccess {
 
 impl HostAccess {
     pub(super) fn host_config(&self) -> Result<Json, CliError> {
-        let (mut devices, mut requests) = (Vec::new(), self.gpus.clone());
+        let mut devices = Vec::new();
+        let mut requests = self.gpus.clone();
         for device in &self.device {
             match device {
                 Device::Path(mapping) => devices.push(mapping),

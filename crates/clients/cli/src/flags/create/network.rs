@@ -185,7 +185,8 @@ fn parse_network(text: &str) -> Result<(String, Endpoint), String> {
     fn parsed<T: FromStr>(key: &str, value: &str) -> Result<T, String> {
         value.parse().map_err(|_| format!("invalid value for {key}: {value}"))
     }
-    let (mut name, mut endpoint) = (None, Endpoint::default());
+    let mut name = None;
+    let mut endpoint = Endpoint::default();
     if !text.contains('=') {
         return Ok((text.to_owned(), endpoint));
     }

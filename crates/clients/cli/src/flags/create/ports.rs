@@ -43,7 +43,9 @@ pub(super) fn unbracketed(address: &str) -> &str {
 }
 
 fn parse_long(text: &str) -> Result<Bindings, String> {
-    let (mut published, mut target, mut protocol) = ("", "", "tcp");
+    let mut published = "";
+    let mut target = "";
+    let mut protocol = "tcp";
     for field in text.split(',') {
         match field.split_once('=') {
             Some(("published", value)) => published = value,

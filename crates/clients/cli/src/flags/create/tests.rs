@@ -70,7 +70,8 @@ fn normalized(mut body: Json) -> Json {
 
 /// The arguments of a line that needs no shell, no terminal and no file.
 fn arguments(step: &Json) -> Option<Vec<String>> {
-    let (line, error) = (step["run"].as_str()?, step["stderr"].as_str().unwrap_or_default());
+    let line = step["run"].as_str()?;
+    let error = step["stderr"].as_str().unwrap_or_default();
     let rest = line.strip_prefix("docker run ").or(line.strip_prefix("docker create "))?;
     let rest = rest.replace("$PWD", "/dir");
     let needs_shell =
@@ -90,11 +91,15 @@ fn recorded_steps() -> Vec<Json> {
 
 #[test]
 fn bodies_equal_the_docker_clis() {
-    let (steps, mut command) = (recorded_steps(), command());
+    let steps = recorded_steps();
+    let mut command = command();
     let plain = &steps[0]["requests"][0]["body"];
-    let (mut equal, mut rejected, mut wrong) = (0, 0, Vec::new());
+    let mut equal = 0;
+    let mut rejected = 0;
+    let mut wrong = Vec::new();
     for step in &steps[1..] {
-        let (line, request) = (step["run"].as_str().unwrap(), &step["requests"][0]);
+        let line = step["run"].as_str().unwrap();
+        let request = &step["requests"][0];
         let Some(words) = arguments(step) else { continue };
         let recorded = &request["body"]["differs"];
         // The recording hides the inner ports of a range.
@@ -107,7 +112,8 @@ fn bodies_equal_the_docker_clis() {
             Err(error) => wrong.push(format!("{line}: {error}")),
             Ok(_) if request.is_null() => wrong.push(format!("{line}: is not refused")),
             Ok(sent) => {
-                let (mut ours, mut theirs) = (plain.clone(), plain.clone());
+                let mut ours = plain.clone();
+                let mut theirs = plain.clone();
                 ours["NetworkingConfig"] = Json::Null;
                 overlay(&mut ours, &sent);
                 overlay(&mut theirs, recorded);

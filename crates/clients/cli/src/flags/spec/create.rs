@@ -132,7 +132,8 @@ mod tests {
              --stop-grace-period 5s --stop-signal SIGINT nginx:1 -c x",
         )
         .unwrap();
-        let (task, container) = (&spec.task, &spec.task.container);
+        let task = &spec.task;
+        let container = &spec.task.container;
         assert_eq!((spec.name.as_str(), spec.mode), ("web", ServiceMode::Replicated(3)));
         assert_eq!(spec.labels["a"], "b");
         assert_eq!(container.labels["c"], "d");

@@ -158,7 +158,8 @@ mod tests {
              --cap-drop NET_ADMIN --args -x web",
         )
         .unwrap();
-        let (task, container) = (&spec.task, &spec.task.container);
+        let task = &spec.task;
+        let container = &spec.task.container;
         assert_eq!(spec.labels, Labels::from([("m".into(), "2".into())]));
         assert_eq!(container.labels, Labels::from([("d".into(), "3".into())]));
         assert_eq!(container.env, ["B=3", "C=4"]);

@@ -137,7 +137,8 @@ pub(super) fn archive(layer: usize, lines: &[Line]) -> Vec<u8> {
 
 /// Lists everything below `root`, including broken entries.
 pub(super) fn list(root: &Path) -> Listing {
-    let (mut listing, mut inodes) = (Listing::new(), BTreeMap::new());
+    let mut listing = Listing::new();
+    let mut inodes = BTreeMap::new();
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(&directory).unwrap() {

@@ -49,7 +49,8 @@ impl Rng {
 
 /// Generates the layers of an image. Occasionally a layer is repeated.
 pub(super) fn image(rng: &mut Rng, marks: WhiteoutOrder) -> Vec<Vec<Line>> {
-    let (mut tree, mut layers) = (Tree::default(), Vec::<Vec<Line>>::new());
+    let mut tree = Tree::default();
+    let mut layers = Vec::<Vec<Line>>::new();
     for at in 0..2 + rng.number(4) {
         let again = (at > 0 && rng.number(12) == 0).then(|| rng.pick(&layers));
         let lines = match again.filter(|lines| fits(&tree, lines)) {
@@ -92,7 +93,8 @@ fn layer(rng: &mut Rng, below: &Tree, marks: WhiteoutOrder) -> Vec<Line> {
     let removed = without_circles(below, &removed);
     let mut tree = below.clone();
     tree.apply(0, &removed);
-    let (mut lines, mut done) = (Vec::new(), LayerPaths::default());
+    let mut lines = Vec::new();
+    let mut done = LayerPaths::default();
     for _ in 0..rng.number(7) {
         let path = rng.path();
         if rng.number(2) == 0 {

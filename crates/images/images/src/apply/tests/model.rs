@@ -127,7 +127,8 @@ impl Tree {
     }
 
     pub(super) fn list(&self) -> Listing {
-        let (mut listing, mut inodes) = (Listing::new(), BTreeMap::new());
+        let mut listing = Listing::new();
+        let mut inodes = BTreeMap::new();
         for (path, node) in &self.nodes {
             let what = match &node.what {
                 NodeKind::Dir(owner) => format!("dir {owner}"),

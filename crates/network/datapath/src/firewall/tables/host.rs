@@ -43,7 +43,8 @@ impl HostTable<'_> {
         sets.push(members(set::PORTS, &[PROTOCOL_PART, PORT_PART]));
         sets.push(members(set::VNIS, &[NUMBER_PART]));
         sets.push(members(set::SEALED, &[NUMBER_PART]));
-        let (pre, out) = (hook::PREROUTING, hook::OUTPUT);
+        let pre = hook::PREROUTING;
+        let out = hook::OUTPUT;
         let mut chains = vec![
             Chain::plain("publish", self.publish_rules()),
             Chain::plain("bound", self.bound_rules()),
@@ -99,7 +100,8 @@ impl HostTable<'_> {
     /// Returns the rules that forward published ports to the mesh, keeping the client's address.
     fn publish_rules(&self) -> Vec<Rule> {
         let mut rules = self.timeout_rules(Rule::new);
-        let (v4, v6) = (self.links.mesh_v4().octets(), self.links.mesh_v6().octets());
+        let v4 = self.links.mesh_v4().octets();
+        let v6 = self.links.mesh_v6().octets();
         rules.push(Rule::for_family(Family::V4).value(0, &v4).dnat(Family::V4, 0, None));
         rules.push(Rule::for_family(Family::V6).value(0, &v6).dnat(Family::V6, 0, None));
         rules

@@ -28,7 +28,8 @@ use crate::kernel::nft::{INET, NETDEV, hook, priority};
 pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>) -> Table {
     let mut chains = class_chains(slot);
     chains.push(Chain::plain("find", Family::ALL.into_iter().map(find).collect()));
-    let (pre, post) = (hook::PREROUTING, hook::POSTROUTING);
+    let pre = hook::PREROUTING;
+    let post = hook::POSTROUTING;
     chains.push(Chain::base("raw", "filter", pre, priority::RAW, first_rules()));
     chains.push(Chain::base("marks", "filter", pre, priority::MANGLE, mark_rules()));
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules()));

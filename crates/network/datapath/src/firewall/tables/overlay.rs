@@ -43,7 +43,8 @@ pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
     let mut before: Vec<Rule> = Family::ALL.into_iter().map(class_as_mark).collect();
     before.push(Rule::new().meta(Meta::Mark, 0).verdict_map(set::CLASS, 0));
     let after = Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();
-    let (pre, post) = (hook::PREROUTING, hook::POSTROUTING);
+    let pre = hook::PREROUTING;
+    let post = hook::POSTROUTING;
     chains.extend(guards());
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, before));
     chains.push(Chain::base("post", "nat", post, priority::SOURCE, after));

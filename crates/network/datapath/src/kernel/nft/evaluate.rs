@@ -213,7 +213,8 @@ impl Evaluator<'_> {
 
     fn load_payload(&mut self, data: &[u8]) {
         let Some(to) = number(data, 1) else { return };
-        let (base, offset) = (number(data, 2), number(data, 3).unwrap_or_default());
+        let base = number(data, 2);
+        let offset = number(data, 3).unwrap_or_default();
         let length = number(data, 4).unwrap_or_default().min(REGISTERS_BYTES as u32);
         let [high, low] =
             self.packet.service.map_or([None; 2], |(_, port)| port.to_be_bytes().map(Some));

@@ -131,7 +131,8 @@ impl Table {
     pub(crate) fn with_counters(mut self, counters: &'static [&'static str]) -> Self {
         let mut hasher = DefaultHasher::new();
         (self.identity, counters).hash(&mut hasher);
-        (self.identity, self.counters) = (hasher.finish(), counters);
+        self.identity = hasher.finish();
+        self.counters = counters;
         self
     }
 
@@ -249,7 +250,8 @@ impl Table {
         let mut all = Vec::new();
         let mut rest = edits;
         while let Some(first) = rest.first() {
-            let (set, kind) = (set_of(first), std::mem::discriminant(first));
+            let set = set_of(first);
+            let kind = std::mem::discriminant(first);
             let same = rest
                 .iter()
                 .take(ELEMENTS_PER_MESSAGE)
@@ -420,7 +422,9 @@ impl NftSocket {
         if output != Some(&table.user_data()) {
             return Ok(TableState::Different);
         }
-        let (sets, chains, rules) = (self.sets(table)?, self.chains(table)?, self.rules(table)?);
+        let sets = self.sets(table)?;
+        let chains = self.chains(table)?;
+        let rules = self.rules(table)?;
         let wanted: BTreeSet<&str> = table.sets.iter().map(|set| set.name).collect();
         let named: BTreeSet<&str> = table.chains.iter().map(|chain| chain.name.as_str()).collect();
         let rules_wanted: usize = table.chains.iter().map(|chain| chain.rules.len()).sum();
@@ -477,7 +481,8 @@ impl NftSocket {
 
     pub(crate) fn elements_of(&mut self, table: &Table, set: &str) -> io::Result<Elements> {
         let message = table.message(GET_ELEMENT, 0).text(1, &table.name).text(2, set);
-        let (holds, mut elements) = (table.set_kind(set), Elements::new());
+        let holds = table.set_kind(set);
+        let mut elements = Elements::new();
         for response in self.0.dump(message)? {
             let list = response.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
             elements

@@ -54,7 +54,8 @@ enum ChainResult {
 
 impl<'a> Tracer<'a> {
     pub(crate) fn new(socket: &'a mut NftSocket, ignored_comment: &'a str) -> Self {
-        let (chains, sets) = (BTreeMap::new(), BTreeMap::new());
+        let chains = BTreeMap::new();
+        let sets = BTreeMap::new();
         Self {
             socket,
             ignored_comment,
@@ -92,7 +93,8 @@ impl<'a> Tracer<'a> {
         depth: usize,
     ) -> io::Result<ChainResult> {
         let rules = self.rules(chain)?;
-        let (unseen, mut may_have_left) = (self.ignored_comment, false);
+        let unseen = self.ignored_comment;
+        let mut may_have_left = false;
         for rule in rules.iter().filter(|rule| rule.comment != unseen) {
             self.rules_left = self.rules_left.saturating_sub(1);
             if self.rules_left == 0 || depth > DEPTH_MAX {
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn a_default_drop_is_told_from_an_explicit_one() {
-        let (drop, accept) = (|| Rule::new().drop(), || Rule::new().accept());
+        let drop = || Rule::new().drop();
+        let accept = || Rule::new().accept();
         let jump = |chain| Rule::new().jump(chain);
         assert_eq!(trace(vec![], vec![]), "passes");
         assert_eq!(trace(vec![port(22).accept(), drop()], vec![]), "left to input");

@@ -83,7 +83,8 @@ impl DataPathState {
                 usable = space.refresh_links()?.into_iter().find(|link| link.name == name);
                 space.invalidate();
             }
-            let (mtu, alias) = (self.encryption.mtu, &self.names.alias);
+            let mtu = self.encryption.mtu;
+            let alias = &self.names.alias;
             if let Some(link) = usable.filter(|link| !is_configured(link, mtu)) {
                 let messages = vec![
                     route::set_queue(link.index, QUEUE_PACKETS),
@@ -196,7 +197,8 @@ fn difference(
     let awaited = current.is_none_or(|current| current.handshake.is_zero());
     let keepalive = if peer.keepalive || awaited { KEEPALIVE_SECONDS } else { 0 };
     let Some(current) = current else {
-        let (address, endpoint) = (Some(peer.address), peer.endpoint);
+        let address = Some(peer.address);
+        let endpoint = peer.endpoint;
         return Some(PeerChange::Put { address, endpoint, keepalive: Some(keepalive) });
     };
     let alone = [(peer.address.into(), 32)];

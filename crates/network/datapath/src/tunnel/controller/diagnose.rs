@@ -100,7 +100,8 @@ impl DataPathState {
         if let Some(peer) = peer {
             let age = peer.handshake_age.filter(|age| *age < SESSION_LIFE);
             check.handshake_age = age.map(Millis::from_duration);
-            (check.sent_bytes, check.received_bytes) = (peer.sent_bytes, peer.received_bytes);
+            check.sent_bytes = peer.sent_bytes;
+            check.received_bytes = peer.received_bytes;
             check.drops.clone_from(&peer.drops);
         }
         check.problem = self.describe_problem(node, generation, (tunnel, peer), path);

@@ -30,7 +30,8 @@ impl DataPathState {
     }
 
     fn tunnel_status(&self, tunnel: &TunnelObservation) -> TunnelStatus {
-        let (generation, passed) = (tunnel.generation, self.encryption.observed_at.elapsed());
+        let generation = tunnel.generation;
+        let passed = self.encryption.observed_at.elapsed();
         let observation: BTreeMap<_, _> =
             tunnel.peers.iter().map(|peer| (peer.key, peer)).collect();
         let peer = |(number, node): (&u32, &netplan::TunnelNode)| {
@@ -59,7 +60,8 @@ impl DataPathState {
         let tunnel = |id: NodeId| {
             let number = *numbers.get(&id)?;
             let node = self.encryption.nodes.get(&number)?;
-            let (name, address) = (node.name.clone(), node.address);
+            let name = node.name.clone();
+            let address = node.address;
             Some(TunnelCheckResult {
                 node: id,
                 name,

@@ -29,7 +29,8 @@ struct Output {
 }
 
 pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
-    let (builds, query) = (server.builds(), &request.query);
+    let builds = server.builds();
+    let query = &request.query;
     let pace =
         if query.get("version") == "2" { StepOrder::Concurrent } else { StepOrder::Sequential };
     let is_quiet = query.flag("q");
@@ -54,7 +55,8 @@ pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
         .progress
         .batches()
         .map(move |events| if is_quiet { Vec::new() } else { progress_lines(events, pace) });
-    let (builder, mut task) = (builds.builder.clone(), JoinSet::new());
+    let builder = builds.builder.clone();
+    let mut task = JoinSet::new();
     task.spawn(async move {
         let response = builder.build(&job, context, pace).await;
         job.progress.close();

@@ -47,7 +47,8 @@ async fn place(server: ApiServer, caller: Arc<Caller>) -> anyhow::Result<Option<
     // As a client of this node, so that the requests take their usual way with their caller.
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(docker_api::serve(far, move |request| {
-        let (server, caller) = (server.clone(), Arc::clone(&caller));
+        let server = server.clone();
+        let caller = Arc::clone(&caller);
         async move { server.handle(caller, request).await }
     }));
     let mut line = HttpConnection::open(near).await?;

@@ -29,7 +29,8 @@ pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> ApiResu
     refuse_paused(&facts, "attach")?;
     let keys = DetachKeys::parse(request.query.get("detachKeys"))?;
     let flag = |name: &str| request.query.flag(name);
-    let (follows, tty) = (flag("stream"), facts.tty);
+    let follows = flag("stream");
+    let tty = facts.tty;
     // Only the shim can join past and coming output without a gap.
     let recent = flag("logs") && follows && is_running(&facts.state);
     let wanted = AttachOptions {

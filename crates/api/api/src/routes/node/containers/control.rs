@@ -210,7 +210,8 @@ pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let (name, query) = (request.parameter, request.query);
+    let name = request.parameter;
+    let query = request.query;
     let removed = run_to_completion(async move {
         if query.flag("link") {
             let link = name.trim_start_matches('/').split_once('/');
@@ -234,7 +235,9 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filter = prune_filter(&request.query, node.now())?;
     let pruned = run_to_completion(async move {
-        let (runtime, mut ids, mut bytes) = (&node.runtime, Vec::new(), 0);
+        let runtime = &node.runtime;
+        let mut ids = Vec::new();
+        let mut bytes = 0;
         for facts in runtime.containers() {
             let Some(container) = node.containers.get(&facts.id) else { continue };
             if is_running(&facts.state) || !filter.matches(&facts.labels, facts.created) {

@@ -106,7 +106,8 @@ fn add_older_fields(view: &ContainerView, version: (u32, u32), shown: &mut Value
 
 /// The files exist once the container has been started.
 fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
-    let (facts, settings) = (&view.facts, view.settings.as_deref());
+    let facts = &view.facts;
+    let settings = view.settings.as_deref();
     if settings.is_some_and(|settings| settings.record.run == 0) {
         return;
     }
@@ -125,7 +126,8 @@ fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
 
 fn add_request(node: &Node, settings: &ContainerSettings, shown: &mut Value) {
     shown["RestartCount"] = json!(settings.record.restarts);
-    (shown["Config"], shown["HostConfig"]) = (json!(settings.config), json!(settings.host));
+    shown["Config"] = json!(settings.config);
+    shown["HostConfig"] = json!(settings.host);
     let link = |link: &ContainerLink| {
         let other = node.runtime.inspect(&link.container)?;
         Some(format!("/{}:/{}/{}", other.name, settings.name, link.alias))
@@ -142,9 +144,11 @@ async fn add_configuration(
 ) -> Result<(), Fault> {
     let facts = &view.facts;
     let spec = node.runtime.oci_config(&facts.id).await.map_err(|error| fault(&error))?;
-    let (process, resources) = (&spec["process"], &spec["linux"]["resources"]);
+    let process = &spec["process"];
+    let resources = &spec["linux"]["resources"];
     if let Some([path, args @ ..]) = process["args"].as_array().map(Vec::as_slice) {
-        (shown["Path"], shown["Args"]) = (path.clone(), json!(args));
+        shown["Path"] = path.clone();
+        shown["Args"] = json!(args);
     }
     let facts_of_mounts = node.runtime.mounts(&facts.id).await.map_err(|error| fault(&error))?;
     shown["HostConfig"] = json!({
@@ -198,7 +202,8 @@ fn requested_mount(mount: &MountInfo) -> Value {
 
 /// The last checks, as Docker shows them.
 fn health(view: &ContainerView) -> Option<Value> {
-    let (facts, status) = (&view.facts, view.health());
+    let facts = &view.facts;
+    let status = view.health();
     let check = |check: &HealthReport| {
         json!({
             "Start": Timestamp(check.began_ms).to_string(),

@@ -48,7 +48,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let filters = &selection.filters;
     let all = query.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let views = views(&node);
-    let (mut links, mut shown) = (link_names(&views), Vec::new());
+    let mut links = link_names(&views);
+    let mut shown = Vec::new();
     for view in
         views.iter().filter(|view| (all || view.status.is_active()) && selection.matches(view))
     {
@@ -133,7 +134,8 @@ async fn summary(node: &Node, view: &ContainerView) -> ContainerSummary {
 
 /// `Up 5 seconds`, `Exited (1) 2 minutes ago`.
 fn status_text(view: &ContainerView, now: Timestamp) -> String {
-    let (up, exit) = (human_duration(now.since(view.facts.started_at.unwrap_or(now))), view.exit());
+    let up = human_duration(now.since(view.facts.started_at.unwrap_or(now)));
+    let exit = view.exit();
     let ended = format!("({}) {} ago", exit.code, human_duration(now.since(exit.at)));
     match (view.status, view.health()) {
         (ContainerStatus::Created, _) => "Created".into(),
@@ -166,7 +168,8 @@ impl ContainerFilter {
             let name = filters.values(key).last().map_or(query.get(key), String::as_str);
             (!name.is_empty()).then(|| find(node, name).map(|facts| facts.created)).transpose()
         };
-        let (before, since) = (created("before")?, created("since")?);
+        let before = created("before")?;
+        let since = created("since")?;
         let image_ids = descendants(node, filters.values("ancestor")).await;
         // As with Docker, a text that is no pattern matches nothing.
         let names =
@@ -175,7 +178,9 @@ impl ContainerFilter {
     }
 
     fn matches(&self, view: &ContainerView) -> bool {
-        let (filters, facts, no_labels) = (&self.filters, &view.facts, Labels::new());
+        let filters = &self.filters;
+        let facts = &view.facts;
+        let no_labels = Labels::new();
         let is_name =
             |name: &Regex| name.is_match(&facts.name) || name.is_match(&format!("/{}", facts.name));
         let is_image = |wanted: &str| {

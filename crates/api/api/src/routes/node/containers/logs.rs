@@ -18,7 +18,8 @@ use crate::server::cluster_of;
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let query = &request.query;
-    let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
+    let stdout = query.flag("stdout");
+    let stderr = query.flag("stderr");
     if !stdout && !stderr {
         let message = "Bad parameters: you must choose at least one stream";
         return Err(Fault::new(ErrorCode::Invalid, message));
@@ -42,7 +43,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         since: moment("since")?,
         until: moment("until")?,
     };
-    let (timestamps, tty) = (query.flag("timestamps"), facts.tty && request.accepts_raw_tty());
+    let timestamps = query.flag("timestamps");
+    let tty = facts.tty && request.accepts_raw_tty();
     let details = match query.flag("details") {
         true => details(&node, &facts, settings.as_deref()).await,
         false => String::new(),
@@ -84,8 +86,8 @@ async fn details(
             let options = host.log_config.config.clone();
             let log_driver = Some(LogDriver { options, ..LogDriver::default() });
             let mut spec = TaskSpec { log_driver, ..TaskSpec::default() };
-            (spec.container.env, spec.container.labels) =
-                (config.env.to_vec(), config.labels.clone());
+            spec.container.env = config.env.to_vec();
+            spec.container.labels = config.labels.clone();
             let tag = host.log_config.config.get("tag");
             let tag = tag.and_then(|template| node.runtime.log_tag(&facts.id, template));
             let mut chosen = log_attributes(&spec);

@@ -103,7 +103,8 @@ impl ContainerView {
             ..StateView::default()
         };
         if !matches!(self.status, ContainerStatus::Running | ContainerStatus::Paused) {
-            (shown.exit_code, shown.oom_killed) = (exit.code, exit.oom);
+            shown.exit_code = exit.code;
+            shown.oom_killed = exit.oom;
             shown.error = stored.map(|exit| exit.error.clone()).unwrap_or_default();
         } else if let ContainerState::Running { pid, .. } = self.facts.state {
             shown.pid = pid;
@@ -170,13 +171,15 @@ impl ContainerView {
             interfaces::runtime::ContainerBackend::find_image(&node.runtime, &self.facts.image_id)
                 .await;
         let image = image.ok().flatten().map_or(0, |image| image.size_bytes);
-        (shown["SizeRw"], shown["SizeRootFs"]) = (json!(own), json!(own + image));
+        shown["SizeRw"] = json!(own);
+        shown["SizeRootFs"] = json!(own + image);
     }
 }
 
 pub(super) fn endpoint(requested: &EndpointSettings, live: Option<&EndpointInfo>) -> Value {
     let text = |address: Option<IpAddr>| json!(address.map_or_else(String::new, |a| a.to_string()));
-    let (v4, v6) = (live.and_then(|item| item.v4), live.and_then(|item| item.v6));
+    let v4 = live.and_then(|item| item.v4);
+    let v6 = live.and_then(|item| item.v6);
     let mut shown = json!(requested);
     if let Some(live) = live {
         shown["NetworkID"] = json!(live.network.to_string());
