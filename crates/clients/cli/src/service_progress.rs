@@ -1,5 +1,5 @@
-//! Polls a service until it converges, and shows progress like Docker. [`ConvergenceTracker`] decides when to
-//! stop waiting.
+//! Polls a service until it converges, and shows progress like Docker. [`ConvergenceTracker`]
+//! decides when to stop waiting.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};

@@ -92,7 +92,7 @@ impl Commands {
 
     /// The output so far, and the exit code once there is one.
     pub(crate) fn status(&self, number: &str) -> Option<Json> {
-        let run = lock(self.runs.get(&number.parse().ok()?)?);
+        let run = self.runs.get(&number.parse().ok()?)?.lock();
         Some(json!({ "output": String::from_utf8_lossy(&run.output), "code": run.code }))
     }
 }

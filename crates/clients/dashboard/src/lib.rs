@@ -11,8 +11,6 @@ mod screen;
 mod server;
 mod shells;
 
-use parking_lot::{Mutex, MutexGuard};
-
 pub use commands::CliProgram;
 pub use daemon::Dialer;
 pub use server::{DashboardOptions, DashboardServer};

@@ -142,7 +142,8 @@ impl Shell {
                                     keys.extend(replies.bytes());
                                 }
                                 is_dirty = true;
-                                // A program that writes without a pause must not hold up the other requests.
+                                // A program that writes without a pause must not hold up the other
+                                // requests.
                                 tokio::task::yield_now().await;
                             }
                         }

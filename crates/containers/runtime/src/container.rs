@@ -5,6 +5,7 @@
 //! separate `Container` with the same ID and the same [`SharedAcrossRuns`].
 
 mod events;
+mod secret_files;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -23,13 +24,12 @@ use interfaces::runtime_errors::{blocking, io_failed, refused};
 use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
-use shim::proto::{
-    CHUNK_BYTES_MAX, FailureKind, FileChunk, FrameDecoder, HealthReport, ShimReport, ShimRequest,
-};
+use shim::proto::{FailureKind, FrameDecoder, HealthReport, ShimReport, ShimRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
+use self::secret_files::file_requests;
 use crate::Inner;
 use crate::record::ContainerRecord;
 use crate::recovery::{read_exit, read_start, try_lock, wait_for_shim_exit};
@@ -555,26 +555,6 @@ impl Container {
             .and_then(|()| self.cgroups.remove(group, KILL_TIMEOUT))
             .map_err(io_failed("kill the container's processes", group))
     }
-}
-
-/// Splits files into requests. An empty file still needs one.
-fn file_requests(files: &[MountedSecretOrConfig]) -> impl Iterator<Item = ShimRequest> {
-    files.iter().flat_map(|file| {
-        let content = &file.content.0;
-        let count = content.len().div_ceil(CHUNK_BYTES_MAX).max(1);
-        (0..count).map(move |at| {
-            let begin = at * CHUNK_BYTES_MAX;
-            let bytes = &content[begin..content.len().min(begin + CHUNK_BYTES_MAX)];
-            ShimRequest::File(FileChunk {
-                number: file.number,
-                last: at + 1 == count,
-                uid: file.uid,
-                gid: file.gid,
-                mode: file.mode,
-                bytes: bytes.to_vec(),
-            })
-        })
-    })
 }
 
 /// Connects through the directory's descriptor, because a socket's path is limited to 107 bytes.

@@ -1,8 +1,8 @@
 //! Gives the daemon access to a container's files, even if it is not running.
 //!
 //! For a stopped container, the layers, volumes and bind mounts are mounted in a private namespace
-//! that disappears with the [`FilesystemView`]. Only a writable view changes the container's layer, and the
-//! caller must keep the container from starting meanwhile.
+//! that disappears with the [`FilesystemView`]. Only a writable view changes the container's layer,
+//! and the caller must keep the container from starting meanwhile.
 
 use std::fs::{self, File};
 use std::io;

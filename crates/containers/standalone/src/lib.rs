@@ -22,7 +22,7 @@ use std::sync::Arc;
 use events::{Attributes, EventLog};
 use interfaces::SharedIds;
 use node_network::NetworkAttacher;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::ContainerRuntime;
 use tokio::task::JoinSet;
 use types::Fault;

@@ -38,7 +38,8 @@ pub async fn run<S: Store, C: Clock>(
     }
 }
 
-/// Waits until a demoted node has left Raft. Returns `false` if it hasn't after [`DEMOTION_WAIT_MAX`].
+/// Waits until a demoted node has left Raft. Returns `false` if it hasn't after
+/// [`DEMOTION_WAIT_MAX`].
 pub(crate) async fn wait_until_demoted<S: Store, C: Clock>(
     store: &S,
     clock: &C,

@@ -252,7 +252,8 @@ impl RaftNetworkV2<Types> for Client {
             biased;
             closed = cancel => return Err(closed.into()),
             response = tokio::time::timeout(SNAPSHOT_LIMIT, call) => {
-                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("snapshot took too long")))
+                let too_long = |_| Err(Status::deadline_exceeded("snapshot took too long"));
+                response.unwrap_or_else(too_long)
             }
         };
         // Whatever happened, the reader has ended or will at its next piece: its receiver is gone.

@@ -145,7 +145,9 @@ impl Store for ReplicatedStore {
                 }
                 reply.map(|reply| reply.applied).map_err(propose_error)
             }
-            () = wait_until_deposed(self.leadership.clone(), LOST_WAIT) => Err(ProposeError::TimedOut),
+            () = wait_until_deposed(self.leadership.clone(), LOST_WAIT) => {
+                Err(ProposeError::TimedOut)
+            }
         }
     }
 

@@ -604,7 +604,9 @@ proptest! {
     /// After any history nothing is held twice, nothing is leaked, and a fixpoint is one: deciding
     /// about everything once more changes nothing.
     #[test]
-    fn every_resource_has_one_owner_after_any_history(steps in prop::collection::vec(step(), 1..80)) {
+    fn every_resource_has_one_owner_after_any_history(
+        steps in prop::collection::vec(step(), 1..80),
+    ) {
         let mut world = World::new();
         let spec = Arc::new(NetworkSpec::ingress());
         world.apply(ChangeAuthor::Api, Change::CreateNetwork { id: id(999), spec });

@@ -185,8 +185,8 @@ pub fn visit(
     }
 }
 
-/// Docker's JSON of the fields of an object that are [`FieldEffect::Copied`], also of objects within it.
-/// Objects in lists and maps are left to the caller.
+/// Docker's JSON of the fields of an object that are [`FieldEffect::Copied`], also of objects
+/// within it. Objects in lists and maps are left to the caller.
 #[must_use]
 pub fn copied(node: &YamlNode, fields: &[FieldSpec], target: DeployTarget) -> serde_json::Value {
     fn add(

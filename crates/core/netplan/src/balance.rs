@@ -162,7 +162,9 @@ mod tests {
                 let mut mirror = slots.clone();
                 for step in rearrange(&mut slots, &backends) {
                     match step {
-                        SlotChange::Set(slot, backend) if slot < mirror.len() => mirror[slot] = backend,
+                        SlotChange::Set(slot, backend) if slot < mirror.len() => {
+                            mirror[slot] = backend;
+                        }
                         SlotChange::Set(slot, backend) => {
                             prop_assert_eq!(slot, mirror.len());
                             mirror.push(backend);

@@ -293,7 +293,9 @@ mod tests {
                             known.remove(&number);
                             rotation.set_peers(known.clone());
                         }
-                        Event::Handshake(generation, number) => rotation.saw_handshake(generation, number),
+                        Event::Handshake(generation, number) => {
+                            rotation.saw_handshake(generation, number)
+                        }
                         Event::Wait(time) => now += time,
                     }
                     let decision = rotation.decide(Millis(now));
@@ -301,7 +303,9 @@ mod tests {
                         let used = decision.uses.get(number);
                         let common = output.keys.intersection(&mine).count();
                         prop_assert_eq!(used.is_some(), common > 0);
-                        prop_assert!(used.is_none_or(|g| output.keys.contains(g) && mine.contains(g)));
+                        prop_assert!(
+                            used.is_none_or(|g| output.keys.contains(g) && mine.contains(g))
+                        );
                         prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
                     }
                     let newest = mine.iter().next_back();
@@ -312,7 +316,8 @@ mod tests {
                         let used = decision.uses.values().any(|used| used == dropped);
                         prop_assert!(late || !used);
                     }
-                    prop_assert_eq!(rotation.decide(Millis(now)), decision, "asking changes nothing");
+                    let again = rotation.decide(Millis(now));
+                    prop_assert_eq!(again, decision, "asking changes nothing");
                 }
             }
         }

@@ -1,8 +1,9 @@
 //! Computes the network state that one node's kernel should have.
 //!
-//! From the managers' network map and the node's containers, the [`NetworkPlanner`] derives the routes,
-//! neighbours, VXLAN forwarding entries and nftables set elements of each network namespace, and
-//! the smallest change from one state to the next. The `datapath` crate applies those changes.
+//! From the managers' network map and the node's containers, the [`NetworkPlanner`] derives the
+//! routes, neighbours, VXLAN forwarding entries and nftables set elements of each network
+//! namespace, and the smallest change from one state to the next. The `datapath` crate applies
+//! those changes.
 //!
 //! The desired state depends only on the network map and the containers, not on the order in which
 //! they were learned. The one exception is which load balancer slot a backend has.

@@ -1,5 +1,5 @@
-//! The [`NetworkPlanner`], which turns the network map and the node's containers into changes for each
-//! namespace.
+//! The [`NetworkPlanner`], which turns the network map and the node's containers into changes for
+//! each namespace.
 //!
 //! After every call, the desired states match the inputs, and the returned changes lead there from
 //! the previous states. The planner does not know whether they were applied.

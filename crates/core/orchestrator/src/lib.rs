@@ -54,7 +54,7 @@ impl Decider for Orchestrator {
     fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<ServiceId>) {
         match event {
             StateEvent::Service(service) | StateEvent::Task { service, .. } => {
-                drop(dirty.insert(*service))
+                dirty.insert(*service);
             }
             StateEvent::Node(node) => {
                 dirty.extend(view.tasks_on_node(*node).map(|task| task.service));

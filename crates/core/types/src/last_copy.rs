@@ -2,8 +2,8 @@
 //!
 //! Data goes only after its replacement has been read back and verified, or when a user names it.
 //! [`Deletion`] lists every occasion on which Shoal destroys volume data, a standby's copy, a
-//! backup or a Raft log. The functions that do the deleting take a [`DeletionPermit`], and only [`check`]
-//! issues one.
+//! backup or a Raft log. The functions that do the deleting take a [`DeletionPermit`], and only
+//! [`check`] issues one.
 
 use std::fmt;
 

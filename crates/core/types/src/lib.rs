@@ -1,8 +1,8 @@
 //! The domain model: services, tasks, nodes, networks, volumes and the cluster, with their specs,
 //! validation and limits.
 //!
-//! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::validate`] needs no
-//! further validation.
+//! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::validate`] needs
+//! no further validation.
 
 mod caller;
 mod capability;

@@ -131,7 +131,7 @@ impl Usage {
 
     fn touch(&mut self) {
         self.used_ns = buildkit::now().ns();
-        self.uses = self.uses + 1;
+        self.uses += 1;
     }
 }
 

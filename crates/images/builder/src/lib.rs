@@ -33,7 +33,6 @@ use futures::stream::BoxStream;
 use image_sharing::ImageSharing;
 use interfaces::SharedIds;
 use node_network::NetworkAttacher;
-use parking_lot::{Mutex, MutexGuard};
 use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
@@ -148,8 +147,8 @@ impl BuildBackend for Builder {
         job: &'a BuildJob,
         artifact: Arc<dyn Artifact>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
-        async move { Build { builder: self, job }.export(artifact::BuildOutput::of(&*artifact)?).await }
-            .boxed()
+        let build = Build { builder: self, job };
+        async move { build.export(artifact::BuildOutput::of(&*artifact)?).await }.boxed()
     }
 
     fn usage(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {

@@ -13,7 +13,7 @@ use base::IdGenerator;
 use builder::{BuildCache, BuildHost, Builder, BuilderConfig, StepOrder};
 use buildkit::BuildJob;
 use buildkit::proto::Exporter;
-use docker_api::object::CreateRequest;
+use docker_api::object::create::CreateRequest;
 use events::EventLog;
 use futures::StreamExt as _;
 use image_sharing::ImageSharing;

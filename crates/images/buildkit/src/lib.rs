@@ -1,7 +1,7 @@
 //! A server and a client for BuildKit's protocol, which `docker build`, buildx and Compose speak.
 //!
-//! A [`BuildBackend`] does the building. A build belongs to its client's calls, and is cancelled when
-//! they are dropped.
+//! A [`BuildBackend`] does the building. A build belongs to its client's calls, and is cancelled
+//! when they are dropped.
 
 mod backend;
 pub mod client;
@@ -24,8 +24,6 @@ pub use error::BuildError;
 pub use progress::{BuildProgress, ProgressEvent, Vertex, encode_events, now};
 pub use server::BuildkitServer;
 pub use session::{ClientSession, FileFilter};
-
-use parking_lot::{Mutex, MutexGuard};
 
 /// `sha256:…` of the bytes.
 #[must_use]

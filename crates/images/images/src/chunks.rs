@@ -1,8 +1,8 @@
 //! Connects async byte streams with the blocking code that reads and writes archives.
 //!
 //! [`feed`] and [`ChunkReader`] bring a stream to a blocking reader, for which a dropped sender is
-//! the end of the input. [`stream_from_writer`] turns a blocking writer into a stream. Both use bounded
-//! channels, so a slow peer holds back one thread and a few buffers.
+//! the end of the input. [`stream_from_writer`] turns a blocking writer into a stream. Both use
+//! bounded channels, so a slow peer holds back one thread and a few buffers.
 
 use std::io::{self, Read, Write};
 

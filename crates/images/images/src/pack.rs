@@ -58,8 +58,8 @@ impl Subtree {
     /// Looks for a path that is too long for an archive.
     ///
     /// Once a response is streaming, an error reaches the client only as a broken connection. This
-    /// finds the problem while it can still be explained. It stops after [`CHECK_TIMEOUT`] so that a
-    /// huge volume doesn't delay the response; writing the archive enforces the limit anyway.
+    /// finds the problem while it can still be explained. It stops after [`CHECK_TIMEOUT`] so that
+    /// a huge volume doesn't delay the response; writing the archive enforces the limit anyway.
     pub fn check_paths(&self) -> io::Result<()> {
         let deadline = Instant::now() + CHECK_TIMEOUT;
         self.visit(TreeKind::Merged, |_, fd, stat| {

@@ -1,9 +1,9 @@
 //! An HTTP client for image registries, as the OCI distribution specification describes them.
 //!
 //! [`RegistryClient`] holds a node's registry settings and answers queries that need no local
-//! images. A [`RegistrySession`] talks to one repository: it logs in, retries, and transfers manifests and
-//! blobs. The crate also defines the documents that registries serve. It stores nothing; pulling
-//! and pushing whole images is the job of the `images` crate.
+//! images. A [`RegistrySession`] talks to one repository: it logs in, retries, and transfers
+//! manifests and blobs. The crate also defines the documents that registries serve. It stores
+//! nothing; pulling and pushing whole images is the job of the `images` crate.
 
 mod auth;
 mod client;

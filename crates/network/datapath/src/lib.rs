@@ -365,7 +365,7 @@ impl NodeNetworking for DataPath {
     }
 
     async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
-        self.diagnose(network).await
+        self.run_diagnosis(network).await
     }
 
     async fn list_attached(&self) -> Result<Vec<String>, RuntimeError> {

@@ -60,7 +60,8 @@ prop_compose! {
         0..6,
     )) -> Vec<ServicePart> {
         let make = |(at, (on, name, alias, is_dnsrr, has_v4, has_v6, ports))| {
-
+            let on: usize = on;
+            let name: &str = name;
             let alias: Option<&str> = alias;
             let ports: Vec<(&str, bool)> = ports;
             ServicePart {
@@ -95,8 +96,11 @@ prop_compose! {
         count,
     )) -> Vec<EndpointPart> {
         let make = |(at, (on, service, serving, has_v4, has_v6, names))| {
-
-
+            let on: usize = on;
+            let service: Option<u128> = service;
+            let names: Vec<&str> = names;
+            let has_v4: bool = has_v4;
+            let has_v6: bool = has_v6;
             EndpointPart {
                 network: network_id(on),
                 task: TaskId(Id::from_u128(1_000_000 + at as u128).unwrap()),

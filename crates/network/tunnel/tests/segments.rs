@@ -287,7 +287,10 @@ proptest! {
         for (header, mut frame) in frames {
             let sound = header.gso_type == 0 || {
                 let mut sound = true;
-                split(&header, &mut frame.clone(), |segment| sound &= has_valid_checksums(segment)).unwrap();
+                split(&header, &mut frame.clone(), |segment| {
+                    sound &= has_valid_checksums(segment);
+                })
+                .unwrap();
                 sound
             };
             prop_assert!(sound);

@@ -333,7 +333,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             tokio::select! {
                 biased;
                 _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return StepOutcome::Cancelled,
-                changed = data_files.changed() => if changed.is_err() { return StepOutcome::Cancelled },
+                changed = data_files.changed() => {
+                    if changed.is_err() { return StepOutcome::Cancelled }
+                }
             }
         };
         self.given = files.iter().map(|(version, _)| *version).collect();

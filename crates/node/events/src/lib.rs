@@ -1,7 +1,7 @@
 //! The event log of this node, which `docker events` reads.
 //!
-//! Containers, images, networks, volumes and builds all publish here. Timestamps never repeat, and a
-//! reader never misses an event: one that falls too far behind is disconnected instead.
+//! Containers, images, networks, volumes and builds all publish here. Timestamps never repeat, and
+//! a reader never misses an event: one that falls too far behind is disconnected instead.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! This node's membership in a cluster: init, join, leave, restore and certificate renewal.
 //!
-//! [`Membership`] starts and stops the agent, the manager and the background tasks that run only in a
-//! cluster. It makes one change at a time. The files on disk decide what runs, so a daemon that
+//! [`Membership`] starts and stops the agent, the manager and the background tasks that run only in
+//! a cluster. It makes one change at a time. The files on disk decide what runs, so a daemon that
 //! restarts after a crash continues where the last one stopped.
 
 mod address;

@@ -19,8 +19,7 @@ use tonic::{Code, Status};
 use types::{Node, NodeDescription, NodeRole};
 
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
-use types::{ManagerStatus, NodeSpec};
-use wire::v1;
+use types::{ManagerStatus, NodeSpec, NodeStatus};
 
 use super::*;
 use crate::init::InitPlan;

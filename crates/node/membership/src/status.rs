@@ -1,8 +1,8 @@
 //! The published status of this node's membership.
 //!
-//! Readers never wait for the lock that a membership change holds, because leaving a cluster takes as
-//! long as the slowest container needs to stop. They read the last published status instead, and wait
-//! for a limited time only while a membership is starting.
+//! Readers never wait for the lock that a membership change holds, because leaving a cluster takes
+//! as long as the slowest container needs to stop. They read the last published status instead, and
+//! wait for a limited time only while a membership is starting.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Byte streams between two nodes, used for image sharing and volume replication.
 //!
-//! Workers have no permanent port, so both ends meet at a manager. The called node then opens a port
-//! for this one caller. If the caller cannot reach that port, the manager relays the stream.
+//! Workers have no permanent port, so both ends meet at a manager. The called node then opens a
+//! port for this one caller. If the caller cannot reach that port, the manager relays the stream.
 
 pub mod protocol;
 

@@ -1,7 +1,7 @@
 //! Restic's locks. A thread renews a lock for as long as it is held.
 //!
-//! The holder calls [`RepositoryLock::check`] before each step that relies on the lock, so that its work ends
-//! before others may take the lock for stale.
+//! The holder calls [`RepositoryLock::check`] before each step that relies on the lock, so that its
+//! work ends before others may take the lock for stale.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::Repository;

@@ -192,15 +192,23 @@ mod tests {
     use super::*;
 
     proptest! {
-            #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+            #![proptest_config(ProptestConfig {
+                rng_seed: RngSeed::Fixed(1),
+                ..Default::default()
+            })]
 
             #[test]
-            fn an_entry_survives_a_round_trip(name: Vec<u8>, target: Vec<u8>, mode in 0..0o10000u32, time: i32) {
+            fn an_entry_survives_a_round_trip(
+                name: Vec<u8>, target: Vec<u8>, mode in 0..0o10000u32, time: i32
+            ) {
                 let mode = mode | KINDS[mode as usize % 6].1;
                 let modified_s = time.into();
     let modified_ns = mode.into();
-                let entry = TreeEntry { name, target, mode, modified_s, modified_ns, ..TreeEntry::default() };
-                let blob = encode_directory(vec![TreeNode::from_entry(&entry, &entry.name)]).unwrap();
+                let entry = TreeEntry {
+                    name, target, mode, modified_s, modified_ns, ..TreeEntry::default()
+                };
+                let node = TreeNode::from_entry(&entry, &entry.name);
+                let blob = encode_directory(vec![node]).unwrap();
                 prop_assert_eq!(parse_directory(&blob).unwrap()[0].to_entry().unwrap(), entry);
             }
         }

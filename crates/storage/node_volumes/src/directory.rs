@@ -6,10 +6,10 @@ use replication::Replica;
 use runtime::{Volume, VolumeDirError, VolumeMark};
 use types::{ReplicaState, VolumeId};
 
+use crate::VolumeHost;
 use crate::blocking_stream::aborted;
 use crate::shared_state::LocalVolumeData;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, };
 
 impl VolumeHost {
     /// Returns the volume's directory or its copy, whichever has the later generation.

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex};
 use base::Millis;
+use parking_lot::Mutex;
 use replication::Replica;
 use replication::frame::SyncHeader;
 use types::{NodeId, VolumeId};
 
+use crate::VolumeHost;
 use crate::blocking_stream::aborted;
 use crate::shared_state::{LocalVolumeData, SharedVolume};
-use crate::{VolumeHost, };
 
 /// The group syncs in progress, by their primary and their number.
 pub(crate) type GroupCommits = Mutex<BTreeMap<(NodeId, u64), Weak<Members>>>;
@@ -52,7 +52,8 @@ impl<'a> PreparedSync<'a> {
             commits.insert(key, Arc::downgrade(&members));
         }
         drop(commits);
-        members.lock()
+        members
+            .lock()
             .insert(slot.id, PreparedMember { slot: Arc::clone(slot), head, is_committed: false });
         Self { node, primary, id: slot.id, members }
     }

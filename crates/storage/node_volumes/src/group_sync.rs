@@ -21,7 +21,7 @@ use types::{NodeId, Volume, VolumePhase};
 use crate::blocking_stream::{BlockingStream, CancellableWriters, aborted};
 use crate::primary::{SyncSource, is_catching_up, sync_remark};
 use crate::worker::VolumeWorker;
-use crate::{TICK, blocking,  now};
+use crate::{TICK, blocking, now};
 
 /// A volume whose primary is this node. It exists for as long as one worker's role does.
 pub(crate) struct GroupMember {

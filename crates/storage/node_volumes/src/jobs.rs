@@ -12,17 +12,17 @@ mod restore;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use parking_lot::{Mutex};
 use interfaces::volumes::VolumeOrder;
+use parking_lot::Mutex;
 use runtime::Volume;
 use types::{JobFindings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 
 pub use self::repository::{list_backups, open_target};
 use crate::shared_state::SharedVolume;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, blocking, };
+use crate::{VolumeHost, blocking};
 
 struct RunningJob {
     job: VolumeJob,

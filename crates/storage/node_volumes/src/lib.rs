@@ -26,13 +26,13 @@ mod worker;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use base::Millis;
 use interfaces::Clock;
 use interfaces::volumes::{OpenPeer, StandbyAck, VolumeOrder, VolumeWorkerChannels};
+use parking_lot::Mutex;
 use runtime::ContainerRuntime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -157,7 +157,6 @@ async fn blocking<T: Send + 'static>(
 ) -> io::Result<T> {
     interfaces::run_blocking(work).await?
 }
-
 
 fn now() -> Millis {
     clock::SystemClock.monotonic()

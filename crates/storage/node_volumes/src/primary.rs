@@ -1,12 +1,12 @@
 //! The primary's role: sends syncs to the standby, and the requests that extend its tasks' leases.
 
 use std::io;
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use interfaces::peers::PeerStream;
 use interfaces::volumes::StandbyAck;
+use parking_lot::{Mutex, MutexGuard};
 use replication::frame::{Frame, SyncHeader};
 use replication::{ReplicationSender, SyncStats};
 use runtime::VolumeWriters;
@@ -15,7 +15,7 @@ use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::blocking_stream::with_timeout;
 use crate::worker::VolumeWorker;
-use crate::{TICK, blocking,  now};
+use crate::{TICK, blocking, now};
 
 /// A volume's block hashes and the writes since the last sync. They outlive a role, because after a
 /// move they prove that the old directory can be deleted.
@@ -23,7 +23,7 @@ use crate::{TICK, blocking,  now};
 pub(crate) struct SyncSource(Arc<Mutex<Option<(ReplicationSender, VolumeWriters)>>>);
 
 impl SyncSource {
-    pub(crate) fn self.lock() -> MutexGuard<'_, Option<(ReplicationSender, VolumeWriters)>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<(ReplicationSender, VolumeWriters)>> {
         self.0.lock()
     }
 
@@ -45,8 +45,8 @@ impl VolumeWorker {
         {
             let mut status = self.shared.status();
             status.synced_at = None;
-status.primary_heard_at = None;
-status.last_sync = None;
+            status.primary_heard_at = None;
+            status.last_sync = None;
             status.problem = None;
         }
         self.host.publish();
@@ -88,7 +88,7 @@ status.last_sync = None;
 
     async fn renew_lease_on(&self, standby: NodeId, mut stream: PeerStream) -> io::Result<()> {
         let mut bytes = Vec::new();
-let generation = self.volume.generation;
+        let generation = self.volume.generation;
         Frame::Questions(self.header()).write(&mut bytes)?;
         loop {
             // An answer would let the tasks keep writing to a disk that no longer counts.

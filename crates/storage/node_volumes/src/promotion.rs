@@ -18,11 +18,11 @@ use safefs::remove;
 use types::last_copy::{self, Deletion, DeletionPermit, LastCopyError};
 use types::{HandoverKind, ScrubStatus, VolumeHandover, VolumeId, retained};
 
+use crate::VolumeHost;
 use crate::primary::SyncSource;
 use crate::shared_state::LocalVolumeData;
 use crate::standby::CHECK_BYTES;
 use crate::worker::VolumeWorker;
-use crate::{VolumeHost, };
 
 impl VolumeHost {
     fn staged_dir(&self, id: VolumeId) -> PathBuf {
@@ -136,7 +136,7 @@ impl VolumeWorker {
     /// Deletes or retains the directory of a generation that has ended.
     pub(crate) fn retire_directory(&self, source: &SyncSource) -> io::Result<()> {
         let runtime = &self.host.runtime;
-let name = &self.shared.name;
+        let name = &self.shared.name;
         runtime.check_volume_idle(name)?;
         let _dir = self.shared.directory_lock.lock();
         let next = self.shared.status().data.as_ref().map(|found| found.generation + 1);
@@ -167,7 +167,7 @@ let name = &self.shared.name;
         }
         let mut status = self.shared.status();
         status.synced_at = None;
-status.last_sync = None;
+        status.last_sync = None;
         Ok(())
     }
 
@@ -260,11 +260,12 @@ status.last_sync = None;
         };
         let dest = self.host.built_dir(self.shared.id);
         self.with_copy(Replica::open, &head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
-        let mut volume = Volume::default();
-        volume.name = self.shared.name.clone();
-volume.labels = head.labels;
-        volume.created_at_ms = head.created_at_ms;
-        Ok(Some(volume))
+        Ok(Some(Volume {
+            name: self.shared.name.clone(),
+            labels: head.labels,
+            created_at_ms: head.created_at_ms,
+            ..Volume::default()
+        }))
     }
 
     /// Opens the copy, or starts one of `volume`, and keeps its checksums for the next time.

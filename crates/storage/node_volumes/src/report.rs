@@ -18,7 +18,7 @@ use types::{
 pub(crate) use self::health::DirectoryHealth;
 use crate::primary::is_catching_up;
 use crate::shared_state::SharedVolume;
-use crate::{TICK, VolumeHost, blocking,  now};
+use crate::{TICK, VolumeHost, blocking, now};
 
 pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     let mut volumes = node.runtime.volumes().subscribe();
@@ -76,7 +76,9 @@ impl VolumeHost {
         *self.health.lock() = health;
         let mut all = listed?;
         // Managers of earlier releases go by this list alone.
-        let failed: Vec<String> = self.volumes.lock()
+        let failed: Vec<String> = self
+            .volumes
+            .lock()
             .values()
             .filter(|slot| slot.status().failure.is_some())
             .map(|slot| slot.name.clone())
@@ -97,7 +99,7 @@ impl VolumeHost {
             if is_readable { replication::free_bytes(self.runtime.volumes().dir())? } else { 0 };
         self.report.send_modify(|report| {
             let replicas = self.replicas();
-let removed = removed.into_iter().collect();
+            let removed = removed.into_iter().collect();
             *report =
                 Some(NodeVolumes { free_bytes, local, replicas, removed, runs_group_jobs: true });
         });

@@ -6,9 +6,9 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
 use base::{Millis, Timestamp};
 use interfaces::volumes::{LeasePromise, VolumeOrder};
+use parking_lot::{Mutex, MutexGuard};
 use replication::frame::SyncHeader;
 use replication::{CopyChecksums, SyncStats};
 use tokio::sync::{mpsc, watch};
@@ -16,8 +16,8 @@ use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
 
 use crate::blocking_stream::aborted;
 use crate::group_sync::GroupMember;
+use crate::now;
 use crate::standby::IncomingStream;
-use crate::{ now};
 
 pub(crate) struct SharedVolume {
     pub(crate) id: VolumeId,

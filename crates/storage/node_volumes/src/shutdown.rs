@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::shared_state::SharedVolume;
-use crate::{VolumeHost,  now};
+use crate::{VolumeHost, now};
 
 /// Shims of earlier releases cannot pause their container, and never report that they have.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,8 +13,8 @@ use interfaces::peers::PeerStream;
 use interfaces::volumes::LeasePromise;
 use replication::frame::{Frame, SyncHeader};
 use replication::{
-    HandledRequest, Replica, ReusableData, answer_greeting, commit_sync, is_other_directory,
-    receive,
+    HandledRequest, Replica, ReusableData, answer_greeting, commit_sync, handle_request,
+    is_other_directory,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -25,7 +25,7 @@ use crate::blocking_stream::{BlockingStream, aborted, with_timeout};
 use crate::group_commit::PreparedSync;
 use crate::shared_state::LocalVolumeData;
 use crate::worker::VolumeWorker;
-use crate::{TICK, VolumeHost,  now};
+use crate::{TICK, VolumeHost, now};
 
 /// A sync stream whose greeting has been read.
 pub(crate) struct IncomingStream {

@@ -60,14 +60,14 @@ async fn follow_orders(
     mut streams: mpsc::Receiver<IncomingStream>,
 ) {
     let mut orders = shared.orders.clone();
-let source = SyncSource::default();
+    let source = SyncSource::default();
     while orders.has_changed().is_ok() {
         let order = orders.borrow_and_update().clone();
         let Some(VolumeOrder { volume, .. }) = order else {
             source.release().await;
             if observe(host, shared).await.is_ok_and(|found| found.is_none()) {
                 let runtime = host.runtime.clone();
-let id = shared.id.to_string();
+                let id = shared.id.to_string();
                 let _ = blocking(move || runtime.volumes().remove_tombstone(&id)).await;
                 return;
             }
@@ -75,7 +75,7 @@ let id = shared.id.to_string();
             continue;
         };
         let host = Arc::clone(host);
-let shared = Arc::clone(shared);
+        let shared = Arc::clone(shared);
         let worker =
             VolumeWorker { host, shared, volume: Arc::new(volume), is_same_work: has_same_roles };
         if let Err(error) = worker.perform(&source, &mut streams).await {
@@ -84,8 +84,8 @@ let shared = Arc::clone(shared);
         if worker.check_current().is_err() {
             let mut status = worker.shared.status();
             status.problem = None;
-status.remark = None;
-status.move_step = None;
+            status.remark = None;
+            status.move_step = None;
         }
     }
 }
@@ -95,7 +95,7 @@ async fn observe(
     slot: &Arc<SharedVolume>,
 ) -> io::Result<Option<LocalVolumeData>> {
     let node = Arc::clone(node);
-let own = Arc::clone(slot);
+    let own = Arc::clone(slot);
     let found = blocking(move || node.find_data(own.id, &own.name)).await?;
     slot.status().observe(found.clone());
     Ok(found)
@@ -113,7 +113,7 @@ fn has_same_roles(a: &Volume, b: &Volume) -> bool {
 fn decide_role(me: NodeId, volume: &Volume, found: Option<&LocalVolumeData>) -> Role {
     let dir = found.filter(|item| item.state == ReplicaState::Open).map(|item| item.generation);
     let is_opening = volume.phase == VolumePhase::Opening;
-let is_current = dir == Some(volume.generation);
+    let is_current = dir == Some(volume.generation);
     let awaits_standby =
         volume.policy().is_replicated && volume.standby.is_none() && !volume.services.is_empty();
     match volume.primary {
@@ -162,7 +162,7 @@ impl VolumeWorker {
         }
         let mut status = self.shared.status();
         status.problem = None;
-status.remark = None;
+        status.remark = None;
         Ok(())
     }
 
@@ -212,7 +212,7 @@ status.remark = None;
     /// attempt.
     pub(crate) async fn report_and_back_off(&self, error: &io::Error) {
         let message = Some(error.to_string());
-let volume = &self.shared.name;
+        let volume = &self.shared.name;
         let (before, ticks) = match error.kind() {
             io::ErrorKind::ConnectionAborted => (message.clone(), 1),
             io::ErrorKind::ResourceBusy | io::ErrorKind::WouldBlock => {

@@ -1,8 +1,9 @@
 //! Replication of directories that programs keep writing to.
 //!
-//! The primary's [`ReplicationSender`] finds what has changed and streams it to the standby's [`Replica`].
-//! A copy is always the directory as it was at one moment, because only a whole sync counts. This
-//! crate knows nothing about containers, managers or connections, and all of its calls block.
+//! The primary's [`ReplicationSender`] finds what has changed and streams it to the standby's
+//! [`Replica`]. A copy is always the directory as it was at one moment, because only a whole sync
+//! counts. This crate knows nothing about containers, managers or connections, and all of its calls
+//! block.
 
 mod audit;
 mod blocks;

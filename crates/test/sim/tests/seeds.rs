@@ -52,8 +52,8 @@ fn volumes_never_have_two_writers() {
     for seed in 1..=24 {
         let outcome = run(SimPlan::for_volumes(seed));
         assert_eq!(outcome.violation, None, "sim --volumes --seed {seed}\n{}", outcome.state);
-        failovers = failovers + outcome.openings.0;
-        moves = moves + outcome.openings.1;
+        failovers += outcome.openings.0;
+        moves += outcome.openings.1;
     }
     println!("{failovers} failovers, {moves} moves");
     assert!(failovers >= 12 && moves >= 6, "too little has happened");

@@ -126,7 +126,8 @@ mod tests {
                 spec,
                 content_version: 0,
             };
-            serde_json::to_value(SecretOrConfigObject::from_record(&object)).unwrap()["Spec"]["Data"].clone()
+            let object = SecretOrConfigObject::from_record(&object);
+            serde_json::to_value(object).unwrap()["Spec"]["Data"].clone()
         };
         assert_eq!(shown(SecretOrConfigKind::Secret), serde_json::Value::Null);
         assert_eq!(shown(SecretOrConfigKind::Config), "aGlkZGVu");

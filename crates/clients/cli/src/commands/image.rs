@@ -494,7 +494,11 @@ async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
             "ID": if args.no_trunc { step.id.clone() } else { human::short_id(bare) },
             "CreatedSince": if step.created == 0 { "N/A".into() } else { human::ago(now, created) },
             "CreatedAt": created.to_string(),
-            "CreatedBy": if args.no_trunc { by } else { human::truncate(&by, CREATED_BY_CHARS_MAX) },
+            "CreatedBy": if args.no_trunc {
+                by
+            } else {
+                human::truncate(&by, CREATED_BY_CHARS_MAX)
+            },
             "Size": human::size(step.size), "Comment": step.comment,
         }))
     };

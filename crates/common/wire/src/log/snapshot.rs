@@ -35,12 +35,7 @@ pub fn encode_snapshot<E>(
         count += 1;
         sink(&buffer).map(|()| count)
     };
-    let index = view.index();
-    let time = view.time().0;
-    // The entry that raised the level may have been compacted, so the snapshot itself must stop an
-    // older manager.
-    let format = view.cluster().map_or(FORMAT, |cluster| cluster.format_level.max(FORMAT));
-    let mut records = put(Record::Head(form::SnapshotHead { format, index, time }))?;
+    let mut records = put(Record::Head(head_of(view)))?;
     if let Some(cluster) = view.cluster() {
         records = put(Record::Cluster((&**cluster).into()))?;
     }
@@ -91,6 +86,13 @@ pub fn encode_snapshot<E>(
     }
     put(Record::End(form::SnapshotEnd { records }))?;
     Ok(())
+}
+
+fn head_of(view: &Snapshot) -> form::SnapshotHead {
+    // The entry that raised the level may have been compacted, so the snapshot itself must stop an
+    // older manager.
+    let format = view.cluster().map_or(FORMAT, |cluster| cluster.format_level.max(FORMAT));
+    form::SnapshotHead { format, index: view.index(), time: view.time().0 }
 }
 
 /// Reads what `encode_snapshot` gave.

@@ -168,9 +168,8 @@ mod tests {
         theirs.send_terminal(&std::fs::File::open("/dev/null").unwrap().into()).unwrap();
         theirs.send_failure(&failure);
         assert!(matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Terminal(_)));
-        assert!(
-            matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Failed(output) if output == failure)
-        );
+        let message = ours.next_message(Duration::ZERO).unwrap();
+        assert!(matches!(message, ChildMessage::Failed(output) if output == failure));
         theirs.check_peer().unwrap();
         drop(theirs);
         assert!(matches!(ours.next_message(Duration::ZERO).unwrap(), ChildMessage::Executed));

@@ -9,7 +9,7 @@ use dispatch::{ClockReadings, HeartbeatTracker};
 use interfaces::store::{AppliedProposal, ProposeError, Store};
 use interfaces::{ChangeBatch, ChangeCursor, Clock, SessionLink};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StateEvent};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::{NodeDescription, NodeId, NodeRole, NodeState, TaskId, TaskState};
 use wire::v1::manager_message::Message as Out;
@@ -21,6 +21,7 @@ use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
 use super::session::{Inventory, Session};
 use super::session_info::SessionPublisher;
+use super::session_reader::read_session;
 use super::suspicion::SuspicionTracker;
 use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, SubscribedNodes};
 use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, ManagerTiming, SUBSCRIPTIONS_MAX};
@@ -583,26 +584,4 @@ pub(super) fn dispatch_change_set(change: Change) -> ChangeSet {
 fn down_grace(view: &Snapshot) -> Millis {
     let spec = view.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
     spec.down_grace.max(Millis(spec.heartbeat().0.saturating_mul(2)))
-}
-
-/// Carries a session's messages into the loop, until either is gone.
-async fn read_session(
-    node: NodeId,
-    session: u64,
-    mut rx: mpsc::Receiver<NodeMessage>,
-    handle: DispatcherHandle,
-) {
-    let waiting = Arc::new(Semaphore::new(wire::MESSAGE_BYTES_MAX));
-    while let Some(message) = rx.recv().await {
-        let bytes = prost::Message::encoded_len(&message).min(wire::MESSAGE_BYTES_MAX);
-        let Ok(_share) = Arc::clone(&waiting).acquire_many_owned(bytes as u32).await else {
-            return;
-        };
-        let message =
-            DispatcherCommand::FromNode { node, session, message: Box::new(message), _share };
-        if handle.inbox.send(message).await.is_err() {
-            return;
-        }
-    }
-    let _ = handle.inbox.send(DispatcherCommand::Detached { node, session }).await;
 }

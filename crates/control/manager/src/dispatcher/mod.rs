@@ -12,6 +12,7 @@ mod report_batch;
 mod report_limits;
 mod session;
 mod session_info;
+mod session_reader;
 mod suspicion;
 mod unknown_tasks;
 pub(crate) mod volume_orders;

@@ -190,7 +190,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 && view.volume(&new.name).is_some_and(|old| old.generation < new.generation)
             {
                 let home = new.primary.map(|node| view.node_name(node));
-                tracing::info!(volume = new.name, home, new.arrival = ?new.handover, "volume moves");
+                tracing::info!(
+                    volume = new.name,
+                    home,
+                    new.arrival = ?new.handover,
+                    "volume moves"
+                );
                 self.volumes.undecided.insert(new.id);
             }
         }

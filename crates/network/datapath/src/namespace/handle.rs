@@ -186,7 +186,8 @@ impl NamespaceHandle {
         &self.links
     }
 
-    /// Like [`NamespaceHandle::index`], but queries the kernel only once, however many links are missing.
+    /// Like [`NamespaceHandle::index`], but queries the kernel only once, however many links are
+    /// missing.
     fn cached_index(&mut self, name: &str) -> io::Result<Option<u32>> {
         if self.missed {
             return Ok(self.links.get(name).copied());

@@ -125,7 +125,10 @@ impl DataPath {
     }
 
     /// Compares one network with the plan, and measures the paths to its peers.
-    pub(crate) async fn diagnose(&self, network: NetworkId) -> Result<NetworkCheck, RuntimeError> {
+    pub(crate) async fn run_diagnosis(
+        &self,
+        network: NetworkId,
+    ) -> Result<NetworkCheck, RuntimeError> {
         let problems = self.check(network).await?;
         let unknown_senders =
             self.with_node("look for strangers", move |n| n.unknown_senders(network)).await?;

@@ -122,11 +122,10 @@ where
         let volumes = self.volumes_of(service, &spec, assignment);
         let mounted = volumes.mounted.clone();
         let isolation_stop = spec.container.isolation_stop();
-        let wanted = desired_task(assignment.desired);
-        let (tx, rx) = watch::channel(wanted);
-        // What it refers to came before it, in this session or in the one to come.
+        let wanted = watch::Sender::new(desired_task(assignment.desired));
+        // The task's networks were sent before it, in this session or in the next one.
         let number = self.network_maps.max(1);
-        let (connect, connected) = watch::channel((number, network.container.connected.clone()));
+        let connected = watch::Sender::new((number, network.container.connected.clone()));
         self.loops.spawn(
             TaskLoop {
                 node: Arc::clone(&self.node),
@@ -138,8 +137,8 @@ where
                 network,
                 listening: PortReadiness::new(assignment.network.as_ref()),
                 network_map: (number, self.applied_maps.clone()),
-                wanted: rx,
-                connected,
+                wanted: wanted.subscribe(),
+                connected: connected.subscribe(),
                 unconnected: None,
                 scope,
                 refused: rejected,
@@ -150,8 +149,6 @@ where
             }
             .run(),
         );
-        let wanted = tx;
-        let connected = connect;
         self.tasks
             .insert(id, LocalTask { stored, status, wanted, connected, mounted, isolation_stop });
     }

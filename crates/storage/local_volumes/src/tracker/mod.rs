@@ -1,8 +1,8 @@
 //! Tracks which parts of which files are written, so that a sync reads only those.
 //!
-//! One thread collects the kernel's events for a whole file system, and each [`WriteWatch`] accumulates
-//! its own copy. Files are identified only by inode. A watch either reports every write since the
-//! previous call, or reports that the writes are unknown.
+//! One thread collects the kernel's events for a whole file system, and each [`WriteWatch`]
+//! accumulates its own copy. Files are identified only by inode. A watch either reports every write
+//! since the previous call, or reports that the writes are unknown.
 
 #![allow(unsafe_code)]
 

@@ -12,7 +12,7 @@ use runtime::VolumeDirError;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 
 use crate::shared_state::SharedVolume;
-use crate::{VolumeHost,  now};
+use crate::{VolumeHost, now};
 
 /// How long a failed read counts. Nothing is read while it does, so it has to expire.
 const READ_FAILURE_LASTS: Millis = Millis::from_secs(60);

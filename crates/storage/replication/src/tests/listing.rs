@@ -103,7 +103,8 @@ proptest! {
             }
             scanner.capture(&mut reporter, &mut |_, _, _| Ok(())).unwrap();
             prop_assert_eq!(scanner.tree(), &listed(&primary));
-            let patch = TreePatch::between(&patched, scanner.tree(), SyncHeader::default()).unwrap();
+            let header = SyncHeader::default();
+            let patch = TreePatch::between(&patched, scanner.tree(), header).unwrap();
             patched = patch.apply(&patched).unwrap().tree;
             prop_assert_eq!(&patched, scanner.tree());
         }

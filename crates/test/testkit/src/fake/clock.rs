@@ -1,7 +1,7 @@
 //! A virtual clock for each simulated node, based on tokio's paused clock.
 //!
-//! A node's wall clock can be skewed, and its processes can be suspended with a [`SuspendGate`]. Time
-//! advances only when every task is idle.
+//! A node's wall clock can be skewed, and its processes can be suspended with a [`SuspendGate`].
+//! Time advances only when every task is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -47,7 +47,13 @@ fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> 
     let spec = &service.spec;
     let container = &service.spec.task.container;
     let (running, desired) = task_counts(view, service);
-    let reason = |item: &ServiceReason| json!({ "Code": item.code, "Message": item.message, "Count": item.count });
+    let reason = |item: &ServiceReason| {
+        json!({
+            "Code": item.code,
+            "Message": item.message,
+            "Count": item.count,
+        })
+    };
     let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
     if reasons.is_empty() && running < desired {
         reasons.extend(slow_start(turn, service));

@@ -17,31 +17,31 @@ const FILTERS: &[&str] = &["id", "label", "name", "names"];
 macro_rules! of_kind {
     ($module:ident, $kind:expr) => {
         pub(crate) mod $module {
-            use super::{Answer, ApiRequest, SecretOrConfigKind, Turn};
+            use super::{ApiRequest, ApiResult, ClusterRequest, SecretOrConfigKind};
 
             const KIND: SecretOrConfigKind = $kind;
 
-            pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::list(&turn, &request, KIND)
             }
 
-            pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::get(&turn, &request, KIND)
             }
 
-            pub(crate) async fn create(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn create(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::create(turn, request, KIND).await
             }
 
-            pub(crate) async fn update(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn update(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::update(turn, request, KIND).await
             }
 
-            pub(crate) async fn compare(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn compare(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::compare(turn, request, KIND).await
             }
 
-            pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+            pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
                 super::remove(turn, request, KIND).await
             }
         }

@@ -512,7 +512,7 @@ pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> ApiRes
         .and_then(image_sharing::distribution)
     {
         Some(of_worker) => {
-            match tokio::time::timeout(image_sharing::REGISTRY_TIMEOUT, lookup).await {
+            match tokio::time::timeout(::image_sharing::REGISTRY_TIMEOUT, lookup).await {
                 Ok(Ok(found)) => found,
                 Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
             }

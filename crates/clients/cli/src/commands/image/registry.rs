@@ -86,7 +86,11 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
         let words = item["description"].as_str().unwrap_or_default().replace(char::is_control, " ");
         row_of(json!({
             "Name": item["name"], "StarCount": item["star_count"].to_string(),
-            "Description": if args.no_trunc { words } else { human::truncate(&words, DESCRIPTION_CHARS_MAX) },
+            "Description": if args.no_trunc {
+                words
+            } else {
+                human::truncate(&words, DESCRIPTION_CHARS_MAX)
+            },
             "IsOfficial": if item["is_official"] == true { "[OK]" } else { "" },
         }))
     };
