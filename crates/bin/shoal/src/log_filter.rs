@@ -22,7 +22,7 @@ const MOVED: &[(&str, &str)] = &[
     ("runtime::image", "images"),
     ("runtime::image", "registry"),
     ("runtime::log_driver", "logs::driver"),
-    ("runtime::logs", "logs::reader"),
+    ("runtime::logs", "logs"),
     ("runtime::sweep", "images::gc"),
     ("runtime::tracker", "local_volumes::tracker"),
     ("runtime::transfer", "images::transfer"),

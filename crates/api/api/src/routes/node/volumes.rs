@@ -79,9 +79,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
             .hint("the driver local mounts nfs, cifs and tmpfs, too"));
     }
     check_policy(&node, &wanted)?;
-    let mut volume = Volume::default();
-    volume.options = wanted.driver_opts;
-    volume.labels = wanted.labels;
+    let volume = Volume { options: wanted.driver_opts, labels: wanted.labels, ..Volume::default() };
     let created = node.runtime.volumes().create(&wanted.name, volume).await;
     let created = created.map_err(|error| fault(&error))?;
     set_object_name(&request, &created.name);
