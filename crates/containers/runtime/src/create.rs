@@ -286,6 +286,8 @@ fn custom_seccomp_filter(
     if compiled.len() > INSTRUCTIONS_MAX {
         return Err(invalid("--security-opt", "seccomp profile: it has too many rules"));
     }
+    // Replicas with the same profile would otherwise write the same temporary file at once.
+    let _saving = inner.seccomp_filters.lock();
     save_filter(inner, &compiled)
 }
 

@@ -301,7 +301,6 @@ impl<M: Machine> RaftStore<M> {
         let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
         let (first, end) = self.inner.wal.range();
         let snapshot = self.inner.snapshot.lock();
-        let snapshot = snapshot;
         StoreMetrics {
             term: raft.current_term,
             last_index: raft.last_log_index.unwrap_or(0),

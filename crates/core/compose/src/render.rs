@@ -72,7 +72,9 @@ fn render(node: &YamlNode, form: &FieldForm) -> Json {
         (FieldForm::Bytes, YamlValue::Int(bytes)) => json!(bytes.to_string()),
         (FieldForm::Mode, YamlValue::Int(mode)) => json!(format!("0{mode:o}")),
         (FieldForm::Duration, YamlValue::Int(nanos)) => {
-            json!(types::format_go_duration(base::Millis(nanos.unsigned_abs() / 1_000_000)))
+            let sign = if *nanos < 0 { "-" } else { "" };
+            let millis = base::Millis(nanos.unsigned_abs() / 1_000_000);
+            json!(format!("{sign}{}", types::format_go_duration(millis)))
         }
         (FieldForm::Float, YamlValue::Float(number)) => {
             let single = (*number as f32).to_string().parse().unwrap_or(*number);

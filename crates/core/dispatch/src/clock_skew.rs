@@ -207,8 +207,8 @@ mod tests {
             "Unknown",
             "clock 10 s ahead",
             "clock 12 s ahead",
-            "Right",
-            "Right",
+            "InSync",
+            "InSync",
             "clock 10 s ahead",
         ];
         assert_eq!(reported, want);
@@ -252,6 +252,6 @@ mod tests {
         };
         assert_eq!(judge(&mut clocks), ["Unknown"; 3]);
         clocks.record(node_id("C"), ClockReading::new(-60_000, 0));
-        assert_eq!(judge(&mut clocks), ["clock 60 s ahead", "Right", "Right"]);
+        assert_eq!(judge(&mut clocks), ["clock 60 s ahead", "InSync", "InSync"]);
     }
 }

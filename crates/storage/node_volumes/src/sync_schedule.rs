@@ -272,10 +272,11 @@ impl SyncSchedule {
     }
 
     /// Runs blocking work between two syncs. An error closes the stream.
-    async fn with_stream<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut ReplicationSender, &mut BlockingStream) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
+    async fn with_stream<T, F>(&self, work: F) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut ReplicationSender, &mut BlockingStream) -> io::Result<T> + Send + 'static,
+    {
         let GroupMember { worker, source, stream, .. } = &*self.member;
         let mut stream = worker.unless_superseded(Arc::clone(stream).lock_owned()).await?;
         let source = source.clone();
