@@ -50,7 +50,7 @@ impl MetricsServer {
         self.address
     }
 
-    /// Answers until told to stop. `facts` is called for each scrape.
+    /// Serves requests until shutdown. `facts` is called for each scrape.
     pub async fn run<F, R>(self, facts: F, shutdown: impl Future<Output = ()> + Send)
     where
         F: Fn() -> R + Send + Sync + 'static,

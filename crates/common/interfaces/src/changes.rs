@@ -53,7 +53,7 @@ pub enum ChangeBatch {
 /// Events of one applied log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryEvents {
-    /// Name of the caller who asked for the changes; empty when nobody did.
+    /// Name of the caller who requested the changes. Empty for the cluster's own changes.
     pub caller: Arc<str>,
     events: Arc<[StateEvent]>,
 }

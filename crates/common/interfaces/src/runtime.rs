@@ -132,7 +132,7 @@ pub struct ImageRecord {
 pub struct ImageProgress {
     /// Short digest of the layer or a word such as `manifest`.
     pub id: String,
-    /// `Downloading`, `Extracting`, `Pull complete`, `Already exists`…: Docker's words.
+    /// Docker's status text, such as `Downloading`, `Extracting` or `Pull complete`.
     pub status: String,
     pub current: u64,
     pub total: u64,

@@ -20,7 +20,7 @@ use crate::errors::{self, conflict, failed, invalid, not_running, with_step};
 use crate::request::resources;
 use crate::{ContainerSettings, ContainerStatus, Supervisor};
 
-/// Signal and grace of one stop; `None`: the container's own.
+/// Overrides for one stop. `None` selects the container's own signal or grace period.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StopOptions {
     pub signal: Option<i32>,
@@ -165,7 +165,7 @@ impl Supervisor {
         with_deadline(deadline, container.wait_until(is_done)).await.map(|_| true)
     }
 
-    /// Stops it for the shutdown of the machine: its policy holds at the next boot.
+    /// Stops the container for a host shutdown. Its restart policy applies at the next boot.
     pub(crate) async fn halt(&self, container: &StandaloneContainer) -> Result<(), Fault> {
         let mut turn = self.catch_up(container).await;
         turn.starters.clear();
@@ -178,7 +178,7 @@ impl Supervisor {
             .map(drop)
     }
 
-    /// Sends a signal. After SIGKILL or its stop signal no policy starts the container again.
+    /// Sends a signal. After SIGKILL or the stop signal, the restart policy no longer applies.
     pub async fn kill(&self, container: &StandaloneContainer, signal: i32) -> Result<(), Fault> {
         let turn = self.catch_up(container).await;
         let mut settings = container.draft();
@@ -241,7 +241,7 @@ impl Supervisor {
         let mut settings = container.draft();
         settings.record.goal = goal;
         container.publish(|now| now.removal = None);
-        // Removing is the way out of a full disk.
+        // Removal must work on a full disk, because it frees space.
         self.store_best_effort(container, settings).await;
         turn.starters.clear();
         let deadline = turn.request_stop(StopRequest::kill());
@@ -274,8 +274,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Waits from this call on, not from the first poll: the client starts the container next.
-    /// Gives the exit code, and the fault of a removal that failed.
+    /// Starts waiting at this call, not at the first poll, because the client starts the container
+    /// next. Yields the exit code, and the error if a removal failed.
     pub fn wait(
         container: Arc<StandaloneContainer>,
         condition: WaitCondition,
@@ -311,7 +311,7 @@ impl Supervisor {
                 Err(error) => return Err(errors::from_runtime(error)),
             }
         } else {
-            // A client that has left looks like one that has no more input, so the oldest goes.
+            // A disconnected client looks like one with no more input, so drop the oldest.
             if turn.clients.len() == WAITING_CLIENTS_MAX {
                 turn.clients.remove(0);
             }
@@ -362,7 +362,7 @@ impl Supervisor {
         if container.snapshot().status() == ContainerStatus::Restarting
             && settings.policy() == ExitPolicy::No
         {
-            // A restart by hand goes on.
+            // A manual restart is not cancelled.
             if settings.record.restarts > 0 {
                 settings.record.goal = ContainerGoal::Stopped;
             }
@@ -391,6 +391,6 @@ async fn with_deadline<T>(deadline: Instant, work: impl Future<Output = T>) -> R
     })
 }
 
-/// Longer than the timeouts of the runtime and the network together.
+/// Longer than the runtime and network timeouts combined.
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const WAITING_CLIENTS_MAX: usize = 16;

@@ -14,10 +14,10 @@ use types::Fault;
 use crate::ContainerSettings;
 
 pub struct StandaloneContainer {
-    /// The runtime's id.
+    /// ID that the runtime uses.
     pub id: String,
     state: watch::Sender<ContainerSnapshot>,
-    /// One command or step at a time.
+    /// Held by one command or reconciliation step at a time.
     pub(crate) pending: Mutex<PendingRequests>,
     pub(crate) wake: Notify,
 }
@@ -26,17 +26,17 @@ pub struct StandaloneContainer {
 #[derive(Clone, Debug, Default)]
 pub struct ContainerSnapshot {
     pub settings: Arc<ContainerSettings>,
-    /// From its start until its end is stored and its network released.
+    /// Set from the start until the exit is stored and the network is released.
     pub(crate) running: bool,
-    /// It has a network namespace.
+    /// The container has a network namespace.
     pub(crate) attached: bool,
-    /// Stopped for the shutdown of the machine.
+    /// The container was stopped for a host shutdown.
     pub(crate) halted: bool,
-    /// Result of the last attempt to remove it.
+    /// Result of the last removal attempt.
     pub(crate) removal: Option<Result<(), Fault>>,
 }
 
-/// Docker's states of a container.
+/// Container status, as Docker defines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContainerStatus {
     Created,
@@ -61,10 +61,10 @@ pub(crate) struct PendingRequests {
 
 /// A stop in progress.
 pub(crate) struct StopRequest {
-    /// `None` once it is sent.
+    /// `None` once the signal has been sent.
     pub(crate) signal: Option<i32>,
     pub(crate) kill_at: Instant,
-    /// `stop` or `restart`, which have an event that `kill` lacks.
+    /// Set for `stop` and `restart`, which emit an event that `kill` does not.
     pub(crate) is_orderly: bool,
 }
 
@@ -84,7 +84,7 @@ impl StandaloneContainer {
         Arc::clone(&self.state.borrow().settings)
     }
 
-    /// A copy of the settings, to be changed and stored.
+    /// Returns a copy of the settings to modify and store.
     pub(crate) fn draft(&self) -> ContainerSettings {
         ContainerSettings::clone(&self.settings())
     }
@@ -93,7 +93,7 @@ impl StandaloneContainer {
         self.state.send_modify(change);
     }
 
-    /// Waits until `reached` holds, or a removal has its result.
+    /// Waits until `reached` returns `true` or a removal finishes.
     pub(crate) async fn wait_until(
         &self,
         reached: impl Fn(&ContainerSnapshot) -> bool,
@@ -105,7 +105,7 @@ impl StandaloneContainer {
 }
 
 impl ContainerSnapshot {
-    /// Never `Paused`: only the kernel knows that.
+    /// Returns the status. Never returns `Paused`, which only the kernel knows.
     #[must_use]
     pub fn status(&self) -> ContainerStatus {
         let record = &self.settings.record;
@@ -129,7 +129,7 @@ impl ContainerSnapshot {
 }
 
 impl ContainerStatus {
-    /// In the order of the variants.
+    /// Status names, in the order of the variants.
     pub const NAMES: [&str; 7] =
         ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
 
@@ -138,7 +138,7 @@ impl ContainerStatus {
         Self::NAMES[self as usize]
     }
 
-    /// Docker's `State.Running`.
+    /// Returns the value of Docker's `State.Running`.
     #[must_use]
     pub const fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Paused | Self::Restarting)

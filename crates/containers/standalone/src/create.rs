@@ -92,7 +92,7 @@ impl Supervisor {
         })
     }
 
-    /// The mounts that `--volumes-from` brings.
+    /// Returns the mounts inherited through `--volumes-from`.
     fn mounts_from(&self, sources: &[String]) -> Result<Vec<MountPoint>, Fault> {
         let mut all = Vec::new();
         for source in sources {
@@ -129,7 +129,7 @@ impl Supervisor {
             let endpoint = EndpointSettings { network_id: String::new(), ..endpoint };
             all.insert(self.network_name(&network).await, endpoint);
         }
-        // A client that names networks and leaves the mode alone does not mean `bridge` too.
+        // A client that names networks but leaves the default mode does not also want `bridge`.
         if all.is_empty() || first != "bridge" {
             all.entry(first.clone()).or_default();
         }
@@ -141,7 +141,8 @@ impl Supervisor {
         endpoints::check_combination(settings)
     }
 
-    /// A network that is not there yet keeps the text: only a start needs it.
+    /// Resolves a network's name. An unknown network keeps the given text, because it only has to
+    /// exist when the container starts.
     async fn network_name(&self, text: &str) -> String {
         let text = if text == "default" { "bridge" } else { text };
         let found = self.networks().resolve_network(text).await;
@@ -188,10 +189,10 @@ impl Supervisor {
         runtime.create_standalone(&config, settings.to_bytes()).await.map_err(errors::from_runtime)
     }
 
-    /// Takes a name for a container. Returns it without docker's leading slash.
+    /// Reserves a name for a container. Returns it without Docker's leading slash.
     pub(crate) fn reserve_name(&self, text: &str, id: &str) -> Result<String, Fault> {
         let name = request::parse_name(text)?;
-        // The name of a task's container ends with its id.
+        // The name of a task's container ends with the task ID.
         let task = name.rsplit_once('.').and_then(|(_, id)| self.runtime().inspect(id));
         let task = task.filter(|facts| facts.name == name).map(|facts| facts.id);
         let mut names = self.0.names.lock();

@@ -23,7 +23,7 @@ enum DependencyCondition {
 }
 
 impl Supervisor {
-    /// `true` if a container that this one needs is on its way, and not ready yet.
+    /// Returns `true` if a dependency of this container is starting but not yet ready.
     pub(crate) fn is_blocked(&self, container: &StandaloneContainer) -> bool {
         self.dependencies(container).iter().any(|(other, condition)| {
             let state = self.runtime().inspect(&other.id).map(|facts| facts.state);
@@ -38,8 +38,8 @@ impl Supervisor {
         })
     }
 
-    /// Stops all containers, each before those that it needs. Restart policies start them again
-    /// with the next daemon.
+    /// Stops all containers, each before its dependencies. The next daemon restarts them according
+    /// to their policies.
     ///
     /// # Errors
     /// A container did not end; the others are stopped all the same.
@@ -84,7 +84,7 @@ impl Supervisor {
     }
 }
 
-/// Names or ids of the containers that the settings refer to.
+/// Returns the names or IDs of the containers that the settings refer to.
 fn referenced_containers(settings: &ContainerSettings) -> impl Iterator<Item = &str> {
     let host = &settings.host;
     let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
@@ -95,7 +95,7 @@ fn referenced_containers(settings: &ContainerSettings) -> impl Iterator<Item = &
         .chain(settings.links.iter().map(|link| link.container.as_str()))
 }
 
-/// Reads `db:service_healthy:false,cache:service_started:true`.
+/// Parses `db:service_healthy:false,cache:service_started:true`.
 fn parse_depends_on(label: &str) -> impl Iterator<Item = (&str, DependencyCondition)> {
     label.split(',').filter_map(|entry| {
         let mut parts = entry.split(':');

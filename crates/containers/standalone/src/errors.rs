@@ -11,7 +11,7 @@ pub(crate) fn conflict(message: impl Into<String>) -> Fault {
     Fault::new(ErrorCode::Conflict, message)
 }
 
-/// A fault that docker answers with status 500, also for some bad input.
+/// Builds an error with status 500, which Docker also uses for some bad input.
 pub(crate) fn failed(message: impl Into<String>) -> Fault {
     Fault::new(ErrorCode::Internal, message)
 }
@@ -20,7 +20,7 @@ pub(crate) fn no_container(text: &str) -> Fault {
     Fault::new(ErrorCode::NotFound, format!("No such container: {text}"))
 }
 
-/// The fault of a command that needs a running container.
+/// Builds the error for a command that needs a running container.
 #[must_use]
 pub fn not_running(id: &str) -> Fault {
     conflict(format!("container {} is not running", container_id_for_name(id)))
@@ -50,7 +50,7 @@ pub(crate) fn from_runtime(error: RuntimeError) -> Fault {
     }
 }
 
-/// Docker's CLI derives its exit code from this message.
+/// Converts a start error. Docker's CLI derives its exit code from the message.
 pub(crate) fn from_start(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::NotExecutable { message, .. } => invalid(format!(

@@ -43,13 +43,13 @@ struct Shared {
     events: EventLog,
     ids: SharedIds,
     containers: Mutex<BTreeMap<String, Arc<StandaloneContainer>>>,
-    /// Ids by name, also of containers that are being made.
+    /// Container IDs by name, including containers that are still being created.
     names: Mutex<BTreeMap<String, String>>,
     loops: Mutex<JoinSet<()>>,
 }
 
 impl Supervisor {
-    /// Takes over the containers of an earlier daemon, and starts those that are due.
+    /// Adopts the containers of an earlier daemon, and starts those that are due.
     ///
     /// # Errors
     /// The settings of the containers cannot be listed.
@@ -78,7 +78,7 @@ impl Supervisor {
                 tracing::warn!(container.id = id, %fault, "network of a removed container stays");
             }
         }
-        // All goals are known before the first start, which may have to wait for another one.
+        // Load all goals before the first start, which may have to wait for another container.
         let all = supervisor.all();
         futures::future::join_all(all.iter().map(|item| supervisor.catch_up(item))).await;
         all.into_iter().for_each(|item| supervisor.spawn_loop(item));
@@ -103,7 +103,7 @@ impl Supervisor {
         self.insert(id, settings).publish(|now| (now.running, now.attached) = (running, attached));
     }
 
-    /// Ends the loops. Containers go on.
+    /// Stops the supervision loops. Containers keep running.
     pub async fn close(&self) {
         let mut loops = std::mem::take(&mut *self.0.loops.lock());
         loops.shutdown().await;
@@ -136,7 +136,7 @@ impl Supervisor {
         );
     }
 
-    /// By the runtime's id. `None` for a task's container.
+    /// Looks up a container by runtime ID. Returns `None` for a task's container.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<Arc<StandaloneContainer>> {
         self.0.containers.lock().get(id).cloned()
@@ -160,7 +160,7 @@ impl Supervisor {
     }
 }
 
-/// Finds any container of a node by id, by name, or by the beginning of an id.
+/// Finds any container on this node by ID, name or ID prefix.
 ///
 /// # Errors
 /// There is none, or several ids begin so.
@@ -174,7 +174,7 @@ pub fn find(runtime: &ContainerRuntime, text: &str) -> Result<runtime::Container
     if let Some(at) = all.iter().position(|item| item.name == name) {
         return Ok(all.swap_remove(at));
     }
-    // The runtime's id of a standalone container is shown nowhere: a word must not hit it.
+    // Users never see a standalone container's runtime ID, so a prefix must not match it.
     all.retain(|item| {
         let by_task = !item.standalone && item.id.starts_with(name);
         !name.is_empty() && (by_task || types::container_id_for_name(&item.id).starts_with(name))

@@ -42,7 +42,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Also from a network that is gone.
+    /// Disconnects a container, even from a network that no longer exists.
     pub async fn disconnect(
         &self,
         container: &StandaloneContainer,
@@ -73,7 +73,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// `rm --link`.
+    /// Removes a link, as `rm --link` does.
     pub async fn unlink(&self, container: &StandaloneContainer, alias: &str) -> Result<(), Fault> {
         let _turn = self.lock_container(container).await?;
         let mut settings = container.draft();
@@ -83,7 +83,7 @@ impl Supervisor {
         self.change_network(container, settings).await
     }
 
-    /// Stores settings, after a namespace that is there has taken them.
+    /// Applies the settings to the network namespace, if there is one, and then stores them.
     pub(crate) async fn change_network(
         &self,
         container: &StandaloneContainer,
@@ -92,7 +92,7 @@ impl Supervisor {
         if !container.snapshot().attached {
             return self.store(container, settings).await;
         }
-        // The mark lets the next daemon take back a change that this one did not finish.
+        // The flag lets the next daemon roll back a change that this one did not finish.
         self.store(container, ContainerSettings { network_in_flux: true, ..container.draft() })
             .await?;
         settings.network_in_flux = false;
@@ -106,7 +106,7 @@ impl Supervisor {
         changed
     }
 
-    /// Brings the namespace back to the stored settings after a change that broke off.
+    /// Restores the namespace to the stored settings after an interrupted change.
     pub(crate) async fn repair_network(&self, container: &StandaloneContainer) {
         let mut settings = ContainerSettings { network_in_flux: false, ..container.draft() };
         if container.snapshot().attached
@@ -127,7 +127,7 @@ impl Supervisor {
         self.runtime().set_hosts(&container.id, &hosts).await.map_err(errors::from_runtime)
     }
 
-    /// Makes or changes the namespace, and notes the ids of its networks in `settings`.
+    /// Creates or updates the namespace, and records the IDs of its networks in `settings`.
     pub(crate) async fn attach_network(
         &self,
         container: &StandaloneContainer,
@@ -167,7 +167,7 @@ impl Supervisor {
                 let links = settings.links.iter().cloned();
                 endpoint.links.extend(links.map(|link| (link.container, link.alias)));
             }
-            // A link may name a container by its id, or one that is not there yet.
+            // A link may refer to a container by ID, or to one that does not exist yet.
             for (name, _) in &mut endpoint.links {
                 if let Ok(other) = crate::find(self.runtime(), name) {
                     *name = other.name;
@@ -208,7 +208,7 @@ impl Supervisor {
         let driver = match self.networks().network().find(&network) {
             Ok(KnownNetwork::Local(own)) => own.spec.driver.name(),
             Ok(KnownNetwork::Cluster(part)) => part.driver.name(),
-            // The node forgets an overlay with its last container there.
+            // The node forgets an overlay network when its last container leaves it.
             Err(_) => "overlay",
         };
         let id = container_id_for_name(&container.id);

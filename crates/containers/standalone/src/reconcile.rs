@@ -47,19 +47,19 @@ impl Supervisor {
         }
     }
 
-    /// Acts until there is something to wait for. Returns the time of the next look.
+    /// Performs steps until it has to wait. Returns the time of the next check.
     async fn perform_steps(&self, container: &StandaloneContainer) -> Option<Instant> {
         loop {
             let mut turn = self.catch_up(container).await;
             let may_start = container.settings().record.goal == ContainerGoal::Running
                 && !container.snapshot().running;
-            // A start by hand waits for nobody.
+            // A manual start does not wait for dependencies.
             let is_blocked = may_start && turn.starters.is_empty() && self.is_blocked(container);
             let since = turn.blocked_since.unwrap_or_else(|| self.now());
             turn.blocked_since = is_blocked.then_some(since);
             match self.decide(container, &turn) {
                 StandaloneStep::Wait if self.has_process(&container.id) => {
-                    // A start of the last daemon may have come through only now.
+                    // A start that the previous daemon issued may have completed only now.
                     container.publish(|now| now.running = true);
                     return None;
                 }
@@ -84,8 +84,7 @@ impl Supervisor {
         }
     }
 
-    /// Takes the container's lock, and records anything that has happened to it since the last
-    /// look.
+    /// Takes the container's lock, and records any state change since the last check.
     pub(crate) async fn catch_up<'a>(
         &self,
         container: &'a StandaloneContainer,
@@ -129,7 +128,7 @@ impl Supervisor {
             ContainerState::Exited(exit) => (exit.code, exit.oom, exit.at),
             ContainerState::Lost => (LOST_CODE, false, self.now()),
         };
-        // The start time of a lost run may have gone with the machine.
+        // The start time of a lost run may not have survived a host crash.
         let started = facts.started_at.or((code == LOST_CODE).then_some(at));
         let span = started.map(|started| (started, at));
         RunObservation::Ended(facts.run, RunExit { code, oom, error: String::new(), span, at })
@@ -139,7 +138,7 @@ impl Supervisor {
         matches!(self.observe(id), RunObservation::Running(_))
     }
 
-    /// Sends the signal that is due. Returns the time for the next one.
+    /// Sends the signal that is due. Returns when the next one is due.
     async fn perform_stop(
         &self,
         container: &StandaloneContainer,
@@ -214,7 +213,7 @@ impl Supervisor {
         }
     }
 
-    /// Stores the effect of a command, and has the loop look at it.
+    /// Stores the effect of a command and wakes the supervision loop.
     pub(crate) async fn store(
         &self,
         container: &StandaloneContainer,
@@ -252,7 +251,7 @@ impl Supervisor {
     }
 }
 
-/// Docker's code for a run whose end nobody saw.
+/// Exit code that Docker reports when the real one is unknown.
 const LOST_CODE: i32 = 255;
-/// Pause after a kill or a removal that failed.
+/// Delay before retrying a failed kill or removal.
 const RETRY_PERIOD: Duration = Duration::from_secs(5);

@@ -67,7 +67,7 @@ pub(crate) fn parse_name(text: &str) -> Result<&str, Fault> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Fault::invalid("name", format!("at most {NAME_BYTES_MAX} characters")));
     }
-    // Docker has one rule for the names of both.
+    // Docker applies the same rule to container and volume names.
     types::validate_volume_name("name", name).map(|()| name).map_err(|_| {
         let allowed = "[a-zA-Z0-9][a-zA-Z0-9_.-]";
         invalid(format!("Invalid container name ({text}), only {allowed} are allowed"))
@@ -113,7 +113,7 @@ fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
     }
 }
 
-/// Refuses the fields that have no effect here.
+/// Rejects fields that Shoal does not support.
 pub(crate) fn check_unsupported(host: &HostConfig) -> Result<(), Fault> {
     let windows = "is for Windows";
     let realtime = "real-time scheduling is not supported";
@@ -250,7 +250,7 @@ fn check_logs(host: &HostConfig) -> Result<(), Fault> {
     ])
 }
 
-/// Applies the rules of services to the fields that both have: devices, DNS, ulimits, log options.
+/// Validates the fields shared with services: devices, DNS, ulimits and log options.
 fn check_as_task(host: &HostConfig) -> Result<(), Fault> {
     let mut container = spec::host_spec(host)?;
     container.image = "any".to_owned();
@@ -263,9 +263,9 @@ fn check_as_task(host: &HostConfig) -> Result<(), Fault> {
     checked.map_err(|fault| if fault.field == "--log-opt" { invalid(fault.message) } else { fault })
 }
 
-/// A year: longer than anybody waits for a program's end.
+/// One year, which is longer than any useful grace period.
 const GRACE_SECONDS_MAX: u64 = 365 * 86_400;
-/// The longest name in DNS.
+/// Maximum length of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Supervisor {
             }
         });
         if let Err(fault) = &result {
-            // A user who is told of the failure does not expect another try.
+            // A user who sees the failure does not expect a retry.
             let is_by_hand = !turn.starters.is_empty();
             let policy = if is_by_hand { ExitPolicy::No } else { container.settings().policy() };
             self.fail_run(container, fault, policy).await;
@@ -158,7 +158,8 @@ impl Supervisor {
         self.emit_mounts(container, "unmount");
         let settings = ContainerSettings { record, ..container.draft() };
         let released = async {
-            // A restart keeps the namespace, and with it the address and those who joined it.
+            // A restart keeps the namespace, and with it the address and the containers that share
+            // it.
             if settings.record.goal != ContainerGoal::Running {
                 self.release_network(container).await;
             }
@@ -186,7 +187,7 @@ impl Supervisor {
     }
 }
 
-/// The exit code of a failed start, which docker reads off the runtime's text.
+/// Returns the exit code of a failed start. Docker derives it from the runtime's message.
 fn exit_code_of(error: &str) -> i32 {
     let has = |words: [&str; 2]| words.iter().any(|word| error.contains(word));
     match () {

@@ -16,41 +16,41 @@ pub struct ContainerSettings {
     pub image_id: String,
     pub config: ContainerCreateConfig,
     pub host: HostConfig,
-    /// By the name of their network, in the order of the interfaces. A network that is made anew
-    /// under its name is found again.
+    /// Endpoints in interface order. They refer to networks by name, so a recreated network is
+    /// found again.
     pub endpoints: Vec<(String, EndpointSettings)>,
-    /// All but those of `--tmpfs`.
+    /// All mounts except those from `--tmpfs`.
     pub mounts: Vec<MountPoint>,
-    /// Links on the network `bridge`.
+    /// Links on the `bridge` network.
     pub links: Vec<ContainerLink>,
-    /// A connect, disconnect or rename is under way: the namespace may differ from these settings.
+    /// A connect, disconnect or rename is in progress, so the namespace may not match the settings.
     pub network_in_flux: bool,
     pub record: RunRecord,
 }
 
-/// A mount whose volume has its name.
+/// A resolved mount. Anonymous volumes have been given a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MountPoint {
     pub mount: Mount,
     /// Options of `-v`, as `inspect` shows them.
     pub mode: String,
-    /// Its volume goes with `rm -v` and `--rm`.
+    /// The volume is removed by `rm -v` and `--rm`.
     pub anonymous: bool,
 }
 
-/// Another container under a name that only this one sees.
+/// An alias for another container, visible only to this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerLink {
-    /// The runtime's id.
+    /// Runtime ID of the linked container.
     pub container: String,
     pub alias: String,
 }
 
 impl ContainerSettings {
-    /// Stands in for a file that is damaged. The container goes on, and its user can still copy
-    /// its files out and remove it.
+    /// Returns placeholder settings for a damaged file. The container keeps running, and the user
+    /// can still copy files out and remove it.
     pub(crate) fn salvaged(facts: &runtime::ContainerInfo) -> Self {
         let record =
             RunRecord { goal: ContainerGoal::LastRun, run: facts.run, ..RunRecord::default() };
@@ -86,14 +86,14 @@ impl ContainerSettings {
         self.mounts.iter().filter(|point| point.mount.kind == MountKind::Volume)
     }
 
-    /// The container whose network this one shares.
+    /// Returns the container whose network this one shares.
     #[must_use]
     pub fn network_of(&self) -> Option<&str> {
         container_in(&self.host.network_mode)
     }
 }
 
-/// The `X` of a namespace mode `container:X`.
+/// Returns `X` for the namespace mode `container:X`.
 pub(crate) fn container_in(mode: &str) -> Option<&str> {
     mode.strip_prefix("container:")
 }

@@ -60,7 +60,7 @@ pub(crate) fn runtime_config(
     })
 }
 
-/// The part of the spec that comes from `HostConfig`, without mounts and limits.
+/// Builds the part of the spec that comes from `HostConfig`, except mounts and limits.
 pub(crate) fn host_spec(host: &HostConfig) -> Result<ContainerSpec, Fault> {
     let request = |item: &create::DeviceRequest| DeviceRequest {
         driver: item.driver.clone(),
@@ -96,7 +96,7 @@ pub(crate) fn host_spec(host: &HostConfig) -> Result<ContainerSpec, Fault> {
     })
 }
 
-/// A shell that the request names takes the place of the image's.
+/// Builds the health check. A shell in the request overrides the image's.
 fn healthcheck(config: &ContainerCreateConfig) -> Option<Healthcheck> {
     let mut check = config.healthcheck.clone()?;
     if !config.shell.is_empty() && check.test.first().is_some_and(|kind| kind == "CMD-SHELL") {

@@ -102,7 +102,7 @@ impl<M: Machine> DiskMonitor<M> {
         }
     }
 
-    /// `true` once nobody else has led for a long time, and until somebody does.
+    /// Returns `true` if there has been no other leader for a long time.
     fn must_lead_anyway(&self, started: Instant, before: bool) -> bool {
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             return before;

@@ -50,7 +50,8 @@ pub enum FieldForm {
     IntOr(&'static FieldForm),
     /// A function that writes a short form out, and the long form.
     Short(fn(&mut YamlNode) -> Result<(), ComposeError>, &'static FieldForm),
-    /// A short form that can stand for very many items, and pays for them before it creates them.
+    /// A short form that may expand to very many items. They count against the budget before they
+    /// are created.
     Many(fn(&mut YamlNode, &mut MemoryBudget) -> Result<(), ComposeError>, &'static FieldForm),
 }
 

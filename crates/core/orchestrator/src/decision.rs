@@ -36,7 +36,7 @@ pub(crate) struct ServiceDecision<'a> {
     job_run: Option<JobRun>,
     /// Replaces all other changes, because they were decided for another spec.
     overriding_change: Option<Change>,
-    /// Dependency that must be ready before the service's first task, in words.
+    /// Description of the dependency that must be ready before the service's first task.
     pub waits_for: Option<String>,
     pub plan: Plan,
 }

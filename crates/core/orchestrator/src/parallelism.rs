@@ -99,7 +99,7 @@ fn is_being_replaced(
         }
         return is_replacement && rested > turn.now;
     }
-    // It has failed, and the service's settings let the update go on.
+    // The task has failed, but the service's settings let the update continue.
     if has_failed_before(turn, slot) {
         return false;
     }

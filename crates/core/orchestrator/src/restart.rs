@@ -57,8 +57,8 @@ pub(crate) fn decide_slot(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) {
     }
 }
 
-/// Shuts down the older tasks of a slot. The one that ran before the current task goes on until
-/// that one runs, if the new one was started first or the node of the older one is lost.
+/// Shuts down the older tasks of a slot. The previous task keeps running until the current one
+/// runs, if the update order is start-first or the previous task's node is lost.
 fn decide_surplus(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
     let serving = slot.serving(turn.now).filter(|task| {
         let node = turn.view.node_of(task);

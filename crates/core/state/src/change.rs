@@ -340,7 +340,8 @@ impl ChangeSet {
 pub struct Proposal {
     pub time: Timestamp,
     pub change_sets: Vec<ChangeSet>,
-    /// Name of the caller who asked for the changes; empty when nobody did. From level 3 on.
+    /// Name of the caller who requested the changes. Empty for the cluster's own changes. Needs
+    /// format level 3.
     pub caller: String,
 }
 

@@ -116,7 +116,8 @@ pub const LOCAL_NETWORKS_MAX: usize = 1_000;
 pub const NETWORKS_PER_CONTAINER_MAX: usize = 128;
 /// Standalone containers of one node on cluster networks: as many as it has addresses for.
 pub const EXTERNAL_ENDPOINTS_PER_NODE_MAX: usize = 4_096;
-/// Names and aliases of a standalone container on all of its networks: every peer is told them.
+/// Limit on a standalone container's names and aliases across all of its networks. They are sent to
+/// every peer.
 pub const NAMES_PER_CONTAINER_MAX: usize = 1_024;
 /// Networks of one service: as many interfaces as a container can sensibly have.
 pub const NETWORKS_PER_SERVICE_MAX: usize = 64;
@@ -164,9 +165,9 @@ pub const NODE_ORPHAN_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 /// 5).
 pub const VXLAN_OVERHEAD_V4: u32 = 50;
 pub const VXLAN_OVERHEAD_V6: u32 = 70;
-/// Bytes that an encrypted network adds to a packet: VXLAN over IPv4, because the tunnel inside has
-/// IPv4 addresses, and around it WireGuard: 32 of its own, 8 of UDP, 40 of IPv6. One figure serves
-/// both families: 20 bytes are the price for a network that goes on when nodes get IPv6 addresses.
+/// Bytes that an encrypted network adds to a packet: VXLAN over IPv4 inside the tunnel, plus
+/// WireGuard's 32, UDP's 8 and IPv6's 40. The figure is also used for IPv4, which wastes 20 bytes
+/// but keeps the network working when nodes get IPv6 addresses.
 pub const ENCRYPTED_OVERHEAD: u32 = VXLAN_OVERHEAD_V4 + 80;
 
 // Defaults, Docker's where Docker has one.
@@ -188,7 +189,7 @@ pub const UPDATE_DEADLINE_DEFAULT: Millis = Millis::from_secs(600);
 pub const ISOLATION_STOP_MIN: Millis = Millis::from_secs(15);
 /// Less than [`NODE_ORPHAN_PERIOD`], after which a lost node's tasks are orphaned.
 pub const ISOLATION_STOP_MAX: Millis = Millis::from_secs(12 * 3_600);
-/// Tasks of a drained node that nobody could replace are stopped after so long.
+/// Default time after which a drained node's tasks are stopped even without a replacement.
 pub const DRAIN_DEADLINE_DEFAULT: Millis = Millis::from_secs(600);
 /// Finished tasks of a job that are kept with their logs.
 pub const KEPT_FINISHED_DEFAULT: usize = 100;

@@ -13,10 +13,10 @@ use types::{
 };
 use wire::v1;
 
-/// Characters of an identity that make a host name, as docker's.
+/// Number of ID characters in a default host name, as in Docker.
 const HOSTNAME_CHARS: usize = 12;
 
-/// Ids and names of a task, its service and its node.
+/// IDs and names of a task, its service and its node.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskIdentity {
     pub id: TaskId,
@@ -25,7 +25,7 @@ pub(crate) struct TaskIdentity {
     pub slot: Slot,
     pub node: NodeId,
     pub node_name: String,
-    /// The kernel's name of the host; the managers may know the node by another.
+    /// Host name from the kernel. The managers may know the node by another name.
     pub host_name: String,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn scope(
         os: platform.os.clone(),
         task_name: format!("{}.{id}", task.name()),
         task_id: id,
-        // Docker's: a task without a number has its node's name for one.
+        // As in Docker, a task without a slot number uses its node's name instead.
         slot: match task.slot {
             Slot::Replica(number) => number.to_string(),
             Slot::Node => task.node.to_string(),
@@ -55,7 +55,7 @@ pub(crate) fn scope(
 }
 
 impl TaskIdentity {
-    /// `web.1`, or `web.<node>` of a global service.
+    /// Returns `web.1`, or `web.<node>` for a global service.
     pub(crate) fn name(&self) -> String {
         match self.slot {
             Slot::Replica(number) => format!("{}.{number}", self.service_name),
@@ -68,9 +68,9 @@ impl TaskIdentity {
 #[derive(Clone, Debug)]
 pub(crate) struct TaskNetworking {
     pub container: ContainerNetwork,
-    /// `None`: nothing leads to it, so that it may be stopped at once.
+    /// `None` if no traffic is routed to the task, so it can be stopped at once.
     pub drain: Option<DrainLimits>,
-    /// Ports of this node that lead to it, as far as they are known.
+    /// Host ports that forward to the task, if known.
     pub ports: Option<Arc<Vec<HostPort>>>,
 }
 
@@ -109,7 +109,7 @@ impl TaskNetworking {
         Self { container, drain, ports: None }
     }
 
-    /// Keeps which ports were chosen.
+    /// Records the ports that were allocated.
     pub(crate) fn learn_ports(&mut self, attached: &[HostPort]) {
         self.ports = (!attached.is_empty()).then(|| Arc::new(attached.to_vec()));
     }
@@ -122,8 +122,8 @@ impl TaskNetworking {
     }
 }
 
-/// Reads from an assignment the attachments that were added to a running task; `None` if they make
-/// no sense.
+/// Reads from an assignment the attachments that were added to a running task. Returns `None` if
+/// they are invalid.
 pub(crate) fn connected(assigned: Option<&v1::AssignedNetwork>) -> Option<Vec<Attachment>> {
     let given = assigned.and_then(|assigned| assigned.network.clone()).unwrap_or_default();
     let given: TaskNetwork = given.try_into().ok()?;
@@ -138,9 +138,9 @@ fn names(task: &TaskIdentity) -> Vec<String> {
     vec![format!("{name}.{id}"), name, short]
 }
 
-/// As the service wants it. Else the host's on the host's network, where what speaks for the host
-/// takes its identity from the name, and the beginning of the task's id elsewhere: as docker does
-/// (`newContainer` of moby's `daemon/container.go`).
+/// Returns the container's host name, as Docker does (`newContainer` in moby's
+/// `daemon/container.go`). The service's setting wins. Otherwise it is the host's name on the host
+/// network, where programs identify the host by it, and a prefix of the task ID elsewhere.
 fn hostname(task: &TaskIdentity, spec: &TaskSpec, attachments: &[Attachment]) -> String {
     let is_on_host = attachments.iter().any(|item| item.network == NetworkId::HOST);
     match spec.container.hostname.as_str() {
@@ -150,7 +150,7 @@ fn hostname(task: &TaskIdentity, spec: &TaskSpec, attachments: &[Attachment]) ->
     }
 }
 
-/// The container of a task.
+/// Builds the container configuration for a task.
 pub(crate) fn container_config(
     task: &TaskIdentity,
     spec: &TaskSpec,
@@ -192,8 +192,7 @@ pub(crate) fn container_config(
     }
 }
 
-/// Formats the task's generic resources as docker's environment variables: with their names, or
-/// with their number.
+/// Formats the task's generic resources as Docker's environment variables, by name or by count.
 fn resources(spec: &TaskSpec, claims: &ResourceClaims) -> impl Iterator<Item = String> {
     spec.resources.reservations.generic.iter().map(|(kind, count)| {
         let value = claims.get(kind).map_or_else(|| count.to_string(), |names| names.join(","));

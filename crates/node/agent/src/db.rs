@@ -27,14 +27,14 @@ pub struct TaskDb {
     path: PathBuf,
 }
 
-/// The file, and what is not in it yet.
+/// The database file and the writes that are still pending.
 struct OpenFile {
-    /// `None` after a full disk: what a file refused once is read anew before it is written to.
+    /// `None` after the disk was full. The file must be reopened before the next write.
     db: Option<Database>,
     late: Batch,
 }
 
-/// The record cannot be read or written.
+/// Failure to read or write the database.
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
     /// Another daemon has it open, the disk is full, or the file is damaged.
@@ -44,17 +44,17 @@ pub enum DbError {
         #[source]
         source: Box<redb::Error>,
     },
-    /// Written by another version: run that one.
+    /// Another version wrote the file. Run that version.
     #[error("database {path} has format {found}, this version reads {FORMAT}")]
     Format { path: PathBuf, found: u32 },
-    /// Damaged: leave the cluster and join again.
+    /// The file is damaged. Leave the cluster and join again.
     #[error("database {path} is damaged")]
     Damaged {
         path: PathBuf,
         #[source]
         source: prost::DecodeError,
     },
-    /// It says what makes no sense to this version: remove the file; the networks in it are lost.
+    /// This version cannot interpret the content. Remove the file, which loses its networks.
     #[error("database {path} makes no sense: {fault}")]
     Invalid { path: PathBuf, fault: types::Fault },
 }
@@ -72,8 +72,7 @@ impl Batch {
         self.put.is_empty() && self.delete.is_empty() && self.node.is_none()
     }
 
-    /// Merges a later batch into this one; where both concern the same record, the later one
-    /// counts.
+    /// Merges a later batch into this one. If both change a record, the later one wins.
     fn add(&mut self, later: &Self) {
         let is_told = |id: &TaskId| later.put.iter().any(|(put, _)| put == id);
         if !self.put.is_empty() || !self.delete.is_empty() {
@@ -87,8 +86,8 @@ impl Batch {
 }
 
 impl TaskDb {
-    /// Opens the database, making it when it is not there or is damaged. The managers then send
-    /// the tasks again.
+    /// Opens the database, or creates it if it is missing or damaged. The managers then resend the
+    /// tasks.
     ///
     /// # Errors
     /// When the file cannot be opened or another daemon has it.
@@ -101,7 +100,7 @@ impl TaskDb {
         Self::prepare(db, path)
     }
 
-    /// A database that lives as long as this value, for simulation.
+    /// Creates an in-memory database for simulations.
     ///
     /// # Errors
     /// Never in practice: memory does not fail.
@@ -134,7 +133,7 @@ impl TaskDb {
         DbError::Database { path: self.path.clone(), source: Box::new(source) }
     }
 
-    /// All tasks, and the node's own record.
+    /// Loads all tasks and the node's own record.
     pub(crate) fn load(&self) -> Result<(Vec<StoredTask>, StoredNode), DbError> {
         let (tasks, node) = self.load_bytes().map_err(|source| self.failed(source))?;
         let tasks = tasks
@@ -156,7 +155,7 @@ impl TaskDb {
         Ok((tasks, node))
     }
 
-    /// Lets the next agent follow the managers at this address, whatever their epoch.
+    /// Makes the next agent follow these managers, whatever their epoch.
     ///
     /// # Errors
     /// When the record cannot be read or written.
@@ -165,7 +164,7 @@ impl TaskDb {
         self.write(&Batch { node: Some(node), ..Batch::default() })
     }
 
-    /// How long the container of each task may take to stop, by its name.
+    /// Returns the stop grace period of each task's container, by name.
     ///
     /// # Errors
     /// When the records cannot be read.
@@ -201,9 +200,9 @@ impl TaskDb {
         }
     }
 
-    /// Writes a batch; it is on disk when this returns. On a full disk it is kept and written with
-    /// the next one: a node that stopped there could not remove what fills it, and what a crash
-    /// then loses the managers say again.
+    /// Writes a batch durably. If the disk is full, the batch is kept and written with the next
+    /// one, because a node that stopped here could not free any space. The managers resend whatever
+    /// a crash then loses.
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), DbError> {
         let OpenFile { db, late } = &mut *self.lock();
         late.add(batch);
@@ -219,7 +218,7 @@ impl TaskDb {
     }
 }
 
-/// The open file, or the file opened again.
+/// Returns the open database, and reopens it if necessary.
 fn opened<'a>(db: &'a mut Option<Database>, path: &Path) -> Result<&'a Database, redb::Error> {
     let open = match db.take() {
         Some(open) => open,

@@ -15,7 +15,7 @@ use wire::v1::{LogsPublish, ManagerMessage, NodeMessage};
 
 use crate::logs::LogUplink;
 
-/// Messages waiting in each direction.
+/// Capacity of the message queue in each direction.
 const QUEUE_MAX: usize = 256;
 
 /// Dials managers with this node's certificate.

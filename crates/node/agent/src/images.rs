@@ -12,14 +12,14 @@ use tokio::sync::watch;
 use types::{ImageKey, ImageName, SharedImage};
 use wire::v1;
 
-/// Makes a task's reference mean the right image on this node: from the registry or from a peer.
+/// Resolves a task's image reference on this node, and fetches it from a registry or a peer.
 pub type ImageProvider = Arc<
     dyn Fn(String, Option<RegistryAuth>) -> BoxFuture<'static, Result<(), RuntimeError>>
         + Send
         + Sync,
 >;
 
-/// The way between an agent and the part of its node that shares images.
+/// Channels between the agent and the node's image sharing.
 pub struct ImageLinks {
     /// `None` until a manager has sent it.
     pub table: watch::Sender<Option<SharedImages>>,

@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 use types::TaskId;
 use wire::v1::{LogLine, LogSubscription, LogsPublish};
 
-/// Lines of one message, and bytes after which it is sent.
+/// A message is sent when it reaches either limit.
 const LINES_MAX: usize = 256;
 const BYTES_MAX: usize = 256 * 1024;
 
 /// Carries published lines to a manager.
 pub trait LogUplink: Send + Sync + 'static {
-    /// Sends until the stream ends or the manager wants no more.
+    /// Sends until the stream ends or the manager closes it.
     fn publish(
         &self,
         address: &str,
@@ -25,7 +25,7 @@ pub trait LogUplink: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 }
 
-/// Reads all tasks of a subscription at once into `out`, and says when it is done.
+/// Reads the logs of a subscription's tasks concurrently into `out`, then signals the end.
 pub(crate) async fn read_all<R: ContainerBackend>(
     runtime: &R,
     subscription: LogSubscription,
@@ -65,7 +65,7 @@ fn empty(subscription: &LogSubscription) -> LogsPublish {
 
 type Read = (TaskId, Result<interfaces::runtime::LogLine, RuntimeError>);
 
-/// Messages of bounded size for what was read at once.
+/// Splits a batch of lines into messages of bounded size.
 fn messages(subscription: &LogSubscription, chunk: Vec<Read>) -> Vec<LogsPublish> {
     let mut messages = Vec::new();
     let mut current = empty(subscription);
@@ -82,7 +82,7 @@ fn messages(subscription: &LogSubscription, chunk: Vec<Read>) -> Vec<LogsPublish
                     ..LogLine::default()
                 });
             }
-            // A task whose container was never made has no logs.
+            // A task whose container was never created has no logs.
             Err(RuntimeError::NoContainer { .. }) => {}
             Err(error) => {
                 let warning = format!("logs of task {task}: {error}");

@@ -2,24 +2,24 @@
 
 use base::{IdGenerator, Millis};
 
-/// Back-off between two tries when no manager takes the node.
+/// Bounds of the back-off between attempts when no manager accepts the node.
 const BACKOFF_FLOOR: Millis = Millis(100);
 const BACKOFF_CAP: Millis = Millis::from_secs(5);
-/// How long one manager may take to answer in the first round through all, and in a later one. The
-/// first is well below the grace after which a silent node is down: a manager that hangs takes
-/// connections, and must not keep the node from those that answer.
+/// Time that a manager has to answer, in the first round and in later ones. The first is well below
+/// the time after which a silent node is down, because a hung manager still accepts connections and
+/// must not keep the node from reaching the others.
 const DIAL_TIMEOUT_FIRST: Millis = Millis::from_secs(3);
 const DIAL_TIMEOUT_MAX: Millis = Millis::from_secs(10);
-/// Addresses remembered.
+/// Maximum number of remembered addresses.
 const MANAGERS_MAX: usize = 64;
 
-/// Which manager to ask next.
+/// Chooses the manager to dial next.
 #[derive(Debug)]
 pub(crate) struct ManagerChoice {
     managers: Vec<String>,
-    /// The leader, as some manager named it.
+    /// The leader's address, according to a manager.
     hint: Option<String>,
-    /// The one whose session has just ended: the others are asked before it.
+    /// The manager whose session just ended. The others are tried first.
     lost: Option<String>,
     next: usize,
     failures: u32,
@@ -34,7 +34,7 @@ impl ManagerChoice {
         &self.managers
     }
 
-    /// Replaces the list; an empty one says nothing. `true` when it changed.
+    /// Replaces the list, unless the new one is empty. Returns `true` if it changed.
     pub(crate) fn learn(&mut self, mut managers: Vec<String>) -> bool {
         managers.truncate(MANAGERS_MAX);
         let news = !managers.is_empty() && managers != self.managers;
@@ -44,7 +44,7 @@ impl ManagerChoice {
         news
     }
 
-    /// The address to dial now: the named leader first, then one after the other.
+    /// Returns the address to dial: the hinted leader first, then each manager in turn.
     pub(crate) fn address(&mut self) -> Option<String> {
         if let Some(hint) = self.hint.take() {
             return Some(hint);
@@ -64,22 +64,22 @@ impl ManagerChoice {
         address
     }
 
-    /// The session with this manager has ended.
+    /// Records that the session with this manager has ended.
     pub(crate) fn lost(&mut self, address: String) {
         self.lost = Some(address);
     }
 
-    /// How long the manager that is dialled now may take.
+    /// Returns the timeout for the current attempt.
     pub(crate) fn dial_timeout(&self) -> Millis {
         DIAL_TIMEOUT_FIRST.saturating_mul(u64::from(self.rounds()) + 1).min(DIAL_TIMEOUT_MAX)
     }
 
-    /// Rounds through all managers without success.
+    /// Returns the number of failed rounds through all managers.
     fn rounds(&self) -> u32 {
         self.failures / (self.managers.len() as u32).max(1)
     }
 
-    /// A manager sent the node to another one, or knows of none.
+    /// Records a redirect, which may or may not name a leader.
     pub(crate) fn redirected(&mut self, leader: String) {
         self.hint = (!leader.is_empty()).then_some(leader);
     }
@@ -88,10 +88,10 @@ impl ManagerChoice {
         self.failures = 0;
     }
 
-    /// How long to wait before the next try, with jitter so that nodes do not come in step.
+    /// Returns the delay before the next attempt, with jitter so that nodes do not retry in step.
     pub(crate) fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
         self.failures = self.failures.saturating_add(1);
-        // The first round through all managers is quick: one of them is probably there.
+        // The first round is quick, because one of the managers is probably up.
         let wait = BACKOFF_FLOOR.saturating_mul(1 << self.rounds().min(10)).min(BACKOFF_CAP);
         Millis(wait.0 / 2 + ids.random_below(wait.0 / 2 + 1))
     }

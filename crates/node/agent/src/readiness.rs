@@ -14,7 +14,7 @@ const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct PortReadiness {
-    /// None: it listens, or is no longer waited for.
+    /// Ports to wait for. Empty once the task listens or the wait has timed out.
     ports: Vec<u16>,
     until: Option<Millis>,
     missed: Option<String>,
@@ -36,7 +36,7 @@ impl PortReadiness {
         self.missed.as_deref()
     }
 
-    /// Returns once it need not be waited for any more. May be cut short and called again.
+    /// Waits until the task listens or the timeout expires. Cancel-safe.
     pub(crate) async fn wait<R: ContainerBackend, N, C: Clock>(
         &mut self,
         node: &TaskContext<R, N, C>,

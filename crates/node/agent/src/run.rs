@@ -48,9 +48,9 @@ use crate::manager_choice::ManagerChoice;
 use crate::secrets::{self, SecretsAndConfigs};
 use crate::task::{ConnectionUpdate, TaskContext, TaskUpdate};
 
-/// Updates of task loops waiting for the agent.
+/// Capacity of the queue from the task loops to the agent.
 const UPDATES_MAX: usize = 1_024;
-/// Updates taken in one turn, so that one transaction carries many.
+/// Updates handled per iteration, so that one transaction covers many.
 const UPDATES_PER_TURN: usize = 512;
 
 struct LocalTask {
@@ -58,7 +58,7 @@ struct LocalTask {
     status: TaskStatus,
     wanted: watch::Sender<DesiredTask>,
     connected: watch::Sender<ConnectionUpdate>,
-    /// Names of its volumes.
+    /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,
 }
@@ -77,23 +77,23 @@ struct Session {
     heartbeat: Millis,
     next_heartbeat: Millis,
     last_received: Millis,
-    /// The shortest lease of this node's tasks, at the last heartbeat.
+    /// Shortest lease among this node's tasks, as of the last heartbeat.
     lease: Option<Millis>,
-    /// When the heartbeat was sent that waits for its answer.
+    /// Send time of the oldest unanswered heartbeat.
     heartbeat_sent: Option<Millis>,
-    /// How far this node's clock is ahead of the manager's, and by how much that may be wrong.
+    /// How far this node's clock is ahead of the manager's, and the error bound.
     clock_offset: Option<(i64, u64)>,
-    /// The first report names all tasks.
+    /// The first report of a session lists all tasks.
     inventory_due: bool,
-    /// Parts of a full set that has not arrived completely.
+    /// Parts received so far of a full assignment set.
     partial: Vec<v1::Assignments>,
-    /// The same of an update of the network map.
+    /// Parts received so far of a network map update.
     network_map: Option<NetworkMapUpdate>,
 }
 
 impl Session {
-    /// The time at which a silent manager is given up. Two thirds of a lease are left then, to
-    /// find the next leader before tasks are stopped.
+    /// Returns when to give up on a silent manager. That leaves two thirds of a lease to find the
+    /// next leader before tasks are stopped.
     fn deadline(&self) -> Millis {
         let share = self.lease.map_or(u64::MAX, |lease| lease.0 / 3);
         Millis(self.last_received.0 + share.min(self.heartbeat.0 * 3))
@@ -111,7 +111,7 @@ pub struct Agent<R, N, C, D> {
     description: watch::Receiver<NodeDescription>,
     conditions: watch::Receiver<Vec<NodeCondition>>,
     contact: ManagerContact,
-    /// When the last heartbeat was sent that a manager has answered; `None`: none was.
+    /// Send time of the last heartbeat that a manager acknowledged.
     last_acknowledged: watch::Sender<Option<Millis>>,
     orders: watch::Sender<NodeDirectives>,
     updates: mpsc::Receiver<TaskUpdate>,
@@ -121,11 +121,11 @@ pub struct Agent<R, N, C, D> {
     stored: StoredNode,
     managers: ManagerChoice,
     connection: Connection,
-    /// Updates of the network map that came in this process, and those on their way to the port.
+    /// Number of network map updates that this process has received.
     network_maps: u64,
     map_queue: Arc<Queue>,
     applied_maps: watch::Receiver<u64>,
-    /// Statuses that the current session has not been given.
+    /// Statuses that have not been sent in the current session.
     unreported: BTreeMap<TaskId, TaskStatus>,
     uploads: BTreeMap<Id, AbortHandle>,
     upload_tasks: JoinSet<Id>,
@@ -156,7 +156,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Reads the node's own record. Nothing is started yet.
+    /// Loads the node's own record. Does not start anything.
     ///
     /// # Errors
     /// When the record cannot be read.
@@ -221,7 +221,7 @@ where
         Ok((agent, AgentHandle { directives: orders_rx, volumes: ends }))
     }
 
-    /// Adopts what runs, then serves until shutdown. Containers go on when this returns.
+    /// Adopts running containers, then serves until shutdown. Containers outlive this call.
     ///
     /// # Errors
     /// When the node's own record cannot be read or written.
@@ -348,7 +348,7 @@ where
         };
         self.send(Out::Hello(hello));
         self.volumes.forget_sent();
-        // Everything is reported anew: what the last session took may not have been stored.
+        // Report everything again, because the last session's reports may not have been stored.
         self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();
     }
 
@@ -361,7 +361,7 @@ where
 
     fn send(&mut self, out: Out) {
         let message = NodeMessage { message: Some(out) };
-        // A closed session ends when it has been read: its last message may name the leader.
+        // Read a closed session to its end, because its last message may name the leader.
         if let Connection::Up(session) = &self.connection
             && let Err(TrySendError::Full(_)) = session.link.tx.try_send(message)
         {
@@ -459,7 +459,7 @@ where
         if batch.is_empty() { Ok(()) } else { self.db.write(&batch) }
     }
 
-    /// Gives the session what it does not have.
+    /// Sends any statuses that this session has not received.
     fn report(&mut self) {
         let Connection::Up(session) = &mut self.connection else { return };
         let complete = std::mem::take(&mut session.inventory_due);
@@ -478,14 +478,14 @@ where
 }
 
 fn desired_task(desired: i32) -> DesiredTask {
-    // A state that this version does not know is one to stop for.
+    // Treat a state that this version does not know as a request to stop.
     DesiredTask::Desired(TaskState::from_number(desired).unwrap_or(TaskState::Shutdown))
 }
 
 async fn take_updates(updates: &mut mpsc::Receiver<TaskUpdate>) -> Vec<TaskUpdate> {
     let mut taken = Vec::new();
     if updates.recv_many(&mut taken, UPDATES_PER_TURN).await == 0 {
-        // The agent holds a sender itself, so this is never over.
+        // The agent holds a sender itself, so the channel never closes.
         std::future::pending::<()>().await;
     }
     taken

@@ -14,7 +14,7 @@ use types::{
 };
 use wire::v1;
 
-/// One secret or config.
+/// A secret or a config.
 #[derive(Clone)]
 pub(crate) struct SecretOrConfig {
     version: u64,
@@ -48,7 +48,7 @@ pub(crate) fn apply_update(known: &watch::Sender<SecretsAndConfigs>, message: v1
     known.send_replace(Arc::new(data_files));
 }
 
-/// The login that a service's tasks pull with; `None`: they need none, or it has not come yet.
+/// Returns the registry login for a service. `None` if it needs none or none has arrived yet.
 pub(crate) fn login(service: ServiceId, data_files: &SecretsAndConfigs) -> Option<RegistryAuth> {
     let found = data_files
         .get(&SecretOrConfigId(service.0))
@@ -59,7 +59,7 @@ pub(crate) fn login(service: ServiceId, data_files: &SecretsAndConfigs) -> Optio
 /// The files of a task, each with the version of its content.
 pub(crate) type TaskFiles = Vec<(u64, MountedSecretOrConfig)>;
 
-/// `None`: some have not come yet.
+/// Returns a task's files, or `None` if some have not arrived yet.
 ///
 /// # Errors
 /// When a template among them cannot be filled in.
@@ -98,7 +98,7 @@ fn render(
     };
     let text = std::str::from_utf8(&found.content.0).map_err(|_| wrong("not UTF-8".into()))?;
     let of = |kind: SecretOrConfigKind| {
-        // As docker's: by the name of its file in the container.
+        // As in Docker, a template refers to a secret or config by its file name in the container.
         let named = spec.files().filter_map(|file| Some((file, data_files.get(&file.id)?)));
         let named = named.filter(move |(_, data)| data.kind == kind as u32);
         named.flat_map(|(file, data)| {

@@ -20,10 +20,10 @@ use crate::container::{TaskIdentity, TaskNetworking, container_config};
 use crate::readiness::PortReadiness;
 use crate::secrets::{self, SecretsAndConfigs};
 
-/// Wait between tries of what must succeed in the end (stopping, removing), and its cap.
+/// Initial and maximum retry delay for steps that must eventually succeed (stop and remove).
 const RETRY_FLOOR: Millis = Millis(200);
 const RETRY_CAP: Millis = Millis::from_secs(30);
-/// A task that needs networks waits that long until its node has been told of them.
+/// How long a task waits for its networks to appear in the network map.
 const MAP_WAIT_MAX: Millis = Millis::from_secs(60);
 
 /// Message from a task loop to the agent's loop.
@@ -32,7 +32,7 @@ pub(crate) enum TaskUpdate {
     Status(TaskId, TaskStatus),
     /// Nothing of the task is left on this node.
     Forgotten(TaskId),
-    /// The networks are as the managers said up to this index.
+    /// The network map has been applied up to this index.
     Programmed {
         epoch: u64,
         index: u64,
@@ -48,7 +48,7 @@ pub(crate) struct TaskContext<R, N, C> {
     pub images: Option<crate::ImageLinks>,
 }
 
-/// One task, its loop's own.
+/// State of the loop that drives one task.
 pub(crate) struct TaskLoop<R, N, C> {
     pub node: Arc<TaskContext<R, N, C>>,
     pub identity: TaskIdentity,
@@ -57,22 +57,21 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub observed: TaskObservation,
     pub network: TaskNetworking,
     pub listening: PortReadiness,
-    /// The update of the network map that it has to wait for, and the last one carried out.
+    /// Network map update that the task has to wait for, and the last one applied.
     pub network_map: (u64, watch::Receiver<u64>),
     pub wanted: watch::Receiver<DesiredTask>,
     pub connected: watch::Receiver<ConnectionUpdate>,
-    /// How often in a row the links could not be made as `connected` says; `None`: they are.
+    /// Consecutive failures to apply `connected`. `None` once it is applied.
     pub unconnected: Option<u32>,
-    /// Values for the placeholders in its templates; `refused` is the fault of a template that is
-    /// wrong.
+    /// Values for the placeholders in the task's templates. `refused` holds any template error.
     pub scope: TemplateContext,
     pub refused: Option<Fault>,
     pub secrets: watch::Receiver<SecretsAndConfigs>,
-    /// Versions of the secrets and configs that its container has.
+    /// Versions of the secrets and configs that the container has.
     pub given: Vec<u64>,
-    /// When the last heartbeat was sent that a manager has answered.
+    /// Send time of the last heartbeat that a manager acknowledged.
     pub last_acknowledged: watch::Receiver<Option<Millis>>,
-    /// Resources with names that are its own.
+    /// Named resources reserved for the task.
     pub claims: ResourceClaims,
     pub volumes: crate::volumes::TaskVolumes,
 }
@@ -83,13 +82,13 @@ pub(crate) type ConnectionUpdate = (u64, Vec<Attachment>);
 /// Result of one step of a task loop.
 enum StepOutcome {
     Done,
-    /// No longer wanted: ask for the next step.
+    /// The step is no longer wanted. Decide on the next one.
     Cancelled,
     Failed(RuntimeError),
 }
 
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
-    /// Runs until the task is forgotten, or the agent goes away.
+    /// Runs until the task is forgotten or the agent stops.
     pub(crate) async fn run(mut self) {
         let mut failures = 0;
         self.recover_connections().await;
@@ -107,7 +106,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 TaskStep::Start => self.start().await,
                 TaskStep::Stop => self.stop_with_lease().await,
                 TaskStep::Remove => self.remove().await,
-                // A preparation that failed or was cut short may have left a part of itself.
+                // A failed or cancelled preparation may have left something behind.
                 TaskStep::Forget => match self.remove().await {
                     StepOutcome::Failed(error) => StepOutcome::Failed(error),
                     StepOutcome::Done | StepOutcome::Cancelled => {
@@ -150,7 +149,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.status.state < TaskState::Running && self.listening.is_awaited()
     }
 
-    /// Finds out whether an earlier daemon was told of connections that it has not made.
+    /// Detects network connections that an earlier daemon was assigned but did not make.
     async fn recover_connections(&mut self) {
         if matches!(self.observed, TaskObservation::Running { .. }) {
             let there = self.node.network.connections(&self.id()).await;
@@ -186,7 +185,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.identity.id.to_string()
     }
 
-    /// The task is still on its way to running: a failure ends it.
+    /// Returns `true` if the task has not reached the running state. A failure then ends it.
     fn is_starting(&self) -> bool {
         !self.status.state.is_terminal() && is_wanted(*self.wanted.borrow())
     }
@@ -200,7 +199,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let is_over = status.state.is_terminal();
         let publishes = !self.network.container.host_ports.is_empty();
         if is_over && publishes {
-            // Whoever comes after it may want the same port.
+            // The task's successor may need the same port.
             self.leave().await;
         }
         self.status = status.clone();
@@ -210,11 +209,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Detaches an ended task from its networks, which it no longer needs; its container stays for
-    /// its logs.
+    /// Detaches a finished task from its networks. The container is kept for its logs.
     async fn leave(&self) {
         if let Err(error) = self.node.network.detach(&self.id()).await {
-            // Tried again with the removal of its container.
+            // This is retried when the container is removed.
             tracing::warn!(task.id = %self.identity.id, %error, "its network is not left");
         }
     }
@@ -224,7 +222,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             RuntimeError::NotExecutable { code, .. } => Some(*code),
             _ => None,
         };
-        // What is rejected may work on another node: which one it was is part of the reason.
+        // A rejected task may work on another node, so the message names this one.
         let text = match self.status.state < TaskState::Starting {
             true => format!("node {}: {}", self.identity.node_name, chain(error)),
             false => chain(error).to_string(),
@@ -234,7 +232,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.report(decide_failure(&self.status, &text, code, now)).await;
     }
 
-    /// Stopping and removing must succeed in the end.
+    /// Waits before a retry. Stopping and removing must eventually succeed.
     async fn retry_later(&mut self, error: &RuntimeError, failures: u32) {
         tracing::warn!(task.id = %self.identity.id, %error, failures, "step failed, trying again");
         let wait = RETRY_FLOOR.saturating_mul(1 << failures.min(10)).min(RETRY_CAP);
@@ -263,7 +261,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Image and network at the same time, then the container.
+    /// Prepares the image and the network concurrently, then creates the container.
     async fn prepare_all(&mut self) -> Result<NetworkSandbox, RuntimeError> {
         if let Some(Fault { message, .. }) = &self.refused {
             return Err(RuntimeError::Failed {
@@ -283,7 +281,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         Ok(attached)
     }
 
-    /// Joins its networks, once this node knows them.
+    /// Joins the task's networks, once this node knows them.
     async fn attach(&self) -> Result<NetworkSandbox, RuntimeError> {
         if self.network.needs_network_map() {
             let number = self.network_map.0;
@@ -315,7 +313,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Secrets and configs are in memory only: after a restart a manager has to send them again.
+    /// Provides secrets and configs. They are kept only in memory, so after a restart a manager has
+    /// to resend them.
     async fn provide_files(&mut self) -> StepOutcome {
         let mut data_files = self.secrets.clone();
         let mut wanted = self.wanted.clone();
@@ -354,7 +353,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// New content of what may change under a running container.
+    /// Updates the files whose content may change while the container runs.
     async fn renew_files(&mut self) {
         let known = self.secrets.borrow_and_update().clone();
         let Ok(Some(files)) = secrets::files(&self.spec.container, &self.scope, &known) else {
@@ -397,9 +396,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.observe().await
     }
 
-    /// Waits until a task that must never run twice may start: a manager must have been heard
-    /// within half of the time after which others may take the task for stopped. Returns `false`
-    /// when the task is no longer wanted.
+    /// Waits until a task that must never run twice may start. A manager must have replied within
+    /// half of the time after which others may assume that the task has stopped. Returns `false` if
+    /// the task is no longer wanted.
     async fn wait_for_lease(&mut self, isolated: Millis) -> bool {
         let mut responded = self.last_acknowledged.clone();
         let mut wanted = self.wanted.clone();
@@ -421,7 +420,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
     async fn stop(&mut self) -> StepOutcome {
         if let Some(limit) = self.network.drain {
-            // The balancers have let go of it: who is still connected may finish.
+            // The load balancers have dropped the task. Let open connections finish.
             let id = self.id();
             tokio::select! {
                 biased;
@@ -449,7 +448,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Looks what has become of the container.
+    /// Reads the container's current state.
     async fn observe(&mut self) -> StepOutcome {
         let id = self.id();
         match self.node.runtime.observe().await {
@@ -462,8 +461,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Joins the networks that a running task was connected to, and leaves those that it is not
-    /// any more; `false` when the agent is gone.
+    /// Connects and disconnects a running task's networks to match its assignment. Returns `false`
+    /// if the agent is gone.
     async fn follow_connections(&mut self, failures: u32) -> bool {
         let (number, connected) = self.connected.borrow_and_update().clone();
         self.network_map.0 = self.network_map.0.max(number);
@@ -545,7 +544,7 @@ fn health(counts: Option<HealthCounts>) -> Health {
     counts.map_or(Health::Healthy, |counts| counts.health())
 }
 
-/// Waits until checks say something else than before.
+/// Waits until the health status changes.
 async fn health_changed<R: ContainerBackend>(runtime: &R, id: &str, known: Option<Health>) {
     let mut seen = None;
     loop {
@@ -561,14 +560,14 @@ fn is_wanted(wanted: DesiredTask) -> bool {
     matches!(wanted, DesiredTask::Desired(desired) if desired <= TaskState::Running)
 }
 
-/// Converts the runtime's container state to the lifecycle's `Observation`.
+/// Converts the runtime's container state to the lifecycle's `TaskObservation`.
 pub(crate) fn observed(state: &ContainerState) -> TaskObservation {
     match state {
         ContainerState::Created => TaskObservation::Created,
         ContainerState::Running { pid, health: counts, .. } => {
             TaskObservation::Running { pid: *pid, health: health(*counts) }
         }
-        // The kernel may have killed a child of the program, which then went on and did its work.
+        // The kernel may have OOM-killed only a child, while the program itself finished normally.
         ContainerState::Exited(exit) => {
             TaskObservation::Exited { code: exit.code, oom: exit.oom && exit.code != 0 }
         }
@@ -576,7 +575,7 @@ pub(crate) fn observed(state: &ContainerState) -> TaskObservation {
     }
 }
 
-/// The status of a task that has none yet.
+/// Returns the initial status of a task.
 pub(crate) fn assigned(at: Timestamp) -> TaskStatus {
     TaskStatus { state: TaskState::Assigned, at, ..TaskStatus::default() }
 }

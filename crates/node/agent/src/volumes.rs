@@ -19,11 +19,11 @@ pub struct VolumeChannels {
     pub answers: watch::Sender<BTreeMap<VolumeId, StandbyAck>>,
 }
 
-/// All that task loops need to know of volumes.
+/// Volume state that is shared with the task loops.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct VolumeStatuses {
     pub volumes: BTreeMap<String, VolumeStatus>,
-    /// Volumes that tasks have which the restored managers do not know.
+    /// Volumes used by tasks that the restored managers do not know.
     pub of_survivors: BTreeSet<String>,
 }
 
@@ -31,9 +31,9 @@ pub(crate) struct VolumeStatuses {
 pub(crate) struct VolumeStatus {
     pub volume: Volume,
     pub is_open: bool,
-    /// The newest question that was answered for this generation.
+    /// Newest acknowledged lease request for this generation.
     pub asked: Option<Millis>,
-    /// The newest answer of the present standby.
+    /// Newest acknowledgement from the current standby.
     pub answer: Option<StandbyAck>,
 }
 
@@ -43,10 +43,10 @@ pub(crate) struct TaskVolumes {
     pub node: NodeId,
     pub service: ServiceId,
     pub mounted: Vec<String>,
-    /// Those that the managers have placed the task for.
+    /// Volumes that determined the task's placement.
     pub followed: Vec<String>,
     pub statuses: watch::Receiver<VolumeStatuses>,
-    /// The lease as this daemon has last set it.
+    /// Lease that this daemon set last.
     pub given: Option<Lease>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct TaskVolumes {
 pub(crate) enum Lease {
     /// The volume has failed over.
     Expired,
-    /// This daemon has not had the answers that it needs yet.
+    /// This daemon has not yet received the acknowledgements that it needs.
     Unanswered,
     Until(VolumeLease),
     Unlimited,
@@ -75,7 +75,7 @@ impl Lease {
 }
 
 impl VolumeStatus {
-    /// The lease of a replicated volume on its primary.
+    /// Returns the lease of a replicated volume on its primary.
     fn lease(&self) -> Option<VolumeLease> {
         let kill_at = Millis(self.asked?.0 + LEASE.0);
         if self.volume.loss_guard == LossGuard::Off {

@@ -10,7 +10,7 @@ pub struct StoredTask {
     #[prost(message, optional, tag = "4")]
     pub status: ::core::option::Option<super::super::v1::TaskStatus>,
 }
-/// A network of the node's own; it outlives memberships.
+/// A node-local network. It is kept when the node leaves a cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredNetwork {
     #[prost(uint32, tag = "1")]

@@ -3,7 +3,7 @@
 pub struct LogId {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Raft number of the leader of that term.
+    /// Raft ID of that term's leader.
     #[prost(uint64, tag = "2")]
     pub leader: u64,
     #[prost(uint64, tag = "3")]
@@ -19,8 +19,8 @@ pub struct Ballot {
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
-/// Raft numbers of both ends. A receiver with another number refuses: an address may have passed
-/// to another manager.
+/// Raft IDs of both ends. A receiver with a different ID refuses, because an address may have
+/// passed to another manager.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Route {
     #[prost(uint64, tag = "1")]
@@ -126,7 +126,7 @@ pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
     pub ballot: ::core::option::Option<Ballot>,
 }
-/// Sent to every voter: the target stands for election, the others let it.
+/// Sent to every voter. The target campaigns, and the others allow it to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferRequest {
     #[prost(message, optional, tag = "1")]
@@ -135,13 +135,13 @@ pub struct TransferRequest {
     pub from: ::core::option::Option<Ballot>,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<LogId>,
-    /// Raft number of the voter that is to lead.
+    /// Raft ID of the voter that should become leader.
     #[prost(uint64, tag = "4")]
     pub target: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferResponse {
-    /// Why the receiver did not stand for election; empty when it did.
+    /// Why the receiver did not campaign. Empty if it did.
     #[prost(string, tag = "1")]
     pub refused: ::prost::alloc::string::String,
 }
@@ -261,7 +261,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.raft.v1.Raft", "Append"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Heartbeats: an append of its own, on a connection of its own.
+        /// Heartbeats. A separate append call, on a separate connection.
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
@@ -301,7 +301,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.raft.v1.Raft", "Vote"));
             self.inner.unary(req, path, codec).await
         }
-        /// A whole snapshot in pieces. The first message is the head, the last one says so.
+        /// Streams a snapshot in chunks. The first message is the header, and the last one is flagged.
         pub async fn snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPart>,
@@ -376,7 +376,7 @@ pub mod raft_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
         ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
-        /// Heartbeats: an append of its own, on a connection of its own.
+        /// Heartbeats. A separate append call, on a separate connection.
         async fn heartbeat(
             &self,
             request: tonic::Request<super::AppendRequest>,
@@ -385,7 +385,7 @@ pub mod raft_server {
             &self,
             request: tonic::Request<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status>;
-        /// A whole snapshot in pieces. The first message is the head, the last one says so.
+        /// Streams a snapshot in chunks. The first message is the header, and the last one is flagged.
         async fn snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPart>>,

@@ -10,11 +10,11 @@ pub struct Proposal {
     /// Empty, or the version of the format level that this proposal raises the cluster to.
     #[prost(uint32, tag = "5")]
     pub raise_format_level: u32,
-    /// Who asked for the changes; empty: nobody.
+    /// The caller who requested the changes. Empty for the cluster's own changes.
     #[prost(string, tag = "6")]
     pub caller: ::prost::alloc::string::String,
 }
-/// Its changes land together or not at all.
+/// Its changes are applied atomically.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeSet {
     #[prost(message, repeated, tag = "1")]
@@ -115,12 +115,12 @@ pub mod change {
         SetJobRun(super::SetJobRun),
         #[prost(message, tag = "42")]
         SetBalance(super::SetBalance),
-        /// empty: managers are not locked any more
+        /// empty: managers are no longer locked
         #[prost(string, tag = "43")]
         SetUnlockKey(::prost::alloc::string::String),
         #[prost(message, tag = "44")]
         BeginSuccession(super::super::super::v1::Succession),
-        /// the trust that every node has
+        /// the trust digest that every node reports
         #[prost(string, tag = "45")]
         EndSuccession(::prost::alloc::string::String),
         /// without connections: it is removed
@@ -245,7 +245,7 @@ pub struct SetUpdateStatus {
     pub id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
-    /// Version of the spec that it was decided for; 0 from managers of format 1.
+    /// Spec version that the decision was based on. 0 from managers of format 1.
     #[prost(uint64, tag = "3")]
     pub expect: u64,
 }
@@ -313,7 +313,7 @@ pub struct SetReason {
     #[prost(message, optional, tag = "3")]
     pub reason: ::core::option::Option<super::super::v1::Reason>,
 }
-/// Identities are drawn from `seed` in the order of the slots, then of the nodes.
+/// IDs are derived from `seed`, first for the slots and then for the nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTasks {
     #[prost(bytes = "bytes", tag = "1")]
@@ -336,7 +336,7 @@ pub struct SlotRange {
     #[prost(uint32, tag = "2")]
     pub last: u32,
 }
-/// Identities packed, 16 bytes each.
+/// Packed IDs, 16 bytes each.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Tasks {
     #[prost(bytes = "bytes", tag = "1")]
@@ -524,7 +524,7 @@ pub struct RemovedNode {
     #[prost(uint64, tag = "2")]
     pub until: u64,
 }
-/// What was freed and is not to be given out again until then.
+/// Released resources that must not be reallocated before the given time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resting {
     #[prost(uint64, tag = "1")]

@@ -232,7 +232,7 @@ pub struct TaskSpec {
     pub memory_swap_bytes: ::core::option::Option<i64>,
     #[prost(int64, optional, tag = "10")]
     pub memory_swappiness: ::core::option::Option<i64>,
-    /// a bit for each part that was left out; level 3
+    /// one bit per omitted part; format level 3
     #[prost(uint32, tag = "11")]
     pub absent: u32,
 }
@@ -447,7 +447,7 @@ pub struct Healthcheck {
     pub start_period_ms: u64,
     #[prost(uint64, tag = "6")]
     pub start_interval_ms: u64,
-    /// Nanoseconds on top: level 3.
+    /// Additional nanoseconds. Format level 3.
     #[prost(uint32, tag = "7")]
     pub interval_ns: u32,
     #[prost(uint32, tag = "8")]
@@ -576,7 +576,7 @@ pub struct RestartPolicy {
     /// 0: the whole history
     #[prost(uint64, tag = "4")]
     pub window_ms: u64,
-    /// Nanoseconds on top. As all that follows in specs from here on: level 2 of the managers' format.
+    /// Additional nanoseconds. This and all later spec fields need format level 2.
     #[prost(uint32, tag = "5")]
     pub delay_ns: u32,
     #[prost(uint32, tag = "6")]
@@ -685,7 +685,7 @@ pub struct NetworkSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// docker's word; empty: overlay
+    /// Docker's driver name; empty: overlay
     #[prost(string, tag = "3")]
     pub driver: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
@@ -710,7 +710,7 @@ pub struct NetworkSpec {
     #[prost(string, tag = "12")]
     pub config_from: ::prost::alloc::string::String,
 }
-/// A subnet asked for; empty texts: not said.
+/// A requested subnet. Empty strings are unset.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IpamPool {
     #[prost(string, tag = "1")]
@@ -719,7 +719,7 @@ pub struct IpamPool {
     pub range: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub gateway: ::prost::alloc::string::String,
-    /// addresses that are somebody else's, by name
+    /// reserved addresses, by name
     #[prost(btree_map = "string, string", tag = "4")]
     pub aux: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -746,7 +746,7 @@ pub struct Network {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<NetworkSpec>,
-    /// zero until given
+    /// zero until allocated
     #[prost(uint32, tag = "4")]
     pub vni: u32,
     #[prost(uint32, tag = "5")]
@@ -754,7 +754,7 @@ pub struct Network {
     #[prost(message, repeated, tag = "6")]
     pub subnets: ::prost::alloc::vec::Vec<Subnet>,
 }
-/// A network that one node has for itself.
+/// A node-local network.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalNetwork {
     #[prost(bytes = "bytes", tag = "1")]
@@ -769,7 +769,7 @@ pub struct LocalNetwork {
     #[prost(bool, tag = "5")]
     pub swarm: bool,
 }
-/// What a task or a service holds on one network. Addresses are 4 and 16 bytes, or none.
+/// A task's or service's addresses on one network. Each is 4 or 16 bytes, or empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
     #[prost(bytes = "bytes", tag = "1")]
@@ -779,7 +779,7 @@ pub struct Attachment {
     #[prost(bytes = "bytes", tag = "3")]
     pub v6: ::prost::bytes::Bytes,
 }
-/// What a service was given.
+/// Network resources allocated to a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
     #[prost(message, repeated, tag = "1")]
@@ -787,7 +787,7 @@ pub struct Endpoint {
     #[prost(message, repeated, tag = "2")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
 }
-/// What a task was given: its interfaces in order, and its address on the ingress network.
+/// Network resources allocated to a task: its interfaces in order, and its ingress address.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskNetwork {
     #[prost(message, repeated, tag = "1")]
@@ -797,7 +797,7 @@ pub struct TaskNetwork {
     #[prost(message, repeated, tag = "3")]
     pub connected: ::prost::alloc::vec::Vec<Connection>,
 }
-/// What somebody connected a running task to.
+/// Networks that a user connected a running task to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Connection {
     #[prost(message, optional, tag = "1")]
@@ -819,10 +819,10 @@ pub struct Guest {
     #[prost(message, repeated, tag = "5")]
     pub connections: ::prost::alloc::vec::Vec<Connection>,
 }
-/// A port of a node that leads to one task.
+/// A host port that forwards to one task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HostPort {
-    /// as IP numbers it
+    /// IP protocol number
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     #[prost(uint32, tag = "2")]
@@ -843,8 +843,8 @@ pub struct UpdateStatus {
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
 }
-/// Why a service is not as wanted: one per decider, written only when its code changes or at most
-/// every five seconds.
+/// Why a service is not in its desired state. There is one per controller, written only when its
+/// code changes or at most every five seconds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reason {
     #[prost(string, tag = "1")]
@@ -876,7 +876,7 @@ pub struct Service {
     pub reasons: ::prost::alloc::vec::Vec<Reason>,
     #[prost(message, optional, tag = "8")]
     pub endpoint: ::core::option::Option<Endpoint>,
-    /// as all that follows in services, tasks and nodes: level 2
+    /// this and later service, task and node fields need format level 2
     #[prost(message, optional, tag = "9")]
     pub run: ::core::option::Option<JobRun>,
     #[prost(message, optional, tag = "10")]
@@ -917,10 +917,10 @@ pub struct TaskStatus {
     pub exit_code: ::core::option::Option<i32>,
     #[prost(bool, tag = "7")]
     pub oom: bool,
-    /// ports of its node that lead to it, the chosen ones filled in
+    /// host ports that forward to it, including allocated ones
     #[prost(message, repeated, tag = "8")]
     pub ports: ::prost::alloc::vec::Vec<HostPort>,
-    /// of the managers; nodes do not say it
+    /// set by the managers, never by nodes
     #[prost(uint64, tag = "9")]
     pub ran_since: u64,
 }
@@ -934,7 +934,7 @@ pub struct Task {
     pub service: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "4")]
     pub revision: u64,
-    /// 0: a task of a global service, known by its node
+    /// 0 for a global service's task, which its node identifies
     #[prost(uint32, tag = "5")]
     pub slot: u32,
     /// empty until assigned
@@ -946,7 +946,7 @@ pub struct Task {
     pub status: ::core::option::Option<TaskStatus>,
     #[prost(message, optional, tag = "9")]
     pub network: ::core::option::Option<TaskNetwork>,
-    /// resources of its node that are its own, by kind
+    /// named resources reserved for the task, by kind
     #[prost(btree_map = "string, message", tag = "10")]
     pub claims: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -995,7 +995,7 @@ pub struct NodeDescription {
     /// such as nvidia.com/gpu=0
     #[prost(string, repeated, tag = "8")]
     pub devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// resources with names, by kind
+    /// named resources, by kind
     #[prost(btree_map = "string, message", tag = "9")]
     pub named: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1008,12 +1008,12 @@ pub struct NodeDescription {
     #[prost(uint32, tag = "11")]
     pub format_level: u32,
 }
-/// Where a node's data path ends, and what it must not collide with.
+/// A node's data path endpoint, and the routes that it must not conflict with.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DataPath {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// bytes, of the link that has the address; zero: not known
+    /// MTU of the link that has the address; zero if unknown
     #[prost(uint32, tag = "2")]
     pub mtu: u32,
     /// networks that the host has routes to, as CIDR
@@ -1028,7 +1028,7 @@ pub struct NodeEncryption {
     /// 1 kernel, 2 user space
     #[prost(uint32, tag = "1")]
     pub backend: u32,
-    /// public ones of 32 bytes, by generation
+    /// 32-byte public keys, by generation
     #[prost(btree_map = "uint32, bytes", tag = "2")]
     pub keys: ::prost::alloc::collections::BTreeMap<u32, ::prost::bytes::Bytes>,
     /// the newest generation used towards every peer
@@ -1037,7 +1037,7 @@ pub struct NodeEncryption {
     #[prost(bool, tag = "4")]
     pub udp_segmentation: bool,
 }
-/// What a node sees of its tunnel to a peer.
+/// State of a node's tunnel to a peer.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TunnelCheck {
     /// as in NodeEncryption
@@ -1046,7 +1046,7 @@ pub struct TunnelCheck {
     /// of the key with which it sends to the peer
     #[prost(uint32, tag = "2")]
     pub generation: u32,
-    /// unset: none, or none that still counts
+    /// unset if there is no valid handshake
     #[prost(uint64, optional, tag = "3")]
     pub handshake_age_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "4")]
@@ -1059,7 +1059,7 @@ pub struct TunnelCheck {
         ::prost::alloc::string::String,
         u64,
     >,
-    /// what is wrong with it in the node's eyes; empty: nothing
+    /// fault that the node sees; empty if there is none
     #[prost(string, tag = "7")]
     pub trouble: ::prost::alloc::string::String,
 }
@@ -1084,14 +1084,14 @@ pub struct Condition {
     pub code: i32,
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// what it is about, where it is about ports
+    /// the affected ports, if any
     #[prost(message, repeated, tag = "3")]
     pub ports: ::prost::alloc::vec::Vec<PortBinding>,
 }
 /// A port of a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortBinding {
-    /// as IP numbers it
+    /// IP protocol number
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     #[prost(uint32, tag = "2")]
@@ -1158,12 +1158,12 @@ pub struct ClusterSpec {
     pub down_grace_ms: u64,
     #[prost(bool, tag = "8")]
     pub autolock: bool,
-    /// Level 2 of the managers' format.
+    /// Format level 2.
     ///
-    /// behind a snapshot, for managers that are a little late
+    /// entries kept behind a snapshot, for lagging managers
     #[prost(uint64, optional, tag = "9")]
     pub entries_kept: ::core::option::Option<u64>,
-    /// raised to ask for a new root certificate
+    /// incremented to request a new root certificate
     #[prost(uint64, tag = "10")]
     pub force_rotate: u64,
 }
@@ -1198,13 +1198,13 @@ pub struct Cluster {
     pub address_pool_mask: u32,
     #[prost(uint32, tag = "13")]
     pub next_node_number: u32,
-    /// the /48 that IPv6 subnets are cut of
+    /// the /48 from which IPv6 subnets are allocated
     #[prost(string, tag = "14")]
     pub ula_prefix: ::prost::alloc::string::String,
     /// where the search for the next free one begins
     #[prost(uint32, tag = "15")]
     pub next_vni: u32,
-    /// the same of dynamic ports, by protocol
+    /// likewise for dynamic ports, by protocol
     #[prost(btree_map = "uint32, uint32", tag = "16")]
     pub next_ports: ::prost::alloc::collections::BTreeMap<u32, u32>,
     /// two, UDP
@@ -1215,10 +1215,10 @@ pub struct Cluster {
     /// secret; empty: managers are not locked
     #[prost(string, tag = "19")]
     pub unlock_key: ::prost::alloc::string::String,
-    /// as all nodes should say it; empty: nothing is asked of them
+    /// digest that all nodes should report; empty: any
     #[prost(string, tag = "20")]
     pub trust: ::prost::alloc::string::String,
-    /// while another authority takes over
+    /// set during a CA rotation
     #[prost(message, optional, tag = "21")]
     pub succession: ::core::option::Option<Succession>,
     #[prost(message, optional, tag = "22")]
@@ -1257,10 +1257,10 @@ pub struct Succession {
     pub worker_token: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub manager_token: ::prost::alloc::string::String,
-    /// what nodes say that trust both authorities
+    /// digest reported by nodes that trust both authorities
     #[prost(string, tag = "6")]
     pub trust_both: ::prost::alloc::string::String,
-    /// what nodes say that trust the new one alone
+    /// digest reported by nodes that trust only the new one
     #[prost(string, tag = "7")]
     pub trust: ::prost::alloc::string::String,
 }
@@ -1294,7 +1294,7 @@ pub struct SharedImage {
     pub current: bool,
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Level 4 of the managers' format.
+    /// Format level 4.
     #[prost(enumeration = "NodeRole", tag = "8")]
     pub named_by: i32,
     #[prost(uint64, tag = "9")]
@@ -1604,7 +1604,7 @@ impl NodeState {
         }
     }
 }
-/// What is wrong with a node that answers all the same.
+/// A fault of a node that is still reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ConditionCode {
@@ -1812,7 +1812,7 @@ pub struct VolumeOrder {
     /// secret, never stored
     #[prost(string, optional, tag = "3")]
     pub password: ::core::option::Option<::prost::alloc::string::String>,
-    /// the same
+    /// ID, ID prefix or name of the container
     #[prost(string, optional, tag = "4")]
     pub target_secret: ::core::option::Option<::prost::alloc::string::String>,
     /// for a holder: those of the tasks that may come to it
@@ -1950,7 +1950,7 @@ pub struct UpdateClusterRequest {
     pub spec_version: u64,
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ClusterSpec>,
-    /// CIDR; further pools, behind those that the cluster has.
+    /// Additional pools in CIDR notation, appended to the cluster's.
     #[prost(string, repeated, tag = "3")]
     pub add_address_pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1966,14 +1966,14 @@ pub struct NetworkKeyProgress {
     /// nodes that are ready
     #[prost(uint32, tag = "2")]
     pub live: u32,
-    /// nodes that are not: they change their keys when they are back
+    /// nodes that are not ready; they rotate when they return
     #[prost(uint32, tag = "3")]
     pub away: u32,
-    /// none: every live node is done
+    /// empty when every live node is done
     #[prost(message, repeated, tag = "4")]
     pub lags: ::prost::alloc::vec::Vec<NetworkKeyLag>,
 }
-/// A live node that is not done.
+/// A live node that has not finished the rotation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NetworkKeyLag {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1996,7 +1996,7 @@ pub struct JoinTokens {
     pub worker: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub manager: ::prost::alloc::string::String,
-    /// of a manager, for the command that is shown
+    /// a manager's address, for the join command
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
 }
@@ -2006,7 +2006,7 @@ pub struct NodeView {
     pub node: ::core::option::Option<Node>,
     #[prost(bool, tag = "2")]
     pub leader: bool,
-    /// Of managers only; unset for workers.
+    /// Set only for managers.
     #[prost(bool, optional, tag = "3")]
     pub reachable: ::core::option::Option<bool>,
     /// e.g. "clock 12 s ahead", "disk full below /var/lib/shoal"
@@ -2060,7 +2060,7 @@ pub struct RemoveNodeRequest {
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
-/// How old an answer may be. `behind_ms` is zero when the leader confirmed it.
+/// How stale a reply may be. `behind_ms` is zero if the leader confirmed it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Freshness {
     #[prost(bool, tag = "1")]
@@ -2145,7 +2145,7 @@ pub struct TaskView {
     pub node_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub spec: ::core::option::Option<TaskSpec>,
-    /// Why it waits, joined from its service's reasons before it is accepted.
+    /// Why the task is waiting. Taken from its service's reasons until the task is accepted.
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -2197,7 +2197,7 @@ pub struct NetworkView {
     /// by a service or a task
     #[prost(bool, tag = "2")]
     pub in_use: bool,
-    /// The rest only where it was asked for.
+    /// The remaining fields are set only on request.
     #[prost(message, repeated, tag = "3")]
     pub peers: ::prost::alloc::vec::Vec<NetworkPeer>,
     #[prost(message, repeated, tag = "4")]
@@ -2205,22 +2205,22 @@ pub struct NetworkView {
     #[prost(message, repeated, tag = "5")]
     pub tasks: ::prost::alloc::vec::Vec<NetworkTask>,
 }
-/// A node with a task on the network; of the ingress network, every node.
+/// A node with a task on the network. For the ingress network, every node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkPeer {
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// of its data path
+    /// data path address
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub tasks: u32,
-    /// What it says of its paths to other peers, as `node: what is wrong`; empty: nothing is.
+    /// Faulty paths that the node reports, as `node: problem`. Empty if there are none.
     #[prost(string, repeated, tag = "5")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of an encrypted network, once the node has said it.
+    /// Set for an encrypted network, once the node has reported it.
     #[prost(message, optional, tag = "6")]
     pub encryption: ::core::option::Option<NodeEncryption>,
 }
@@ -2229,7 +2229,7 @@ pub struct CheckNetworksRequest {
     /// empty: all networks
     #[prost(string, repeated, tag = "1")]
     pub refs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// no word of paths that are as they should be
+    /// omit healthy paths
     #[prost(bool, tag = "2")]
     pub only_bad: bool,
 }
@@ -2255,7 +2255,7 @@ pub struct CheckProgress {
     #[prost(uint32, tag = "2")]
     pub answered: u32,
 }
-/// The path from a node to a peer, or, without a peer, what is wrong with the node's own part.
+/// The path from a node to a peer. Without a peer, a fault on the node itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckedPath {
     #[prost(string, tag = "1")]
@@ -2264,23 +2264,23 @@ pub struct CheckedPath {
     pub node: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub peer: ::prost::alloc::string::String,
-    /// of the peer's data path
+    /// the peer's data path address
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, tag = "5")]
     pub loss_percent: u32,
     #[prost(uint64, tag = "6")]
     pub round_trip_us: u64,
-    /// bytes of the largest packet that passes
+    /// largest packet that passes, in bytes
     #[prost(uint32, tag = "7")]
     pub mtu: u32,
-    /// and of the largest that should
+    /// largest packet that should pass
     #[prost(uint32, tag = "8")]
     pub mtu_wanted: u32,
-    /// empty: it is as it should be
+    /// empty if the path is healthy
     #[prost(string, tag = "9")]
     pub problem: ::prost::alloc::string::String,
-    /// of an encrypted network
+    /// set for an encrypted network
     #[prost(message, optional, tag = "10")]
     pub tunnel: ::core::option::Option<TunnelCheck>,
 }
@@ -2306,12 +2306,12 @@ pub struct NetworkTask {
     pub name: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "3")]
     pub service: ::prost::bytes::Bytes,
-    /// empty until it has one
+    /// empty until assigned
     #[prost(bytes = "bytes", tag = "4")]
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "5")]
     pub node_name: ::prost::alloc::string::String,
-    /// of its data path
+    /// data path address
     #[prost(string, tag = "6")]
     pub node_address: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "7")]
@@ -2324,7 +2324,7 @@ pub struct ListNetworksRequest {
     /// prefixes
     #[prost(string, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// parts of the name, as docker's
+    /// substrings of the name, as in Docker
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
@@ -2341,7 +2341,7 @@ pub struct ListNetworksRequest {
     /// custom, builtin
     #[prost(string, repeated, tag = "6")]
     pub types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// nothing uses it
+    /// unused networks
     #[prost(bool, optional, tag = "7")]
     pub dangling: ::core::option::Option<bool>,
 }
@@ -2360,19 +2360,19 @@ pub struct GetNetworkRequest {
     #[prost(bool, tag = "2")]
     pub verbose: bool,
 }
-/// Removes the networks that nothing uses; never the ingress network.
+/// Removes unused networks, except the ingress network.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PruneNetworksRequest {
-    /// only those made before then; 0: all
+    /// only networks created earlier; 0: all
     #[prost(uint64, tag = "1")]
     pub until: u64,
-    /// only those with them
+    /// only networks with these labels
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// only those without
+    /// only networks without these labels
     #[prost(btree_map = "string, string", tag = "3")]
     pub not_labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -2410,7 +2410,7 @@ pub mod logs_item {
     pub enum Item {
         #[prost(message, tag = "1")]
         Line(super::LogLine),
-        /// e.g. a node that is away
+        /// e.g. an unreachable node
         #[prost(string, tag = "2")]
         Warning(::prost::alloc::string::String),
     }
@@ -2610,8 +2610,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetJoinTokens"));
             self.inner.unary(req, path, codec).await
         }
-        /// Every node is to have another key for encrypted networks; refused while the last change of keys
-        /// is under way. The answer says from where it begins.
+        /// Rotates every node's key for encrypted networks. Refused while the previous rotation is in
+        /// progress. The reply gives the starting point.
         pub async fn rotate_network_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateNetworkKeyRequest>,
@@ -3002,8 +3002,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Every node looks at its paths to every peer: first how many are asked, then each answer that
-        /// came, in the end what was found.
+        /// Makes every node check its paths to all peers. Streams the number of nodes asked, then each
+        /// reply, and finally the findings.
         pub async fn check_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckNetworksRequest>,
@@ -3080,8 +3080,8 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::GetJoinTokensRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinTokens>, tonic::Status>;
-        /// Every node is to have another key for encrypted networks; refused while the last change of keys
-        /// is under way. The answer says from where it begins.
+        /// Rotates every node's key for encrypted networks. Refused while the previous rotation is in
+        /// progress. The reply gives the starting point.
         async fn rotate_network_key(
             &self,
             request: tonic::Request<super::RotateNetworkKeyRequest>,
@@ -3178,8 +3178,8 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// Every node looks at its paths to every peer: first how many are asked, then each answer that
-        /// came, in the end what was found.
+        /// Makes every node check its paths to all peers. Streams the number of nodes asked, then each
+        /// reply, and finally the findings.
         async fn check_networks(
             &self,
             request: tonic::Request<super::CheckNetworksRequest>,
@@ -4387,12 +4387,12 @@ pub mod control_server {
 pub struct NetworkMap {
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// the node is up to it once the last message is carried out
+    /// reached once the last message has been applied
     #[prost(uint64, tag = "2")]
     pub index: u64,
     #[prost(bool, tag = "3")]
     pub full: bool,
-    /// An update larger than one message comes in several; all but the last say so.
+    /// A large update is split across messages. All but the last have this flag set.
     #[prost(bool, tag = "4")]
     pub more: bool,
     #[prost(message, optional, tag = "5")]
@@ -4437,7 +4437,7 @@ pub struct OwnEncryption {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerEncryption {
-    /// public ones of 32 bytes, by generation
+    /// 32-byte public keys, by generation
     #[prost(btree_map = "uint32, bytes", tag = "1")]
     pub keys: ::prost::alloc::collections::BTreeMap<u32, ::prost::bytes::Bytes>,
     #[prost(uint32, tag = "2")]
@@ -4498,7 +4498,7 @@ pub struct PeerPart {
     pub number: u32,
     #[prost(bytes = "bytes", tag = "5")]
     pub address: ::prost::bytes::Bytes,
-    /// 0: as the network's
+    /// 0: the network's MTU
     #[prost(uint32, tag = "6")]
     pub mtu: u32,
     #[prost(message, optional, tag = "7")]
@@ -4527,7 +4527,7 @@ pub struct ServicePart {
 pub struct PortPart {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// as IP numbers them
+    /// IP protocol number
     #[prost(uint32, tag = "2")]
     pub protocol: u32,
     #[prost(uint32, tag = "3")]
@@ -4547,7 +4547,7 @@ pub struct EndpointPart {
     pub network: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub task: ::prost::bytes::Bytes,
-    /// empty: of no service
+    /// empty if it belongs to no service
     #[prost(bytes = "bytes", tag = "3")]
     pub service: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "4")]
@@ -4581,10 +4581,10 @@ pub struct FoundNetwork {
 pub struct ConnectTaskRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub task: ::prost::bytes::Bytes,
-    /// id, prefix of one, or name
+    /// ID, ID prefix or name
     #[prost(string, tag = "2")]
     pub network: ::prost::alloc::string::String,
-    /// addresses asked for; the network in it is not read
+    /// requested addresses; its network field is ignored
     #[prost(message, optional, tag = "3")]
     pub wanted: ::core::option::Option<Attachment>,
     #[prost(string, repeated, tag = "4")]
@@ -4642,7 +4642,7 @@ pub mod node_message {
         Volumes(super::NodeVolumes),
     }
 }
-/// The network map is carried out up to this index: names, balancers and routes are as it says.
+/// The network map (names, load balancers and routes) has been applied up to this index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Programmed {
     #[prost(uint64, tag = "1")]
@@ -4656,33 +4656,33 @@ pub struct Hello {
     pub protocol: u32,
     #[prost(message, optional, tag = "2")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// The last assignments that the node had: a session always starts with a full set.
+    /// The last assignments that the node received. A session always starts with a full set.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// Highest level of the managers' format that this program reads; zero is the first.
+    /// Highest format level that this program reads. Zero means the first.
     #[prost(uint32, tag = "5")]
     pub format_level: u32,
-    /// Takes `Call`.
+    /// Whether the node accepts `Call`.
     #[prost(bool, tag = "6")]
     pub answers_calls: bool,
-    /// that it follows in `epoch`
+    /// incarnation of `epoch` that the node follows
     #[prost(uint64, tag = "7")]
     pub incarnation: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
-    /// How far this node's clock is ahead of the manager's, by the last heartbeat that was answered:
-    /// measured at half of the round trip, so right within `clock_error_ms`. Unset before the first.
+    /// How far this node's clock is ahead of the manager's, measured at the midpoint of the last
+    /// heartbeat's round trip. Accurate to within `clock_error_ms`. Unset before the first reply.
     #[prost(sint64, optional, tag = "1")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
     #[prost(uint64, tag = "2")]
     pub clock_error_ms: u64,
-    /// What the node itself knows is wrong with it: all of it, each time.
+    /// Faults that the node has detected itself. Always the complete list.
     #[prost(message, repeated, tag = "3")]
     pub conditions: ::prost::alloc::vec::Vec<Condition>,
-    /// Paths to peers that something is wrong with: all of them, each time.
+    /// Faulty paths to peers. Always the complete list.
     #[prost(message, repeated, tag = "4")]
     pub paths: ::prost::alloc::vec::Vec<BadPath>,
     /// the node's monotonic clock
@@ -4696,21 +4696,21 @@ pub struct BadPath {
     /// the peer
     #[prost(bytes = "bytes", tag = "2")]
     pub node: ::prost::bytes::Bytes,
-    /// Bytes of packets that do not come back, though smaller ones do; zero: none do.
+    /// Packet size in bytes that is lost while smaller ones pass. Zero if all are lost.
     #[prost(uint32, tag = "3")]
     pub too_large: u32,
 }
-/// Open a connection of the protocol `shoal-call` to whoever sends this, say the id, and answer the
-/// requests that come on it about containers of this node.
+/// Asks the node to open a `shoal-call` connection to the sender, send the ID, and serve requests
+/// about its containers on that connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
-    /// The connection leads on to another node instead. For nodes of level 3.
+    /// If set, the connection is relayed to another node. Needs format level 3.
     #[prost(message, optional, tag = "2")]
     pub peer: ::core::option::Option<PeerCall>,
 }
-/// Look at one network: the answer has the same id.
+/// Asks the node to check one network. The reply carries the same ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckNetwork {
     #[prost(bytes = "bytes", tag = "1")]
@@ -4724,7 +4724,7 @@ pub struct NetworkChecked {
     pub id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub check: ::core::option::Option<NetworkCheck>,
-    /// In place of it: why there is none.
+    /// Set instead of a result if the check could not run.
     #[prost(string, tag = "3")]
     pub problem: ::prost::alloc::string::String,
 }
@@ -4732,12 +4732,12 @@ pub struct NetworkChecked {
 pub struct NetworkCheck {
     #[prost(bytes = "bytes", tag = "1")]
     pub network: ::prost::bytes::Bytes,
-    /// What in the node's own kernel is not as wanted.
+    /// Differences between the node's kernel state and the desired state.
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub paths: ::prost::alloc::vec::Vec<PathCheck>,
-    /// Of hosts that are no peers, and sent packets of the network all the same.
+    /// Hosts that sent packets for the network without being peers.
     #[prost(string, repeated, tag = "4")]
     pub strangers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4752,10 +4752,10 @@ pub struct PathCheck {
     pub answered: u32,
     #[prost(uint64, tag = "4")]
     pub round_trip_us: u64,
-    /// bytes of the largest packet that should pass
+    /// largest packet that should pass, in bytes
     #[prost(uint32, tag = "5")]
     pub wanted: u32,
-    /// and of the largest that does
+    /// largest packet that does pass
     #[prost(uint32, tag = "6")]
     pub passes: u32,
     /// on an encrypted network
@@ -4766,7 +4766,7 @@ pub struct PathCheck {
 pub struct StatusReport {
     #[prost(message, repeated, tag = "1")]
     pub tasks: ::prost::alloc::vec::Vec<TaskReport>,
-    /// All tasks the node has anything of: the first report of a session is complete.
+    /// Lists every task that the node knows. The first report of a session is complete.
     #[prost(bool, tag = "2")]
     pub complete: bool,
 }
@@ -4824,7 +4824,7 @@ pub mod manager_message {
 /// memory only.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DataFiles {
-    /// those that are not named are gone
+    /// entries that are not listed are removed
     #[prost(bool, tag = "1")]
     pub full: bool,
     #[prost(bool, tag = "2")]
@@ -4842,7 +4842,7 @@ pub struct DataFileItem {
     pub version: u64,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// 1 secret, 2 config; 3 a service's login to a registry, whose id is the service's.
+    /// 1 secret, 2 config, 3 a service's registry login (its ID is the service's).
     #[prost(uint32, tag = "4")]
     pub kind: u32,
     #[prost(bytes = "bytes", tag = "5")]
@@ -4850,7 +4850,7 @@ pub struct DataFileItem {
     #[prost(string, tag = "6")]
     pub template: ::prost::alloc::string::String,
 }
-/// Not the leader, or no longer: connect to this one.
+/// This manager is not the leader. Connect to the given one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Redirect {
     #[prost(string, tag = "1")]
@@ -4861,10 +4861,10 @@ pub struct HeartbeatAck {
     /// the manager's clock
     #[prost(uint64, tag = "1")]
     pub time: u64,
-    /// of the heartbeat
+    /// copied from the heartbeat
     #[prost(uint64, tag = "2")]
     pub asked_ms: u64,
-    /// generations of the copied volumes whose home the node is
+    /// generations of the node's primary replicated volumes
     #[prost(message, repeated, tag = "3")]
     pub leases: ::prost::alloc::vec::Vec<VolumeNumber>,
 }
@@ -4881,10 +4881,10 @@ pub struct Welcome {
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
 }
-/// Sent at the start and whenever something of it changes.
+/// Sent at the start of a session and on every change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Directive {
-    /// wanted; another than the certificate's: renew at once
+    /// desired role; renew at once if the certificate's differs
     #[prost(enumeration = "NodeRole", tag = "1")]
     pub role: i32,
     #[prost(string, repeated, tag = "2")]
@@ -4895,10 +4895,10 @@ pub struct Directive {
     pub renew_certificate: bool,
     #[prost(string, tag = "5")]
     pub node_name: ::prost::alloc::string::String,
-    /// as the node should say it; another: renew at once. Empty: any
+    /// expected trust digest; renew at once if it differs. Empty: any
     #[prost(string, tag = "6")]
     pub trust: ::prost::alloc::string::String,
-    /// whether the managers have noted that the node is there; older ones do not say
+    /// the node is marked as ready; unset from older managers
     #[prost(bool, optional, tag = "7")]
     pub ready: ::core::option::Option<bool>,
 }
@@ -4910,7 +4910,7 @@ pub struct Assignments {
     pub index: u64,
     #[prost(bool, tag = "3")]
     pub full: bool,
-    /// A full set larger than one message comes in several; all but the last say so.
+    /// A large set is split across messages. All but the last have this flag set.
     #[prost(bool, tag = "4")]
     pub more: bool,
     #[prost(message, repeated, tag = "5")]
@@ -4950,29 +4950,29 @@ pub struct TaskAssignment {
     pub desired: i32,
     #[prost(message, optional, tag = "6")]
     pub network: ::core::option::Option<AssignedNetwork>,
-    /// resources of the node that are its own, by kind
+    /// named resources reserved for the task, by kind
     #[prost(btree_map = "string, message", tag = "7")]
     pub claims: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Names,
     >,
-    /// that must be open on the node before it is created
+    /// must be open on the node before the task is created
     #[prost(string, repeated, tag = "8")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What a task's container sees of the network, and how it leaves it.
+/// A task's network configuration and connection draining.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignedNetwork {
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<TaskNetwork>,
     #[prost(message, repeated, tag = "2")]
     pub host_ports: ::prost::alloc::vec::Vec<HostPort>,
-    /// Open connections are waited for at least and at most this long before it is stopped.
+    /// Minimum and maximum time to wait for open connections before stopping the task.
     #[prost(uint64, tag = "3")]
     pub drain_min_ms: u64,
     #[prost(uint64, tag = "4")]
     pub drain_max_ms: u64,
-    /// TCP ports of the container that its service publishes: it gets traffic once it listens there.
+    /// Published TCP ports of the container. It gets traffic once it listens on them.
     #[prost(uint32, repeated, tag = "5")]
     pub listens: ::prost::alloc::vec::Vec<u32>,
 }
@@ -5007,7 +5007,7 @@ pub struct LogsPublish {
     #[prost(bool, tag = "4")]
     pub done: bool,
 }
-/// Records of images, before the tasks that need them: all at the start of a session, then changes.
+/// Image records, sent before the tasks that need them: all at session start, then changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SharedImages {
     #[prost(bool, tag = "1")]
@@ -5030,7 +5030,7 @@ pub mod image_report {
     pub enum Report {
         #[prost(message, tag = "1")]
         Named(super::SharedImage),
-        /// named before the node joined: a name of the cluster stays
+        /// named before the node joined; the cluster's name wins
         #[prost(message, tag = "2")]
         Offered(super::SharedImage),
         #[prost(message, tag = "3")]
@@ -5043,32 +5043,32 @@ pub mod image_report {
         Pruning(::prost::alloc::string::String),
     }
 }
-/// First message on a connection of the protocol `shoal-peer`: the node that it should lead to.
+/// First message on a `shoal-peer` connection. Selects the node to connect to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRequest {
-    /// any node that has it: the ID of a shared image, or a whole reference
+    /// any node with this shared image ID or full reference
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
     /// nodes that have failed to send it
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub avoid: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// only the answer is wanted
+    /// reply without connecting
     #[prost(bool, tag = "3")]
     pub probe: bool,
-    /// Without an image: the holder of one of the caller's volumes. With one: a keeper of the image,
-    /// or for a manager any node, such as one that has built the image for it.
+    /// Without an image: a node with a replica of one of the caller's volumes. With an image: a node
+    /// that stores it, or for a manager any node, such as the one that built it.
     #[prost(bytes = "bytes", tag = "4")]
     pub node: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerReply {
-    /// the one that was chosen; empty: none
+    /// the chosen node; empty if there is none
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
-    /// why the connection ends here
+    /// why the connection is refused
     #[prost(string, tag = "2")]
     pub problem: ::prost::alloc::string::String,
-    /// asking again may help
+    /// a retry may succeed
     #[prost(bool, tag = "3")]
     pub again: bool,
     /// set if the manager relays: the node's address, for a direct connection
@@ -5085,7 +5085,7 @@ pub struct PeerCall {
     #[prost(bool, tag = "3")]
     pub relayed: bool,
 }
-/// Tasks from before a restore that the restored managers have not named: all of them, each time.
+/// Tasks from before a restore that the restored managers have not assigned. Always complete.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Survivors {
     #[prost(message, repeated, tag = "1")]
@@ -5221,7 +5221,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Where the leader and the other managers are, from any manager.
+        /// Returns the addresses of the leader and the other managers. Any manager can answer.
         pub async fn managers(
             &mut self,
             request: impl tonic::IntoRequest<super::ManagersRequest>,
@@ -5246,7 +5246,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Managers"));
             self.inner.unary(req, path, codec).await
         }
-        /// For networks that a user names on a node. A node may only ask for tasks of its own.
+        /// Looks up networks that a user names on a node. A node may only ask about its own tasks.
         pub async fn find_network(
             &mut self,
             request: impl tonic::IntoRequest<super::FindNetworkRequest>,
@@ -5313,8 +5313,8 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "DisconnectTask"));
             self.inner.unary(req, path, codec).await
         }
-        /// Puts a standalone container of the caller on exactly these networks. Addresses that are not
-        /// named are kept or chosen; the answer has them.
+        /// Attaches one of the caller's standalone containers to exactly these networks. Addresses that
+        /// are not given are kept or allocated, and returned in the reply.
         pub async fn set_guest(
             &mut self,
             request: impl tonic::IntoRequest<super::Guest>,
@@ -5336,7 +5336,7 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells the leader what has become of an image on the calling node.
+        /// Reports a change to an image on the calling node to the leader.
         pub async fn report_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ImageReport>,
@@ -5405,7 +5405,7 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
-        /// Where the leader and the other managers are, from any manager.
+        /// Returns the addresses of the leader and the other managers. Any manager can answer.
         async fn managers(
             &self,
             request: tonic::Request<super::ManagersRequest>,
@@ -5413,7 +5413,7 @@ pub mod dispatcher_server {
             tonic::Response<super::ManagersResponse>,
             tonic::Status,
         >;
-        /// For networks that a user names on a node. A node may only ask for tasks of its own.
+        /// Looks up networks that a user names on a node. A node may only ask about its own tasks.
         async fn find_network(
             &self,
             request: tonic::Request<super::FindNetworkRequest>,
@@ -5429,13 +5429,13 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::DisconnectTaskRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
-        /// Puts a standalone container of the caller on exactly these networks. Addresses that are not
-        /// named are kept or chosen; the answer has them.
+        /// Attaches one of the caller's standalone containers to exactly these networks. Addresses that
+        /// are not given are kept or allocated, and returned in the reply.
         async fn set_guest(
             &self,
             request: tonic::Request<super::Guest>,
         ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status>;
-        /// Tells the leader what has become of an image on the calling node.
+        /// Reports a change to an image on the calling node to the leader.
         async fn report_image(
             &self,
             request: tonic::Request<super::ImageReport>,
@@ -5925,7 +5925,7 @@ pub struct GetRootRequest {}
 pub struct GetRootResponse {
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
-    /// That every node of the cluster must have free: a node that joins looks before it is taken in.
+    /// Must be free on every node of the cluster. A joining node checks before it is admitted.
     #[prost(uint32, repeated, tag = "2")]
     pub udp_ports: ::prost::alloc::vec::Vec<u32>,
 }
@@ -5968,7 +5968,7 @@ pub struct IssueResponse {
 pub struct MembershipJoinRequest {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// the highest that this program reads; zero is the first
+    /// highest that the caller reads; zero means the first
     #[prost(uint32, tag = "2")]
     pub format_level: u32,
 }
@@ -6097,7 +6097,7 @@ pub mod bootstrap_client {
                 .insert(GrpcMethod::new("shoal.v1.Bootstrap", "GetRoot"));
             self.inner.unary(req, path, codec).await
         }
-        /// A certificate for a new node, against a token.
+        /// Issues a certificate to a new node that presents a join token.
         pub async fn issue(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueRequest>,
@@ -6136,7 +6136,7 @@ pub mod bootstrap_server {
             &self,
             request: tonic::Request<super::GetRootRequest>,
         ) -> std::result::Result<tonic::Response<super::GetRootResponse>, tonic::Status>;
-        /// A certificate for a new node, against a token.
+        /// Issues a certificate to a new node that presents a join token.
         async fn issue(
             &self,
             request: tonic::Request<super::IssueRequest>,
@@ -6436,7 +6436,7 @@ pub mod certificates_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A new certificate for the caller, with the role that the cluster wants it to have.
+        /// Renews the caller's certificate, with the role that the cluster has assigned to it.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -6473,7 +6473,7 @@ pub mod certificates_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CertificatesServer.
     #[async_trait]
     pub trait Certificates: std::marker::Send + std::marker::Sync + 'static {
-        /// A new certificate for the caller, with the role that the cluster wants it to have.
+        /// Renews the caller's certificate, with the role that the cluster has assigned to it.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
@@ -6753,7 +6753,7 @@ pub mod membership_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Membership", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// The caller leaves the managers; answers when it is no longer a member.
+        /// Removes the caller from the managers. Returns once it is no longer a member.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::MembershipLeaveRequest>,
@@ -6799,7 +6799,7 @@ pub mod membership_server {
             tonic::Response<super::MembershipJoinResponse>,
             tonic::Status,
         >;
-        /// The caller leaves the managers; answers when it is no longer a member.
+        /// Removes the caller from the managers. Returns once it is no longer a member.
         async fn leave(
             &self,
             request: tonic::Request<super::MembershipLeaveRequest>,
@@ -7072,7 +7072,7 @@ pub struct InfoResponse {
     pub containers_running: u64,
     #[prost(uint64, tag = "17")]
     pub images: u64,
-    /// On managers.
+    /// Set only on managers.
     #[prost(uint64, tag = "18")]
     pub managers: u64,
     #[prost(uint64, tag = "19")]
@@ -7119,8 +7119,8 @@ pub struct InitRequest {
     /// two, UDP; none: 4793, 4794
     #[prost(uint32, repeated, tag = "9")]
     pub encryption_ports: ::prost::alloc::vec::Vec<u32>,
-    /// Instead of a new cluster: go on with this one, with this node as its only manager. Only the
-    /// addresses count then.
+    /// Keep the existing cluster, with this node as its only manager. Of the other fields, only the
+    /// addresses are used.
     #[prost(bool, tag = "10")]
     pub force_new_cluster: bool,
 }
@@ -7171,10 +7171,10 @@ pub struct NodeNetworkList {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeNetworkView {
-    /// of one of the cluster what the node was told
+    /// for a cluster network: as the managers sent it
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<LocalNetwork>,
-    /// it is the cluster's
+    /// it is a cluster network
     #[prost(bool, tag = "2")]
     pub swarm: bool,
     /// by a container of this node
@@ -7184,10 +7184,10 @@ pub struct NodeNetworkView {
     pub vni: u32,
     #[prost(uint32, tag = "5")]
     pub mtu: u32,
-    /// In answers to GetNetwork.
+    /// Set only in replies to GetNetwork.
     #[prost(message, repeated, tag = "6")]
     pub containers: ::prost::alloc::vec::Vec<NetworkContainer>,
-    /// of one that is encrypted
+    /// set for an encrypted network
     #[prost(message, repeated, tag = "7")]
     pub tunnels: ::prost::alloc::vec::Vec<NetworkTunnel>,
 }
@@ -7198,7 +7198,7 @@ pub struct NetworkTunnel {
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// of its data path
+    /// data path address
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
@@ -7216,16 +7216,16 @@ pub struct NetworkContainer {
     /// with prefix lengths
     #[prost(string, repeated, tag = "4")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// later, not by its service
+    /// connected later, not through its service
     #[prost(bool, tag = "5")]
     pub connected: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConnectNetworkRequest {
-    /// id, prefix of one, or name
+    /// ID, ID prefix or name
     #[prost(string, tag = "1")]
     pub network: ::prost::alloc::string::String,
-    /// the same
+    /// ID, ID prefix or name of the container
     #[prost(string, tag = "2")]
     pub container: ::prost::alloc::string::String,
     /// empty: any
@@ -7242,7 +7242,7 @@ pub struct DisconnectNetworkRequest {
     pub network: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub container: ::prost::alloc::string::String,
-    /// what is gone is no error
+    /// ignore objects that no longer exist
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -7275,8 +7275,8 @@ pub struct ImageList {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<Image>,
 }
-/// At most one kind of credential: a user with a password, a token that the registry's token server
-/// exchanges for others, or one that the registry takes itself. Never logged.
+/// At most one kind of credential: a user and password, an identity token for the registry's token
+/// server, or a token that the registry accepts directly. Never logged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PullImageRequest {
@@ -7642,8 +7642,8 @@ pub mod local_client {
                 .insert(GrpcMethod::new("shoal.v1.Local", "RemoveImage"));
             self.inner.unary(req, path, codec).await
         }
-        /// Networks of this node: its own (scope local), and those of the cluster that it takes part in.
-        /// Only its own are made and removed here.
+        /// This node's local networks, and the cluster networks that it takes part in.
+        /// Only local networks can be created and removed here.
         pub async fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
@@ -7760,7 +7760,7 @@ pub mod local_client {
                 .insert(GrpcMethod::new("shoal.v1.Local", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Of running containers of this node.
+        /// Applies to running containers on this node.
         pub async fn connect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectNetworkRequest>,
@@ -7869,8 +7869,8 @@ pub mod local_server {
             tonic::Response<super::RemoveImageResponse>,
             tonic::Status,
         >;
-        /// Networks of this node: its own (scope local), and those of the cluster that it takes part in.
-        /// Only its own are made and removed here.
+        /// This node's local networks, and the cluster networks that it takes part in.
+        /// Only local networks can be created and removed here.
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
@@ -7897,7 +7897,7 @@ pub mod local_server {
             tonic::Response<super::PruneNetworksResponse>,
             tonic::Status,
         >;
-        /// Of running containers of this node.
+        /// Applies to running containers on this node.
         async fn connect_network(
             &self,
             request: tonic::Request<super::ConnectNetworkRequest>,

@@ -34,7 +34,7 @@ pub(super) fn fill_host(host: &mut HostConfig, features: &HostFeatures) {
     }
 }
 
-/// The settings that an image gives its containers.
+/// Returns the container settings that an image provides.
 ///
 /// # Errors
 /// A value is not of its field's type.
@@ -65,7 +65,7 @@ pub fn merge_config(
     for entry in image.env.iter().filter(|entry| !own.contains(&name(entry))) {
         config.env.push(entry.clone());
     }
-    // Another entrypoint does not get the arguments of the image's.
+    // A custom entrypoint does not inherit the image's arguments.
     if config.entrypoint.is_empty() {
         if config.cmd.is_empty() {
             config.cmd = image.cmd;

@@ -28,7 +28,7 @@ pub(crate) fn parse(network: &str, settings: &EndpointSettings) -> Result<Endpoi
     })
 }
 
-/// Reads an address; the empty text is none.
+/// Parses an address. An empty string gives `None`.
 pub(super) fn address<T: FromStr>(kind: &str, text: &str) -> Result<Option<T>, Fault> {
     let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
     parsed.map_err(|_| invalid(format!("invalid {kind} address: {text}")))
@@ -42,7 +42,7 @@ fn parse_mac(text: &str) -> Option<[u8; 6]> {
     text.split([':', '-']).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()
 }
 
-/// Container and alias of `db`, of `db:data`, or of `/db:/web/data` as `inspect` shows it.
+/// Parses `db`, `db:data` or `/db:/web/data` (as `inspect` shows it) into container and alias.
 pub(crate) fn parse_link(text: &str) -> (&str, &str) {
     let (name, alias) = text.split_once(':').unwrap_or((text, text));
     (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))

@@ -9,8 +9,8 @@ use types::{BindOptions, ErrorCode, Fault, Mount, MountKind, TmpfsOptions, Volum
 use crate::MountPoint;
 use crate::errors::{check_rules, failed, invalid};
 
-/// The container's own mounts win over `inherited` ones, and those over the image's volumes.
-/// Anonymous volumes have no name yet.
+/// Merges mounts. The container's own override `inherited` ones, which override the image's
+/// volumes. Anonymous volumes have no name yet.
 pub(crate) fn resolve(
     config: &ContainerCreateConfig,
     host: &HostConfig,
@@ -50,7 +50,7 @@ fn point(mount: Mount, mode: &str) -> MountPoint {
     MountPoint { mount, mode: mode.to_owned(), anonymous }
 }
 
-/// The mounts of `--tmpfs`.
+/// Returns the mounts requested with `--tmpfs`.
 pub(crate) fn tmpfs(host: &HostConfig) -> impl Iterator<Item = Mount> {
     host.tmpfs.iter().map(|(target, text)| {
         let words = text.split(',').filter(|word| !word.is_empty());
@@ -60,7 +60,7 @@ pub(crate) fn tmpfs(host: &HostConfig) -> impl Iterator<Item = Mount> {
     })
 }
 
-/// Reads `[SOURCE:]TARGET[:OPTIONS]`.
+/// Parses `[SOURCE:]TARGET[:OPTIONS]`.
 fn parse_bind(text: &str) -> Result<MountPoint, Fault> {
     let wrong = format!("invalid volume specification: '{text}'");
     let (source, target, mode) = match text.split(':').collect::<Vec<_>>()[..] {
@@ -91,7 +91,7 @@ fn parse_bind(text: &str) -> Result<MountPoint, Fault> {
     Ok(point(mount, if mode.is_empty() && !is_path { "z" } else { mode }))
 }
 
-/// The words of a mode, of which each kind may stand once.
+/// Parses mount options. Each kind of option may appear once.
 fn parse_mode(mode: &str) -> Option<Vec<&str>> {
     let kinds: [&[&str]; 5] = [
         &["ro", "rw"],
@@ -107,7 +107,7 @@ fn parse_mode(mode: &str) -> Option<Vec<&str>> {
     words.collect()
 }
 
-/// Reads `CONTAINER[:ro]`; `true`: read-only.
+/// Parses `CONTAINER[:ro]`. The flag is `true` for read-only.
 pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool), Fault> {
     check_rules(&[(text.is_empty(), "volumes-from specification cannot be an empty string")])?;
     let (name, mode) = text.split_once(':').unwrap_or((text, ""));
@@ -175,7 +175,7 @@ fn check_volume(mount: &Mount, default_driver: &str) -> Result<(), Fault> {
     }
 }
 
-/// The shortest absolute path of the same meaning.
+/// Normalizes a path to its shortest absolute form.
 fn clean(path: &str) -> String {
     base::path::clean(&format!("/{path}"))
 }

@@ -9,7 +9,7 @@ use types::{Fault, PortProtocol};
 use super::endpoints::address;
 use crate::errors::invalid;
 
-/// Reads `80`, `53/udp` or `80-90/tcp`: the first port, the last one and the protocol.
+/// Parses `80`, `53/udp` or `80-90/tcp` into first port, last port and protocol.
 #[must_use]
 pub fn parse_range(text: &str) -> Option<(u16, u16, PortProtocol)> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
@@ -19,7 +19,7 @@ pub fn parse_range(text: &str) -> Option<(u16, u16, PortProtocol)> {
     (first <= last).then_some((first, last, PortProtocol::from_name(&protocol.to_lowercase())?))
 }
 
-/// The exposed ports. An image may name ranges, or nonsense, which is left out.
+/// Returns the exposed ports. Ranges from an image are expanded and invalid entries are skipped.
 #[must_use]
 pub fn exposed(config: &ContainerCreateConfig) -> BTreeSet<(u16, PortProtocol)> {
     let ranges = config.exposed_ports.keys().filter_map(|text| parse_range(text));
@@ -27,7 +27,7 @@ pub fn exposed(config: &ContainerCreateConfig) -> BTreeSet<(u16, PortProtocol)> 
     ports.take(EXPOSED_MAX).collect()
 }
 
-/// The ports that `-p` and `-P` ask for.
+/// Returns the ports requested with `-p` and `-P`.
 pub(crate) fn requests(
     config: &ContainerCreateConfig,
     host: &HostConfig,
@@ -53,5 +53,5 @@ pub(crate) fn requests(
     Ok(all)
 }
 
-/// All ports of all protocols: only ranges that overlap come to more.
+/// Number of ports across all protocols. Only overlapping ranges can exceed it.
 const EXPOSED_MAX: usize = 3 << 16;

@@ -44,7 +44,7 @@ pub(super) fn check(host: &mut HostConfig, features: &HostFeatures) -> Result<Ve
     check_values(host, features)
 }
 
-/// Checks the body of an update by itself. Returns warnings.
+/// Validates the body of an update in isolation. Returns warnings.
 pub(crate) fn check_update(
     change: &mut HostConfig,
     features: &HostFeatures,
@@ -119,7 +119,7 @@ fn check_cpuset((kind, noun): (&str, &str), text: &str, online: &str) -> Result<
     )])
 }
 
-/// Reads `0-2,7`.
+/// Parses a CPU list such as `0-2,7`.
 fn parse_cpuset(text: &str) -> Option<BTreeSet<u16>> {
     let mut all = Vec::new();
     for part in text.split_terminator(',') {
@@ -164,7 +164,7 @@ fn drop_unsupported(host: &mut HostConfig, features: &HostFeatures) -> Vec<Strin
     warnings
 }
 
-/// Takes over the fields that an update gives; zero leaves a field as it is.
+/// Applies the fields that an update sets. Zero leaves a field unchanged.
 pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Result<(), Fault> {
     check_conflicts(host, &change).map_err(|fault| conflict(fault.message))?;
     take(&mut host.restart_policy, &mut change.restart_policy);
@@ -180,7 +180,7 @@ pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Res
     take(&mut host.blkio_weight, &mut change.blkio_weight);
     take(&mut host.pids_limit, &mut change.pids_limit);
     host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
-    // Clients send back what `inspect` showed, so an unchanged value is no change.
+    // Clients send back what `inspect` showed, so unchanged values are accepted.
     let rest = json!(change);
     let empty = json!(HostConfig::default());
     let stored = json!(host);
@@ -219,7 +219,7 @@ fn check_conflicts(host: &HostConfig, change: &HostConfig) -> Result<(), Fault> 
     ])
 }
 
-/// Docker's.
+/// Docker's minimum memory limit.
 const MEMORY_MIN: i64 = 6 * 1024 * 1024;
 /// The largest `NR_CPUS` of Linux.
 const CPUS_MAX: usize = 8_192;

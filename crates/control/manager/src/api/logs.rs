@@ -73,7 +73,7 @@ pub struct LogBroker {
 
 struct Reader {
     tx: Sender,
-    /// Nodes that have not said that they are done.
+    /// Nodes that have not finished sending.
     waiting: BTreeSet<NodeId>,
     names: Arc<BTreeMap<TaskId, LineLabels>>,
     /// Set if the reader follows the logs.
@@ -106,7 +106,7 @@ struct LineLabels {
 }
 
 impl LogBroker {
-    /// Takes lines from a node; `false` when nobody wants them any more.
+    /// Accepts lines from a node. Returns `false` if the subscription has ended.
     pub async fn publish(&self, node: NodeId, published: v1::LogsPublish) -> bool {
         let Ok(id) = wire::id::<Id>(&published.subscription, "subscription") else { return false };
         let (tx, names, progress) = {

@@ -21,7 +21,7 @@ pub struct NetworkDb {
 }
 
 impl NetworkDb {
-    /// Opens the database, making it when it is not there.
+    /// Opens the database, or creates it if it is missing.
     ///
     /// # Errors
     /// When the file cannot be opened or another daemon has it.
@@ -42,7 +42,7 @@ impl NetworkDb {
         Ok(this)
     }
 
-    /// All networks, in the order of their identities.
+    /// Loads all networks, ordered by ID.
     ///
     /// # Errors
     /// When the file cannot be read, or another version wrote it.
@@ -70,7 +70,7 @@ impl NetworkDb {
         network.try_into().map_err(|fault| DbError::Invalid { path: path(), fault })
     }
 
-    /// Writes a network; it is on disk when this returns.
+    /// Writes a network durably.
     ///
     /// # Errors
     /// When the disk is full or the file damaged.
@@ -79,7 +79,7 @@ impl NetworkDb {
         self.write(network.id, Some(&stored.encode_to_vec()))
     }
 
-    /// Removes one; what is not there is no error.
+    /// Removes a network. A missing network is not an error.
     ///
     /// # Errors
     /// As [`NetworkDb::put`].

@@ -90,7 +90,7 @@ fn a_recorded_database_of_format_1_is_opened() {
     let (tasks, stored) = db.load().unwrap();
     assert_eq!(tasks, put.iter().map(|(_, task)| task.clone()).collect::<Vec<_>>());
     assert_eq!(stored, node);
-    // And what is in it makes sense to this version.
+    // This version can interpret the content.
     let revision = tasks[0].revision.clone().unwrap();
     let spec: types::TaskSpec = revision.spec.unwrap().try_into().unwrap();
     assert_eq!(spec.container.image, "shoal/whoami:latest");

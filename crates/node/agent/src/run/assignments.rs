@@ -15,7 +15,7 @@ use crate::container::connected;
 use crate::db::{Batch, DbError, FORMAT};
 use crate::logs::LogUplink;
 
-/// Revisions kept beyond those in use.
+/// Number of unused revisions to keep.
 const REVISIONS_SPARE: usize = 1_000;
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -25,7 +25,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Gathers the parts of a set, then acts on it as a whole.
+    /// Collects the parts of an assignment set, then applies it as a whole.
     pub(super) fn assign(&mut self, assignments: v1::Assignments) -> Result<(), DbError> {
         let Connection::Up(session) = &mut self.connection else { return Ok(()) };
         let more = assignments.more;
@@ -61,7 +61,7 @@ where
             }
         }
         if !complete {
-            // A new session brings everything again, templates included.
+            // A new session resends everything, including templates.
             self.close_session("an assignment came without its template");
             return Ok(());
         }
@@ -76,7 +76,7 @@ where
         Ok(())
     }
 
-    /// Records one assignment; what it means is done once it is on disk.
+    /// Adds one assignment to the batch. It takes effect once the batch is on disk.
     fn stage(&self, assignment: v1::TaskAssignment, batch: &mut Batch) -> Option<TaskId> {
         let id = TaskId::from_bytes(&assignment.task)?;
         let stored = match self.tasks.get(&id) {
@@ -127,7 +127,7 @@ where
             .filter_map(|task| task.stored.assignment.as_ref())
             .map(|assignment| (assignment.service.to_vec(), assignment.revision))
             .collect();
-        // A manager sends a revision once a session: those in use now are kept for it.
+        // A manager sends each revision once per session, so keep those in use.
         if self.revisions.len() > used.len() + REVISIONS_SPARE {
             self.revisions.retain(|key, _| used.contains(key));
         }

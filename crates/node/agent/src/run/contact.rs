@@ -12,9 +12,9 @@ use types::limits::SUSPICION_PERIOD;
 /// Channels between an agent and the network of its node.
 #[derive(Clone, Debug)]
 pub struct PathLinks {
-    /// Paths to peers that something is wrong with: the managers are told.
+    /// Faulty paths to peers, which are reported to the managers.
     pub bad: watch::Receiver<Vec<BadPath>>,
-    /// `true` while a manager is heard.
+    /// `true` while a manager is reachable.
     pub contact: watch::Sender<bool>,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct ManagerContact {
 }
 
 impl ManagerContact {
-    /// A node that has just begun is given the same time.
+    /// A node that has just started gets the same grace period.
     pub(super) fn new(links: PathLinks, now: Millis) -> Self {
         links.contact.send_replace(true);
         Self { links, heard: now }
@@ -36,7 +36,7 @@ impl ManagerContact {
         self.links.contact.send_if_modified(|known| !std::mem::replace(known, true));
     }
 
-    /// When to call [`ManagerContact::expire`].
+    /// Returns when to call [`ManagerContact::expire`].
     pub(super) fn deadline(&self) -> Millis {
         match *self.links.contact.borrow() {
             true => Millis(self.heard.0 + SUSPICION_PERIOD.0),
@@ -52,7 +52,7 @@ impl ManagerContact {
 }
 
 impl Drop for ManagerContact {
-    /// A node that is in no cluster judges nobody.
+    /// Resets the flag, because a node outside a cluster has no manager to lose.
     fn drop(&mut self) {
         self.links.contact.send_replace(true);
     }

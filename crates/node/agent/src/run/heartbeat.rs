@@ -20,14 +20,14 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Sends a heartbeat, and the next one a period later.
+    /// Sends a heartbeat and schedules the next one.
     pub(super) fn send_heartbeat(&mut self) {
         let now = self.node.clock.monotonic();
         let lease = self.shortest_lease();
         let Connection::Up(session) = &mut self.connection else { return };
         session.lease = lease;
         session.next_heartbeat = Millis(now.0 + heartbeat_period(session.heartbeat).0);
-        // Answers come in order: it is the oldest question that the next one belongs to.
+        // Replies arrive in order, so the next one belongs to the oldest heartbeat.
         session.heartbeat_sent.get_or_insert(now);
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
         let beat = v1::Heartbeat {
@@ -46,7 +46,7 @@ where
         live.filter_map(|task| task.isolation_stop).chain(of_volumes).min()
     }
 
-    /// Reads the manager's clock off the answer to a heartbeat.
+    /// Estimates the clock offset from a heartbeat reply.
     pub(super) fn compare_clocks(&mut self, now: Millis, manager_ms: u64) {
         let wall = self.node.clock.now();
         if let Connection::Up(session) = &mut self.connection
@@ -59,14 +59,14 @@ where
     }
 }
 
-/// Heartbeats are sent more often than a long configured period asks, because a node that is down
-/// must be suspected long before its tasks are replaced.
+/// Returns the heartbeat period. A long configured period is capped, because a failed node must be
+/// suspected long before its tasks are replaced.
 pub(super) fn heartbeat_period(heartbeat: Millis) -> Millis {
     heartbeat.min(types::limits::BEAT_PERIOD_MAX)
 }
 
-/// How far the own clock is ahead of one that was read within the last `round_ms`, and by how much
-/// that may be wrong: the answer was given somewhere in between.
+/// Returns how far the local clock is ahead of a remote one, and the error bound. The remote clock
+/// was read at some point within the last `round_ms`.
 fn clock_offset(own_ms: u64, read_ms: u64, round_ms: u64) -> (i64, u64) {
     let error = round_ms.div_ceil(2);
     let then = read_ms.saturating_add(error);

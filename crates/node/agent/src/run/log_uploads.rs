@@ -12,7 +12,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use super::{Agent, Connection};
 use crate::logs::{LogUplink, read_all};
 
-/// Log uploads at a time.
+/// Maximum number of concurrent log uploads.
 const UPLOADS_MAX: usize = 64;
 
 impl<R, N, C, D> Agent<R, N, C, D>

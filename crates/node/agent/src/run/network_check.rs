@@ -20,10 +20,10 @@ use crate::logs::LogUplink;
 /// Concurrent checks. Each sends a few thousand packets per second for a few seconds.
 const CHECKS_MAX: usize = 4;
 
-/// The question's id, and what was found.
+/// Request ID and findings of a check.
 pub(super) type CheckResult = (Bytes, Result<NetworkCheck, RuntimeError>);
 
-/// Those that go on.
+/// Checks in progress.
 pub(super) type Checks = JoinSet<CheckResult>;
 
 impl<R, N, C, D> Agent<R, N, C, D>

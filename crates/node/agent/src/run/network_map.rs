@@ -21,17 +21,17 @@ use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::task::{TaskContext, TaskUpdate};
 
-/// Updates that wait for the port; beyond it the session begins anew, with one full update.
+/// Queue capacity. On overflow the session restarts and gets one full update.
 const QUEUE_MAX: usize = 256;
-/// Larger updates are not joined with others.
+/// Larger updates are not merged with others.
 const JOINED_PARTS_MAX: usize = 1_000;
-/// Wait between tries of an update that failed, and its cap.
+/// Initial and maximum delay before retrying a failed update.
 const RETRY_FLOOR: Millis = Millis(100);
 const RETRY_CAP: Millis = Millis::from_secs(5);
 
-/// An update under way to the port.
+/// A queued update.
 struct Item {
-    /// Counts the updates of this process.
+    /// Sequence number of the update within this process.
     number: u64,
     epoch: u64,
     update: NetworkMapUpdate,
@@ -44,7 +44,7 @@ impl Item {
     }
 }
 
-/// Updates that wait for the port.
+/// Updates that wait to be applied to the node's network.
 #[derive(Default)]
 pub(crate) struct Queue {
     items: Mutex<VecDeque<Item>>,
@@ -52,7 +52,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// `false` when there is no room. A full update takes the place of all before it.
+    /// Returns `false` if the queue is full. A full update replaces all earlier ones.
     fn push(&self, item: Item) -> bool {
         let mut items = self.lock();
         if item.update.full {
@@ -101,13 +101,13 @@ pub(crate) async fn apply_queued<R: ContainerBackend, N: NodeNetworking, C: Cloc
         let index = item.update.index;
         if try_until_done(&node, &queue, item.update).await {
             carried.send_replace(item.number);
-            // An agent that is gone needs no word.
+            // Sending fails only if the agent has stopped.
             let _ = node.updates.send(TaskUpdate::Programmed { epoch, index }).await;
         }
     }
 }
 
-/// `false` when a full update came meanwhile that makes this one needless.
+/// Retries until the update is applied. Returns `false` if a full update supersedes it.
 async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
     node: &TaskContext<R, N, C>,
     queue: &Queue,
@@ -134,7 +134,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Gathers the parts of an update, then queues it as a whole.
+    /// Collects the parts of an update, then queues it as a whole.
     pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) -> Result<(), DbError> {
         let Connection::Up(session) = &mut self.connection else { return Ok(()) };
         let epoch = message.epoch;
@@ -166,14 +166,14 @@ where
         Ok(())
     }
 
-    /// Tells the manager how far this node has come.
+    /// Reports to the manager how much of the network map has been applied.
     pub(super) fn programmed(&mut self, epoch: u64, index: u64) {
         self.send(Out::Programmed(v1::Programmed { epoch, index }));
     }
 }
 
-/// Appends the next part of an update. Whatever part a removal came with, it is carried out before
-/// the rest, so this is not [`NetworkMapUpdate::append`].
+/// Appends the next part of an update. Unlike with [`NetworkMapUpdate::append`], removals from any
+/// part are applied before everything else.
 fn join(whole: &mut NetworkMapUpdate, part: NetworkMapUpdate) {
     whole.full |= part.full;
     whole.index = part.index;

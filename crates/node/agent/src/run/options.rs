@@ -23,23 +23,23 @@ pub struct AgentOptions<R, N, C, D> {
     /// Addresses to try when the node's own record has none.
     pub managers: Vec<String>,
     pub description: watch::Receiver<NodeDescription>,
-    /// Faults of this node that it has found by itself.
+    /// Faults that this node has detected itself.
     pub conditions: watch::Receiver<Vec<NodeCondition>>,
     pub paths: PathLinks,
-    /// Managers that ask for a connection; one that nobody takes is left unanswered.
+    /// Receives connection requests from managers. Requests that are not accepted get no reply.
     pub calls: mpsc::Sender<ManagerCall>,
-    /// `None`: images come from registries only.
+    /// If `None`, images come only from registries.
     pub images: Option<crate::ImageLinks>,
 }
 
-/// A manager's request for a connection, over which it will ask about this node's containers.
+/// A manager's request for a connection, which it uses to reach this node's containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagerCall {
-    /// Its address, to which this node opens a connection.
+    /// Address that this node connects to.
     pub manager: String,
-    /// Said first on that connection.
+    /// Sent first on the connection.
     pub id: Vec<u8>,
-    /// The connection leads on to another node.
+    /// If set, the connection is relayed to another node.
     pub peer: Option<wire::v1::PeerCall>,
 }
 
@@ -48,20 +48,20 @@ pub struct ManagerCall {
 pub struct NodeDirectives {
     pub role: Option<NodeRole>,
     pub renew_certificate: bool,
-    /// Digest of the authorities that the node should trust, in the form that its description has;
-    /// empty: nothing is asked.
+    /// Digest of the certificate authorities that the node should trust, in the format of its
+    /// description. Empty if there is no requirement.
     pub trust: String,
     pub managers: Vec<String>,
-    /// A manager said that this node was removed from the cluster.
+    /// A manager reported that this node was removed from the cluster.
     pub removed: bool,
     pub connected: bool,
-    /// Address of the manager that the last session was with.
+    /// Address of the manager of the last session.
     pub leader: String,
-    /// The managers have noted that this node is there, and may give it tasks.
+    /// The managers have marked this node as ready, and may assign tasks to it.
     pub ready: bool,
 }
 
-/// How the daemon talks to its agent.
+/// The daemon's handle to its agent.
 #[derive(Clone, Debug)]
 pub struct AgentHandle {
     pub directives: watch::Receiver<NodeDirectives>,

@@ -23,11 +23,12 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Takes the welcome; the session ends if the managers are not those that this node follows.
+    /// Handles the welcome message. Ends the session if it comes from managers that this node does
+    /// not follow.
     pub(super) fn follow(&mut self, welcome: v1::Welcome) -> Result<(), DbError> {
         let epoch = self.stored.epoch;
         let is_other = welcome.incarnation != self.stored.incarnation;
-        // An older release on this node may have followed the epoch without noting its incarnation.
+        // An older release on this node may have stored the epoch without its incarnation.
         let is_bound = self.stored.incarnation != 0 && welcome.epoch == epoch;
         if is_other && (welcome.epoch < epoch || is_bound) {
             tracing::warn!("managers refused: this node follows another restore of the swarm");
@@ -74,17 +75,17 @@ where
         self.send(Out::Survivors(v1::Survivors { revisions, tasks }));
     }
 
-    /// Tasks that the managers name are ordinary ones from then on.
+    /// Turns the survivors that the managers have assigned into ordinary tasks.
     pub(super) fn confirm_survivors(&mut self, named: &[TaskId], batch: &mut Batch) {
         let confirmed: Vec<TaskId> = self.survivors().filter(|id| named.contains(id)).collect();
-        // Reports of a task are passed over until it is adopted.
+        // Managers ignore a task's reports until they adopt it, so send them again.
         self.unreported.extend(
             confirmed.iter().filter_map(|id| Some((*id, self.tasks.get(id)?.status.clone()))),
         );
         self.drop_survivors(&confirmed, batch);
     }
 
-    /// Tells the managers if a batch of the task loops concerns a survivor.
+    /// Notifies the managers if a batch from the task loops affects a survivor.
     pub(super) fn note_survivors(&mut self, batch: &mut Batch) {
         if batch.put.iter().map(|(id, _)| id).chain(&batch.delete).any(|id| self.is_survivor(*id)) {
             self.drop_survivors(&batch.delete.clone(), batch);

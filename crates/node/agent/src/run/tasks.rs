@@ -22,7 +22,7 @@ use crate::logs::LogUplink;
 use crate::readiness::PortReadiness;
 use crate::task::{TaskLoop, assigned, observed};
 
-/// Wait before containers are looked for again, when that failed at the start.
+/// Delay before listing containers again, if that failed at startup.
 const OBSERVE_RETRY: Millis = Millis::from_secs(1);
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -32,7 +32,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Takes up the tasks on record with what is there of them, and removes what belongs to none.
+    /// Resumes the stored tasks with their containers, and removes containers without a task.
     pub(super) async fn adopt(
         &mut self,
         shutdown: &mut watch::Receiver<bool>,
@@ -82,7 +82,7 @@ where
         }
     }
 
-    /// Begins a task's loop.
+    /// Spawns a task's loop.
     pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: TaskObservation) {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
             tracing::error!(task.id = %id, "task without a template passed over");
@@ -123,7 +123,7 @@ where
         let mounted = volumes.mounted.clone();
         let isolation_stop = spec.container.isolation_stop();
         let wanted = watch::Sender::new(desired_task(assignment.desired));
-        // The task's networks were sent before it, in this session or in the next one.
+        // The task's networks are sent before the task, in this session or in the next one.
         let number = self.network_maps.max(1);
         let connected = watch::Sender::new((number, network.container.connected.clone()));
         self.loops.spawn(

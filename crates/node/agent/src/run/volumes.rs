@@ -29,7 +29,7 @@ pub(super) struct Volumes {
     report: watch::Receiver<Option<NodeVolumes>>,
     reported_at: Millis,
     answers: watch::Receiver<BTreeMap<VolumeId, StandbyAck>>,
-    /// The newest answered question, by volume and generation.
+    /// Newest acknowledged lease request, by volume and generation.
     asked: BTreeMap<(VolumeId, u64), Millis>,
     standings: watch::Sender<VolumeStatuses>,
     sent: Option<v1::NodeVolumes>,
@@ -119,9 +119,9 @@ impl Volumes {
         standings
     }
 
-    /// The report, if the session does not have it.
+    /// Returns the volume report, unless this session already has it.
     fn unsent_report(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
-        // A newer one has its own time, which the next turn notes.
+        // A newer report has its own timestamp, which the next iteration records.
         if self.report.has_changed().unwrap_or(false) || !std::mem::take(&mut self.may_differ) {
             return None;
         }
@@ -137,7 +137,7 @@ impl Volumes {
             number: order.volume.version,
         };
         form.seen = self.orders.borrow().iter().map(seen).collect();
-        // Equal ages at another time are news.
+        // The same ages at a later time are new information.
         let has_ages = form.replicas.iter().any(|item| item.copy_age_ms.is_some());
         let is_new = self.sent.replace(form.clone()).as_ref() != Some(&form) || has_ages;
         is_new
@@ -195,7 +195,7 @@ where
         Ok(())
     }
 
-    /// Spares a move or a failover the wait for an image that needs no login.
+    /// Prefetches images that need no login, so that a move or failover does not wait for them.
     fn prefetch_images(&mut self, orders: &[v1::VolumeOrder]) {
         let Some(links) = &self.node.images else { return };
         let is_new =

@@ -27,7 +27,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// `false` when the task is no longer wanted.
+    /// Acquires the task's volumes. Returns `false` if the task is no longer wanted.
     pub(super) async fn take_volumes(&mut self) -> bool {
         if self.volumes.mounted.is_empty() {
             return true;
@@ -42,7 +42,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         true
     }
 
-    /// A database may take longer to stop than its lease lasts.
+    /// Keeps renewing the lease during a stop, because a database may take longer than one lease.
     pub(super) async fn stop_with_lease(&mut self) -> StepOutcome {
         let keeping = self.keep_lease();
         tokio::select! {
@@ -77,7 +77,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 }
 
 async fn changed(volumes: &mut TaskVolumes) {
-    // The agent ends its task loops when it goes.
+    // The agent stops its task loops when it exits.
     if volumes.statuses.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -94,7 +94,7 @@ async fn renew<R: ContainerBackend, N, C: Clock>(
     let lease = match (volumes.given.replace(lease), lease) {
         (Some(given), _) if given == lease => return,
         (_, Lease::Expired) => Some(kill_at(now)),
-        // The volume has just got a holder, whose first round is still to come.
+        // The volume has just gained a standby, which has not been synced yet.
         (Some(Lease::Unlimited), Lease::Unanswered) => Some(kill_at(Millis(now.0 + LEASE.0))),
         (Some(Lease::Unlimited), Lease::Until(lease)) => {
             Some(VolumeLease { kill_at: Millis(now.0 + LEASE.0), ..lease })

@@ -137,8 +137,8 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&images))
 }
 
-/// `true` if a pattern matches an image's whole name or the part before its tag; `*` stands for
-/// anything but a slash.
+/// Returns `true` if a pattern matches an image's whole name or the part before its tag. `*`
+/// matches anything but a slash.
 fn matches(pattern: &str, name: &str) -> bool {
     let repository = name.rsplit_once(['@', ':']).map_or(name, |(repository, _)| repository);
     glob_match(pattern.as_bytes(), name.as_bytes())

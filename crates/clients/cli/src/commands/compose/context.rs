@@ -157,7 +157,7 @@ impl ComposeContext<'_> {
         Self { host: self.host, idle: RefCell::default(), project, selected, board }
     }
 
-    /// A connection that nobody else uses.
+    /// Opens a dedicated connection.
     pub(super) async fn daemon(&self) -> Result<Daemon, CliError> {
         let idle = self.idle.borrow_mut().pop();
         if let Some(daemon) = idle { Ok(daemon) } else { connect(self.host).await }
