@@ -22,7 +22,7 @@ pub enum UserError {
     /// Use a number, or a name that the image's /etc/group has.
     #[error("unable to find group {0}: no matching entries in group file")]
     NoGroup(String),
-    /// Numbers lie between 0 and 2147483647.
+    /// IDs must be between 0 and 2147483647.
     #[error("uids and gids must be in range 0-2147483647")]
     Range(String),
 }
@@ -64,8 +64,8 @@ pub fn resolve_user(
     for extra in groups {
         resolved.groups.push(find_group(extra, group)?);
     }
-    // Else a program could leave the group by way of a setgid one, and pass by a file that its
-    // group may not read (CVE-2022-36109).
+    // Otherwise a process could drop the group by running a setgid program, and then read a file
+    // that is closed to that group (CVE-2022-36109).
     resolved.groups.push(resolved.gid);
     resolved.groups.sort_unstable();
     resolved.groups.dedup();

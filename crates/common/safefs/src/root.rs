@@ -87,7 +87,7 @@ impl Root {
         let how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
             .resolve(resolve | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        // EAGAIN: a rename elsewhere made the kernel give up; a bounded number of tries.
+        // The kernel returns EAGAIN if a concurrent rename disturbs the lookup.
         for _ in 0..RETRIES_MAX {
             match openat2(&self.0, relative, how) {
                 Err(nix::Error::EAGAIN) => {}
@@ -143,7 +143,7 @@ impl Root {
         match self.open_no_symlinks(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => match readlinkat(&fd, "") {
                 Ok(target) => Ok(Some(target.into())),
-                // It is none.
+                // It is not a symlink.
                 Err(nix::Error::ENOENT | nix::Error::EINVAL) => Ok(None),
                 Err(error) => Err(error.into()),
             },

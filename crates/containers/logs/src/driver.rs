@@ -35,7 +35,7 @@ struct ForwardPosition {
     /// The container has exited and all of its lines were delivered.
     #[serde(default)]
     is_over: bool,
-    /// The run of a standalone container that has ended.
+    /// The last finished run of a standalone container.
     #[serde(default)]
     run: u64,
 }

@@ -113,7 +113,7 @@ impl LogReader {
         if let Some(at) = files.iter().position(|file| file.inode == last.inode) {
             files.drain(..=at);
         }
-        // The file we have stays first: what was written to it since our last look comes before.
+        // The open file stays first, because lines added to it since the last read are older.
         let newer = !files.is_empty();
         self.files.extend(files);
         Ok(newer)
@@ -189,7 +189,7 @@ fn parse_line(line: &[u8]) -> Option<LogLine> {
     })
 }
 
-/// Lines handed out at once.
+/// The most lines returned at once.
 pub(crate) const BATCH_LINES: usize = 512;
 
 /// How often a followed log is polled.
@@ -214,7 +214,7 @@ mod tests {
         let mut reader = LogReader::open(&path, LogOptions::default()).unwrap();
         let mut seen = reader.next_batch().unwrap().len();
         push(50, 400);
-        // As when the writer is just moving them: the third is missing.
+        // Simulates a rotation in progress: the third file is missing.
         std::fs::rename(file_path(&path, 2), dir.path().join("aside")).unwrap();
         assert!(file_path(&path, 3).exists());
         let all = open_all(&path).unwrap();

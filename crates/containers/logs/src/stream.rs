@@ -38,7 +38,7 @@ async fn send_logs(
     })
     .await?;
     loop {
-        // Looked at before reading: what was printed before the end is read after it.
+        // Check this before reading, so that output written just before the exit is still read.
         let ended = container.is_finished();
         let step = io_failed("read the log", &path);
         let (back, batch) = blocking("read the log", move || {

@@ -16,7 +16,7 @@ pub(crate) fn default_profile() -> &'static str {
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
         return "";
     }
-    // Somebody may have unloaded it since the last container.
+    // The profile may have been unloaded since the last container started.
     let prepared = match fs::read_to_string("/sys/kernel/security/apparmor/profiles") {
         Ok(loaded) if is_loaded(&loaded) => Ok(()),
         Ok(_) => load(&rules(Path::new("/etc/apparmor.d"))),
@@ -79,7 +79,7 @@ fn rules(dir: &Path) -> String {
     }
     text.push_str("  network,\n  capability,\n  file,\n  umount,\n");
     text.push_str("  signal (receive) peer=unconfined,\n");
-    // The second is how newer kernels name a process that may not leave its profile.
+    // Newer kernels use the second label for a process that can't leave its profile.
     for peer in [PROFILE_NAME.to_owned(), format!("{PROFILE_NAME}//&unconfined")] {
         text.push_str(&format!("  signal (send,receive) peer=\"{peer}\",\n"));
         text.push_str(&format!("  ptrace (trace,read,tracedby,readby) peer=\"{peer}\",\n"));

@@ -85,7 +85,7 @@ async fn read_ahead(process: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc
         }
     }
     let mut rest = Vec::new();
-    // A shim that leaves input unread resets the connection, behind all that it has sent.
+    // If the shim leaves input unread, it resets the connection after its last output.
     let _ = stream.take(REST_BYTES_MAX).read_to_end(&mut rest).await;
     let _ = to.send(rest).await;
 }
@@ -100,7 +100,7 @@ impl OutputReader {
                 }
                 Some(ShimReport::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
                 Some(ShimReport::Exited { code, .. } | ShimReport::Failed { code, .. }) => {
-                    // Whoever reads this asks for the exit code next.
+                    // The client requests the exit code next, so it must be known by then.
                     self.process.wait_for(Phase::has_ended).await;
                     return Some(StreamEvent::Exited(code));
                 }

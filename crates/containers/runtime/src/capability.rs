@@ -55,7 +55,8 @@ fn resolve_with(add: &[String], drop: &[String], available: u64) -> Result<u64, 
     } else {
         default
     };
-    // Nobody asked by name for what a daemon in a container may not give.
+    // If the daemon runs in a container, drop the unavailable capabilities that were not requested
+    // by name.
     Ok((base & !dropped.named & available | added.named) & supported())
 }
 
@@ -126,7 +127,7 @@ mod tests {
     #[test]
     fn names_are_added_and_dropped_as_docker_does() {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        // The default set as the kernel prints it for a docker container.
+        // The default set as the kernel prints it for a Docker container.
         let default = 0xa804_25fb;
         type Case = (Vec<String>, Vec<String>, Result<u64, String>);
         let cases: Vec<Case> = vec![
@@ -143,8 +144,7 @@ mod tests {
         for (add, drop, expected) in cases {
             assert_eq!(resolve_with(&add, &drop, u64::MAX), expected, "add {add:?} drop {drop:?}");
         }
-        // A daemon in a container of its own gives what it has, and fails only where it is asked
-        // for more by name.
+        // A daemon in a container grants what it has, and fails only if more is requested by name.
         let some = bit("CHOWN") | bit("KILL");
         let all = names(&["ALL"]);
         assert_eq!(resolve_with(&all, &[], some), Ok(some));

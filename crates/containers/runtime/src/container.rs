@@ -86,7 +86,7 @@ pub(crate) struct SharedAcrossRuns {
     pub(crate) forwarding: tokio::sync::Mutex<()>,
     /// Held while its settings are written.
     pub(crate) saving: Mutex<()>,
-    /// The name that counts: that in a run's record is the one at its beginning.
+    /// The current name. A run's record has the name from when that run started.
     pub(crate) name: Mutex<String>,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct Container {
     /// For an exec process, the container that it runs in.
     exec_parent: Option<Arc<Container>>,
     phase: Mutex<Phase>,
-    /// The phase for those who wait, set once the event of its change has been told.
+    /// The phase that waiters see. It is set only after the event for the change has been sent.
     announced: watch::Sender<Phase>,
     pub(crate) shared: Arc<SharedAcrossRuns>,
     pub(crate) started_at: OnceLock<Timestamp>,
@@ -117,9 +117,9 @@ pub(crate) struct Container {
     pub(crate) volume_lease: Mutex<LeaseState>,
     /// The volume mounts in its launch record, once they have been read.
     pub(crate) volume_mounts: OnceLock<Vec<shim::launch::VolumeSetup>>,
-    /// The last checks of its health, oldest first.
+    /// The latest health check results, oldest first.
     checks: watch::Sender<Vec<HealthReport>>,
-    /// Features that the container's shim says it has.
+    /// The features that the container's shim reports.
     pub(crate) features: AtomicU32,
 }
 
@@ -154,7 +154,7 @@ impl Container {
             volume_lease: Mutex::default(),
             volume_mounts: OnceLock::new(),
             checks: watch::Sender::new(Vec::new()),
-            // No shim of the first release has a standalone container.
+            // Shims of the first release never run standalone containers.
             features: AtomicU32::new(u32::from(record.standalone().is_some())),
             record,
         }
@@ -175,7 +175,7 @@ impl Container {
         Self { shared: Arc::clone(&self.shared), ..Self::new(inner, record, Phase::Created) }
     }
 
-    /// `true` if a later run has taken its place.
+    /// `true` if a later run has replaced it.
     pub(crate) fn is_replaced(&self) -> bool {
         let current = self.runtime.upgrade().and_then(|inner| inner.container(&self.record.id));
         current.is_some_and(|current| !std::ptr::eq(&*current, self))
@@ -208,7 +208,7 @@ impl Container {
         let group = &self.record.cgroup;
         if self.is_paused()
             && let Err(error) = self.cgroups.thaw(group)
-            // On v2 it can be killed while it is frozen, and its group be gone.
+            // On cgroup v2 a frozen container can be killed, which removes its cgroup.
             && self.cgroups.is_frozen(group)
         {
             return Err(io_failed("unpause the container", group)(error));
@@ -309,7 +309,7 @@ impl Container {
         tokio::spawn(async move {
             let mut child = child;
             this.follow(ours).await;
-            // Its exit status says nothing that the records do not say.
+            // The shim's exit status adds nothing to its records.
             let _ = child.wait().await;
         });
         Ok(())
@@ -395,7 +395,7 @@ impl Container {
                 break;
             }
             if self.lock_is_free() {
-                // It may have ended between the two looks.
+                // It may have exited between the two checks.
                 if !self.read_exit() {
                     self.declare_lost().await;
                 }
@@ -462,7 +462,8 @@ impl Container {
                 return;
             }
             ShimReport::WriteLimit { is_set, is_reached } => {
-                // A daemon that starts cannot tell this freeze from a user's pause by itself.
+                // After a restart, the daemon needs this report to tell the freeze from a user's
+                // pause.
                 self.paused.fetch_and(!is_reached, Ordering::Relaxed);
                 return self.volume_lease().confirm(is_set, is_reached);
             }

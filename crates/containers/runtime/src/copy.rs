@@ -137,11 +137,11 @@ pub(crate) async fn check_archivable(
 /// A path in a container, as the user wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ContainerPath {
-    /// Directory in which `name` is looked up; links on the way to it are followed.
+    /// The directory in which `name` is looked up. Symlinks on the way to it are followed.
     dir: PathBuf,
     name: PathBuf,
-    /// Name of the file by docker's rules (moby, `daemon/archive_unix.go`): the last part of the
-    /// path as it was written. With `.` only the content of the directory is meant.
+    /// The last component of the path as written, following Docker's rules (moby,
+    /// `daemon/archive_unix.go`). `.` means only the contents of the directory.
     top: PathBuf,
 }
 

@@ -105,7 +105,7 @@ fn build_and_write(
 ) -> Result<(), RuntimeError> {
     let mut layers = inner.images.layer_links(&image.layers)?;
     if layers.is_empty() {
-        // Overlayfs wants a lower directory: an image without layers gets its own empty one.
+        // Overlayfs needs a lower directory, so an image without layers gets an empty one.
         layers.push(inner.container_dir(&config.id).join(EMPTY_LAYER).display().to_string());
     }
     let (launch, spec) = build(inner, config, layers, program, record, mounts)?;
@@ -299,7 +299,7 @@ fn machine() -> Result<seccomp::Architecture, RuntimeError> {
 
 fn save_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBuf, RuntimeError> {
     let bytes = seccomp::to_bytes(program);
-    // The name holds the content's digest, so that a later release does not use an old filter.
+    // The name includes the content's digest, so a later release never uses an old filter.
     let digest = registry::digest_of(&bytes);
     let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
     let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
@@ -330,7 +330,7 @@ fn write_directories(
         .and_then(|()| write_files(&staging, config, record, launch))
         .map_err(io_failed("write the container's files", &staging));
     let renamed = written.and_then(|()| match fs::rename(&staging, &dir) {
-        // Somebody else made it meanwhile.
+        // Another thread created it meanwhile.
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
             inner.images.discard(&staging);
             Ok(())

@@ -15,7 +15,7 @@ use interfaces::runtime::ContainerConfig;
 pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> io::Result<()> {
     let ContainerConfig { netns, spec, .. } = config;
     if !netns.as_os_str().is_empty() {
-        // The runtime's own words do not say which file is missing.
+        // The executor's own error would not name the missing file.
         fs::metadata(netns).map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", netns.display()))
         })?;

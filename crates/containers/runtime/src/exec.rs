@@ -47,7 +47,7 @@ pub struct ExecConfig {
     pub privileged: bool,
     /// Rows and columns of the terminal.
     pub window: Option<(u16, u16)>,
-    /// Kept for the API, which watches for them; empty for the default ones.
+    /// Stored for the API, which handles them. Empty means the default keys.
     pub detach_keys: String,
 }
 
@@ -103,7 +103,7 @@ impl ContainerRuntime {
         if config.args.is_empty() {
             return Err(invalid("Cmd", "No exec command specified"));
         }
-        // Of the container's own bits, so that any manager finds the node by it.
+        // The ID shares bits with the container's, so any manager can find the node from it.
         let id = match container.record.id.parse::<types::TaskId>() {
             Ok(task) => format!("{:032x}{}", task.0.as_u128(), &random_name()[..32]),
             Err(_) => random_name(),
@@ -260,12 +260,12 @@ fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container
     let container = &exec.container;
     let record = ContainerRecord {
         id: id.to_owned(),
-        // It has no group of its own: nothing of the container is killed with it.
+        // This cgroup doesn't exist, so cleaning up the exec kills nothing in the container.
         cgroup: container.record.cgroup.join("no-group-of-its-own"),
         boot_id: inner.boot_id.clone(),
         created_at_ms: now_ms(),
         tty: exec.config.tty,
-        // It runs once, and its input is for one client.
+        // Like a task, it runs once and takes input from one client.
         owner: Owner::Task,
         ..container.record.clone()
     };
@@ -339,7 +339,7 @@ fn exec_spec(mut config: OciConfig, wanted: &ExecConfig) -> Result<OciConfig, Ru
     process.args.clone_from(&wanted.args);
     let term = wanted.tty.then(|| "TERM=xterm".to_owned());
     let own = std::mem::take(&mut process.env);
-    // HOME is that of the user who runs it.
+    // HOME must be the home directory of the exec's user.
     let own = own.into_iter().filter(|entry| wanted.user.is_empty() || !entry.starts_with("HOME="));
     process.env = merge_environment(term.into_iter().chain(own).chain(wanted.env.iter().cloned()));
     if !wanted.workdir.is_empty() {

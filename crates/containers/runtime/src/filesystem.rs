@@ -44,7 +44,7 @@ impl ContainerRuntime {
                         .and_then(|lower| diff::changes(&view.root, &lower))
                         .map_err(io_failed(STEP, &container.dir))?;
                 if container.record.standalone().is_none() {
-                    // A task's container has no init layer for them.
+                    // A task's container has no init layer that provides these mount points.
                     changes.retain(|(path, _)| !MOUNT_POINTS.contains(&path.as_str()));
                     if !changes.iter().any(|(path, _)| path.starts_with("/etc/")) {
                         changes.retain(|(path, _)| path != "/etc");

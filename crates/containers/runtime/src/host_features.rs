@@ -20,7 +20,7 @@ pub struct HostFeatures {
     pub blkio_weight: bool,
     pub blkio_weight_device: bool,
     pub apparmor: bool,
-    /// Processors and memory nodes that are online, as lists such as `0-2,7`.
+    /// The CPUs and memory nodes that are online, as lists such as `0-2,7`.
     pub cpus: String,
     pub mems: String,
 }
@@ -38,7 +38,7 @@ impl Inner {
             if !self.cgroups.is_unified() {
                 return detect(self, &self.cgroups.dirs(Path::new("/")));
             }
-            // The root group of v2 has no limits. No container's id has a dot.
+            // The v2 root cgroup has no limit files. Container IDs never contain a dot.
             let group = self.options.instance_cgroup().join("features.probe");
             if let Err(error) = self.cgroups.create(&group, &Resources::default()) {
                 tracing::warn!(%error, "the limits that this machine offers are not known");
@@ -52,7 +52,7 @@ impl Inner {
 
 fn detect(inner: &Inner, group: &[PathBuf]) -> HostFeatures {
     let has = |file: &str| group.iter().any(|dir| dir.join(file).exists());
-    // A kernel without NUMA lists no nodes, and has the one.
+    // A kernel without NUMA lists no nodes, but has node 0.
     let online = |kind: &str| {
         let list = fs::read_to_string(format!("/sys/devices/system/{kind}/online"));
         list.map_or_else(|_| "0".to_owned(), |list| list.trim().to_owned())

@@ -49,9 +49,9 @@ pub struct ContainerInfo {
     pub checks: Vec<HealthReport>,
     /// The container does not belong to a task.
     pub standalone: bool,
-    /// The run of a standalone container that `state` is about; zero before the first is prepared.
+    /// The run of a standalone container that `state` describes. Zero until the first is prepared.
     pub run: u64,
-    /// Start of that run, also once it has ended.
+    /// When that run started. It stays set after the run has exited.
     pub started_at: Option<Timestamp>,
     pub paused: bool,
     /// The exec instances that have not exited.

@@ -47,7 +47,7 @@ impl ContainerBackend for ContainerRuntime {
     }
 
     async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
-        // Until the container holds its layers nobody may sweep them.
+        // GC must not remove the layers before the container holds them.
         let kept = self.inner.images.pause_gc().await;
         let inner = Arc::clone(&self.inner);
         let config = config.clone();
@@ -110,7 +110,7 @@ impl ContainerBackend for ContainerRuntime {
         loop {
             let container = self.container(id)?;
             let ended = container.wait_for(Phase::has_ended).await;
-            // A run that was prepared anew before it began has no end of its own.
+            // A run that was replaced before it started has no exit status.
             if container.phase().has_ended() || !container.is_replaced() {
                 return Ok(ended.state());
             }

@@ -17,7 +17,7 @@ pub(crate) fn release() -> (u32, u32) {
 pub(crate) fn supports_recursive_readonly() -> bool {
     static FOUND: OnceLock<bool> = OnceLock::new();
     *FOUND.get_or_init(|| {
-        // SAFETY: without attributes nothing is read, and nothing is changed.
+        // SAFETY: with null attributes the call reads and changes nothing.
         let result = unsafe {
             libc::syscall(libc::SYS_mount_setattr, -1, c"".as_ptr(), 0, std::ptr::null::<u8>(), 0)
         };

@@ -207,7 +207,7 @@ impl ContainerRuntime {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
             blocking("remove unused control groups", move || {
-                // The last shim leaves its group a moment after it has let go of its lock.
+                // The last shim leaves its cgroup shortly after it releases its lock.
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
                 while !inner.release_cgroups() {
                     if inner.has_containers() || Instant::now() >= deadline {
@@ -342,7 +342,7 @@ impl Inner {
                 .cgroups
                 .kill(&group, ORPHAN_TIMEOUT)
                 .and_then(|()| self.cgroups.remove(&group, ORPHAN_TIMEOUT));
-            // Its shim still writes down how it ended.
+            // Its shim is still writing the exit record.
             let run_dir = run_dirs.join(name);
             if !wait_for_shim_exit(&run_dir, ORPHAN_TIMEOUT) {
                 tracing::error!(task.id = %name, "a shim without a record does not end");

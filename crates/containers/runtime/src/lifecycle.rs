@@ -37,7 +37,7 @@ pub(crate) async fn start(
         return Err(refused(step, "no run of it has been prepared"));
     }
     let binary = Arc::clone(&inner.binary);
-    // Goes on even when the caller loses interest, so that the shim is always followed.
+    // Keeps running if the caller is cancelled, so that the shim is always monitored.
     let started = tokio::spawn(async move {
         let _layer = layer;
         launch(&container, &binary, clients.len(), turn).await?;
@@ -86,7 +86,7 @@ fn last_shim_message(container: &Container) -> String {
 
 /// Sends the stop signal, and kills the container after the grace period.
 pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<(), RuntimeError> {
-    // Not held through the grace, which may have no end.
+    // Not held during the grace period, which can be unlimited.
     let turn = container.shared.operation_lock.lock().await;
     if !container.phase().is_alive() {
         return Ok(());
@@ -110,7 +110,7 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
     if tokio::time::timeout(SHIM_KILL_TIMEOUT, ended).await.is_ok() {
         return Ok(());
     }
-    // The shim does not do it. Its own death is noticed by whoever follows it.
+    // The shim hasn't killed it, so kill the cgroup directly. The monitor notices the shim's exit.
     let this = Arc::clone(container);
     blocking("kill the container", move || this.kill_cgroup()).await?;
     tokio::time::timeout(KILL_TIMEOUT, container.wait_for(Phase::has_ended))
@@ -126,7 +126,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         kill(&container).await?;
     }
     if container.record.standalone().is_some() {
-        // With `--rm` its last lines are still on their way to a log driver.
+        // With `--rm`, the last lines may still be on their way to a log driver.
         drop(tokio::time::timeout(LOG_FLUSH_TIMEOUT, container.shared.forwarding.lock()).await);
     }
     let this = Arc::clone(&container);
@@ -135,7 +135,8 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         let _turn = turn;
         this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
         this.kill_cgroup()?;
-        // First the record: a run directory without one is swept at the next start.
+        // Remove the record first: a run directory without a record is cleaned up at the next
+        // start.
         owner.images.discard(&this.dir);
         if this.record.is_durable() {
             owner.sync_containers()?;

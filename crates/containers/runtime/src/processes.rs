@@ -117,7 +117,7 @@ fn parse_columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
     };
     let mut columns: Vec<&'static Column> = list.split(',').map(find).collect::<Result<_, _>>()?;
     if full {
-        // `ps -f` calls the user's name so.
+        // `ps -f` uses this heading for the user name.
         columns[0] = &("user", "UID", |p, _| user_name(p.uid));
     }
     Ok(columns)
@@ -156,7 +156,7 @@ struct Process {
     threads: u64,
     /// User and system time, in hundredths of a second.
     cpu_ticks: u64,
-    /// In the same, after the machine's start.
+    /// Start time since boot, in the same unit.
     began: u64,
     virtual_kb: u64,
     resident_kb: u64,
@@ -205,7 +205,7 @@ impl Process {
         100.0 * (self.cpu_ticks as f64 / TICKS_PER_SECOND as f64) / self.age(now).max(1) as f64
     }
 
-    /// The time of a process of today, else its date.
+    /// Formats the start as a time if it was today, and otherwise as a date.
     fn began(&self, now: &HostSnapshot) -> String {
         let age = self.age(now);
         let at = Timestamp(now.at_ms.saturating_sub(age * 1_000)).to_string();

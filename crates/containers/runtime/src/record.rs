@@ -23,26 +23,26 @@ pub(crate) struct ContainerRecord {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) image_id: String,
-    /// Diff ids, held for as long as the container is there.
+    /// Diff IDs of the layers that the container holds while it exists.
     pub(crate) layers: Vec<String>,
     pub(crate) stop_signal: i32,
     pub(crate) cgroup: PathBuf,
-    /// Nothing of a container runs in another boot than that in which its run was prepared.
+    /// The boot in which the run was prepared. No process of it can survive into another boot.
     pub(crate) boot_id: String,
     pub(crate) created_at_ms: u64,
     #[serde(default, skip_serializing_if = "DisplayInfo::is_empty")]
     pub(crate) shown: DisplayInfo,
-    /// Volumes that it has by name, and those that go with it.
+    /// Its named volumes, and the anonymous ones that are removed with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) volumes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) own_volumes: Vec<String>,
-    /// Zero: nobody looks whether it works.
+    /// Zero means that there is no health check.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) health_retries: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) tty: bool,
-    /// Where its output is sent, too.
+    /// Where its output is forwarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_driver: Option<LogDriver>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -69,7 +69,7 @@ pub(crate) struct StandaloneRecord {
     pub(crate) shares_ipc: bool,
     /// The image's shell for health checks, kept because the image may be removed.
     pub(crate) shell: Vec<String>,
-    /// Layers of its image and of mounted images, lowest first, by the name that it asks for.
+    /// The layers of its image and of mounted images, lowest first, by the requested image name.
     pub(crate) images: BTreeMap<String, Vec<String>>,
 }
 
@@ -92,7 +92,8 @@ impl ContainerRecord {
             Ok(record) => {
                 Err(refused(step, format!("{} has format {}", dir.display(), record.format)))
             }
-            // Whole JSON is not what a power cut leaves, and the layer holds a user's data.
+            // A power cut doesn't leave well-formed JSON, and the layer holds user data, so keep
+            // it.
             Err(error) if error.is_data() && dir.join(SETTINGS_FILE).exists() => {
                 Err(io_failed(step, &path)(error.into()))
             }

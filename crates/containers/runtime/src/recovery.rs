@@ -37,13 +37,13 @@ pub(crate) fn recover_phase(
     }
     let lock = run_dir.join(files::LOCK);
     if !lock.exists() {
-        // Never started, unless somebody removed the run directory under a running container.
+        // It never started, unless the run directory was removed while the container was running.
         let orphaned =
             read_start(record, dir).is_some() || !cgroups.processes(&record.cgroup).is_empty();
         return if orphaned { Phase::Lost } else { Phase::Created };
     }
     if matches!(try_lock(&lock), Ok(Some(_))) {
-        // Between the two looks the shim may have ended properly.
+        // The shim may have exited normally between the two checks.
         return read_exit(record, dir, run_dir).unwrap_or(Phase::Lost);
     }
     match safefs::read_record::<StateRecord>(&run_dir.join(files::STATE)) {
@@ -108,7 +108,7 @@ pub(crate) fn wait_for_shim_exit(run_dir: &Path, limit: Duration) -> bool {
 pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
     let file =
         OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-    // The lock belongs to the open file, which the shim inherits; it ends with the last copy.
+    // The lock belongs to the open file, which the shim inherits, and lasts until its last close.
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),

@@ -45,7 +45,7 @@ impl ShimBinary {
 }
 
 fn sealed_copy(binary: &Path) -> io::Result<OwnedFd> {
-    // Without the flag older kernels behave as with it.
+    // Older kernels lack the flag, but behave as if it were set.
     let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
     let exec = MFdFlags::from_bits_retain(MFD_EXEC);
     let fd = match memfd_create(c"shoal-shim", flags | exec) {
@@ -65,7 +65,7 @@ fn sealed_copy(binary: &Path) -> io::Result<OwnedFd> {
 
 fn mounted_copy(binary: &Path, run_dir: &Path) -> io::Result<PathBuf> {
     let path = run_dir.join("shim-binary");
-    // One of an earlier daemon may be mounted there and in use.
+    // An earlier daemon's copy may still be mounted there and in use.
     while nix::mount::umount2(&path, nix::mount::MntFlags::MNT_DETACH).is_ok() {}
     let _ = fs::remove_file(&path);
     let mut copy = File::create(&path)?;

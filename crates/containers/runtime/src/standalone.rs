@@ -29,9 +29,9 @@ use crate::{
 /// Everything needed to create a standalone container, or to prepare one of its runs.
 #[derive(Clone, Debug, Default)]
 pub struct StandaloneConfig {
-    /// Merged with the image's configuration: `spec.image` is the image's id, `spec.command` the
-    /// whole command line, and every volume has a name. `limits` counts instead of its resources.
-    /// The modes of PID and IPC may be `container:ID`, that of IPC also `shareable`.
+    /// Already merged with the image's configuration: `spec.image` is the image ID, `spec.command`
+    /// is the full command line, and every volume has a name. `limits` replaces its resources. The
+    /// PID and IPC modes can be `container:ID`, and the IPC mode can also be `shareable`.
     pub container: ContainerConfig,
     /// The image as it was requested.
     pub image_name: String,
@@ -66,7 +66,7 @@ impl ContainerRuntime {
         settings: Vec<u8>,
     ) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
-            // Until the container holds its layers nobody may sweep them.
+            // GC must not remove the layers before the container holds them.
             let kept = self.inner.images.pause_gc().await;
             let inner = Arc::clone(&self.inner);
             let config = config.clone();
@@ -128,7 +128,7 @@ impl ContainerRuntime {
             let config = config.clone();
             let last = self.container(id)?;
             if last.phase().has_ended() {
-                // The event of its end comes before those of the next run.
+                // The last run's exit event must come before the events of the next run.
                 last.wait_for(Phase::has_ended).await;
             }
             self.with_container_locked(prepare_run::STEP, id, move |inner, last| {

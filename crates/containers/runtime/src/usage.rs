@@ -22,7 +22,7 @@ pub struct ContainerUsage {
     pub kernel_ns: u64,
     /// The CPU time of the whole node, including idle time.
     pub node_ns: u64,
-    /// Periods of its limit: how many there were, in how many it had to wait, and how long.
+    /// CPU quota periods: the total, how many were throttled, and the time spent throttled.
     pub periods: (u64, u64, u64),
     pub memory_bytes: u64,
     /// The node's memory if the container has no limit.

@@ -54,7 +54,7 @@ pub struct StateRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     pub format: u32,
-    /// 128 + n when ended by signal n.
+    /// 128 + n if it was killed by signal n.
     pub code: i32,
     pub oom: bool,
     pub at_ms: u64,
@@ -96,8 +96,8 @@ mod tests {
         assert_eq!(read.unwrap().as_ref(), Some(expected), "{text}");
     }
 
-    /// Records as the first release wrote them: a shim lives as long as its container, so an old
-    /// one leaves them to a new daemon. Never change a text; add new ones.
+    /// Records as the first release wrote them. A shim lives as long as its container, so a new
+    /// daemon can find records from an old shim. Never change a text; add new ones.
     #[test]
     fn recorded_records_of_format_1_are_read() {
         let state = StateRecord {
@@ -131,7 +131,7 @@ mod tests {
         );
     }
 
-    /// The other way: what a daemon of the first release told its shim.
+    /// The other direction: a launch record from a daemon of the first release.
     #[test]
     fn a_recorded_launch_of_format_1_is_read() {
         let launch = LaunchRecord {
@@ -162,7 +162,7 @@ mod tests {
         );
     }
 
-    /// A container that a daemon of the first release made is started by the next one.
+    /// A newer daemon can start a container that the first release created.
     #[test]
     fn a_recorded_configuration_of_format_1_is_read() {
         let text = include_str!("recorded/spec-1.json");

@@ -17,11 +17,11 @@ pub struct LaunchRecord {
     pub run_dir: PathBuf,
     /// Path below each cgroup hierarchy's root, with a leading slash.
     pub cgroup: PathBuf,
-    /// Where the short links to the layers are; the shim goes there to keep the mount data short.
+    /// The directory of short links to the layers. The shim enters it to keep mount options short.
     pub layers_dir: PathBuf,
     /// Layers relative to `layers_dir`, lowest first.
     pub layers: Vec<String>,
-    /// Compiled system call filter; none: every call is allowed.
+    /// The compiled seccomp filter. If it is empty, every call is allowed.
     pub seccomp: PathBuf,
     /// Bit set of the capabilities the container may have.
     pub capabilities: u64,
@@ -31,11 +31,11 @@ pub struct LaunchRecord {
     /// Supplementary groups, names or numbers.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Directories that the image's program expects, made where they are missing.
+    /// Directories that the image expects. They are created if missing.
     #[serde(default)]
     pub directories: Vec<PathBuf>,
     pub log_file_bytes: u64,
-    /// None: nothing is kept of the output.
+    /// Zero means that no output is stored.
     pub log_files: u32,
     #[serde(flatten)]
     pub more: LaunchExtras,
@@ -45,10 +45,10 @@ pub struct LaunchRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LaunchExtras {
-    /// The program's standard input stays open for whoever attaches.
+    /// Keeps standard input open for clients that attach.
     #[serde(skip_serializing_if = "is_default")]
     pub stdin: bool,
-    /// A process of ours is the first one, and reaps what the program leaves behind.
+    /// Runs our init as PID 1, to reap orphaned processes.
     #[serde(skip_serializing_if = "is_default")]
     pub init: bool,
     /// Files that the daemon sends before the start: see [`crate::given`].
@@ -62,28 +62,28 @@ pub struct LaunchExtras {
     pub shared: Vec<SharedSource>,
     #[serde(skip_serializing_if = "is_default")]
     pub health: Option<HealthCheckConfig>,
-    /// Somebody attaches at once and wants all that the program writes.
+    /// A client is about to attach and needs all of the output.
     #[serde(skip_serializing_if = "is_default")]
     pub hold: bool,
-    /// It must not run for longer than it is allowed to.
+    /// How to stop the container when its lease expires.
     #[serde(skip_serializing_if = "is_default")]
     pub lease: Option<LeaseStop>,
-    /// The first process of the container that a program joins.
+    /// For an exec, the init process of the container to join.
     #[serde(skip_serializing_if = "is_default")]
     pub join: Option<ProcessIdentity>,
     /// Number of this run of a standalone container, from 1. Zero for a task's, which runs once.
     #[serde(skip_serializing_if = "is_default")]
     pub run: u64,
-    /// Nothing of it is used after a reboot, so neither its layer nor its records are synced.
+    /// The container is not used after a reboot, so neither its layer nor its records are synced.
     #[serde(skip_serializing_if = "is_default")]
     pub volatile: bool,
-    /// Group of the shim itself. `None`: beside the container's.
+    /// The shim's own cgroup. `None` means next to the container's.
     #[serde(skip_serializing_if = "is_default")]
     pub shims_group: Option<PathBuf>,
-    /// First processes of the containers whose namespaces the configuration names by their pids.
+    /// The init processes of the containers whose namespaces the configuration refers to by PID.
     #[serde(skip_serializing_if = "is_default")]
     pub donors: Vec<ProcessIdentity>,
-    /// First process of the container whose `/dev/shm` is mounted at [`crate::files::SHM`].
+    /// The init process of the container whose `/dev/shm` is mounted at [`crate::files::SHM`].
     #[serde(skip_serializing_if = "is_default")]
     pub shm_of: Option<ProcessIdentity>,
 }
@@ -92,12 +92,12 @@ pub struct LaunchExtras {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeSetup {
-    /// Where its content is.
+    /// The volume's data directory.
     pub path: PathBuf,
-    /// Empty, it gets what the image has at `target`.
+    /// If the volume is empty, it is filled with the image's files at `target`.
     pub fill: bool,
     pub target: PathBuf,
-    /// Only this folder is mounted, by way of `at`.
+    /// Only this subdirectory is mounted, through `at`.
     #[serde(skip_serializing_if = "is_default")]
     pub subpath: PathBuf,
     #[serde(skip_serializing_if = "is_default")]
@@ -117,7 +117,7 @@ pub struct ImageMount {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSource {
     pub source: PathBuf,
-    /// Where the container's configuration finds it.
+    /// The path that the container's configuration uses as the mount source.
     pub at: PathBuf,
 }
 

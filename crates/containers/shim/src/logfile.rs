@@ -126,7 +126,7 @@ impl LogWriter {
         // The page cache keeps it; a crash of the machine may lose the last lines.
     }
 
-    /// Lines that could not be written so far.
+    /// The number of lines that could not be written.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped
@@ -138,7 +138,7 @@ impl LogWriter {
         let before = self.out.len();
         encode_line(&mut self.out, &line[..split], stream, time);
         let added = (self.out.len() - before) as u64;
-        // What is in `out` before this line still goes into the current file.
+        // The lines before this one in `out` still go into the current file.
         if self.size + self.out.len() as u64 > self.file_bytes
             && self.size + before as u64 > 0
             && added > 0

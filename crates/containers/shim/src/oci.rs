@@ -228,7 +228,7 @@ pub struct Resources {
     pub block_io: Option<BlockIo>,
 }
 
-/// Weights lie between 10 and 1000.
+/// Weights are between 10 and 1000.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BlockIo {
@@ -276,7 +276,7 @@ pub struct DeviceRule {
     pub major: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minor: Option<i64>,
-    /// Of `r`, `w` and `m`.
+    /// Any of `r`, `w` and `m`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub access: String,
 }
@@ -303,7 +303,7 @@ pub struct Memory {
 pub struct Cpu {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shares: Option<u64>,
-    /// Microseconds a period.
+    /// Microseconds per period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -26,7 +26,7 @@ pub const CHUNK_BYTES_MAX: usize = 32 * 1024;
 /// A message from the daemon to a shim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShimRequest {
-    /// Send this signal to the container's first process.
+    /// Send this signal to the container's init process.
     Signal(i32),
     /// Kill every process of the container.
     KillAll,
@@ -38,16 +38,16 @@ pub enum ShimRequest {
     CloseInput,
     /// Resize the process's terminal.
     Resize { rows: u16, columns: u16 },
-    /// A piece of a file that only the container may see; the last piece makes it whole.
+    /// A chunk of a secret or config. The last chunk completes the file.
     File(FileChunk),
-    /// Whoever was at the program's streams has gone without taking leave: the program and what it
-    /// started are told so, as by a terminal that hangs up.
+    /// The attached client disconnected without detaching. The process and its children are
+    /// signalled as if their terminal had hung up.
     HangUp,
-    /// The container may run until then, by the host's `CLOCK_BOOTTIME`; then the shim stops it,
-    /// unless it is told again.
+    /// The container may run until this `CLOCK_BOOTTIME` time. The shim then stops it, unless the
+    /// lease is renewed.
     Lease { until_ms: u64 },
-    /// Kill the container at `at_ms` of the same clock, and keep it frozen from `pause_ms` on,
-    /// unless told again. Zero means never. Earlier shims ignore `pause_ms`.
+    /// Unless renewed, freeze the container at `pause_ms` and kill it at `at_ms`, by the same
+    /// clock. Zero means never. Earlier shims ignore `pause_ms`.
     KillAt { at_ms: u64, pause_ms: u64 },
     /// Freeze all processes until this time, or until this connection closes.
     Freeze { until_ms: u64 },
@@ -95,9 +95,9 @@ pub enum ShimReport {
     Hello { shim_pid: u32, features: u32 },
     /// The program has been executed.
     Started { pid: u32, start_ticks: u64, at_ms: u64 },
-    /// The container could not be started; the shim ends. `code` is the exit code to show.
+    /// The container failed to start, and the shim exits. `code` is the exit code to show.
     Failed { kind: FailureKind, code: i32, message: String },
-    /// The container has ended and its exit record is on disk; the shim ends.
+    /// The container has exited and its exit record is on disk. The shim exits next.
     Exited { code: i32, oom: bool, at_ms: u64 },
     /// Bytes that the program wrote; sent on attached connections only.
     Output { stderr: bool, bytes: Vec<u8> },
@@ -108,7 +108,7 @@ pub enum ShimReport {
     /// The response to `Freeze` (all processes are frozen) and to `Thaw` (they stayed frozen until
     /// now).
     Frozen(bool),
-    /// The container has a time at which it is paused, and whether that time has come.
+    /// Whether the container has a pause deadline, and whether that deadline has passed.
     WriteLimit { is_set: bool, is_reached: bool },
 }
 
@@ -132,7 +132,7 @@ pub enum FailureKind {
     NotExecutable,
     /// The user or group named is not in the image.
     User,
-    /// The working directory cannot be made or entered.
+    /// The working directory can't be created or entered.
     Workdir,
     /// The disk is full.
     NoSpace,
@@ -143,13 +143,13 @@ pub enum FailureKind {
 /// The bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The peer is not a shim or a daemon of ours, or the stream is out of step.
+    /// The peer is not one of our shims or daemons, or the stream is out of sync.
     #[error("a frame of {length} bytes, the limit is {FRAME_BYTES_MAX}")]
     TooLong { length: usize },
-    /// The same.
+    /// Same causes as `TooLong`.
     #[error("a frame of type {kind} is too short")]
     Short { kind: u8 },
-    /// The same.
+    /// Same causes as `TooLong`.
     #[error("a text in a frame of type {kind} is not UTF-8")]
     Text { kind: u8 },
 }
@@ -450,7 +450,7 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 /// Longer strings are truncated.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 
-// Types are never used again for something else.
+// Frame type numbers are never reused.
 const SIGNAL: u8 = 1;
 const KILL_ALL: u8 = 2;
 const ATTACH: u8 = 3;
@@ -524,7 +524,7 @@ mod tests {
 
     type Recorded<T> = Vec<(&'static str, T)>;
 
-    /// The same of format 2.
+    /// Recorded frames of format 2.
     fn recorded_v2() -> (Recorded<ShimRequest>, Recorded<ShimReport>) {
         let attach =
             AttachOptions { stdin: true, stderr: true, lossless: true, ..AttachOptions::default() };

@@ -24,14 +24,14 @@ pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
     }
     wait_for_writer(&image)?;
     let file = OpenOptions::new().read(true).write(access == Access::Write).open(&image)?;
-    // Busy while the mount is, and free when this descriptor and the mount are gone.
+    // The loop device is released once this descriptor and the mount are both gone.
     let (_device, path) = attach_loop_device(&file, access)?;
     let flags = match access {
         Access::Write => MsFlags::MS_NOATIME,
         Access::Read => MsFlags::MS_RDONLY,
     };
-    // What is deleted inside is given back to the host's disk. A journal that a crash has left
-    // cannot be replayed on a read-only device.
+    // `discard` returns deleted blocks to the host's disk. A journal left by a crash can't be
+    // replayed on a read-only device.
     let data = Some(if access == Access::Write { "discard" } else { "noload" });
     mount(Some(&path), &at, Some("ext4"), flags, data)?;
     for name in ["upper", "work"] {
@@ -76,7 +76,7 @@ pub enum Access {
 fn attach_loop_device(file: &File, access: Access) -> io::Result<(File, PathBuf)> {
     let control = OpenOptions::new().read(true).write(true).open("/dev/loop-control")?;
     for _ in 0..TRIES_MAX {
-        // SAFETY: takes no argument and answers with a number.
+        // SAFETY: the call takes no argument and returns a number.
         let number = unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) };
         check(number)?;
         let path = PathBuf::from(format!("/dev/loop{number}"));
@@ -89,7 +89,7 @@ fn attach_loop_device(file: &File, access: Access) -> io::Result<(File, PathBuf)
         let set = unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) };
         match check(set) {
             Ok(()) => return Ok((device, path)),
-            // Somebody else took it in between.
+            // Another process claimed the device first.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
             Err(error) => return Err(error),
         }
@@ -97,7 +97,7 @@ fn attach_loop_device(file: &File, access: Access) -> io::Result<(File, PathBuf)
     Err(io::Error::other("no loop device is free"))
 }
 
-// Of the kernel's `include/uapi/linux/loop.h`; the structure came with Linux 5.8.
+// From the kernel's `include/uapi/linux/loop.h`. The structure was added in Linux 5.8.
 const LOOP_CTL_GET_FREE: libc::c_ulong = 0x4C82;
 const LOOP_CONFIGURE: libc::c_ulong = 0x4C0A;
 const LO_FLAGS_READ_ONLY: u32 = 1;

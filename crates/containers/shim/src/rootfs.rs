@@ -17,20 +17,19 @@ pub(crate) fn leave_mount_namespace() -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts the layers of `launch` with the upper directory below `own` on `dir/rootfs`.
+/// Mounts the layers of `launch` on `dir/rootfs`, with the upper directory below `own`.
 ///
-/// `volatile` saves the kernel a sync of the whole file system at the end, and is only for a layer
-/// that goes with its container: after one write error on the disk, of whatever file, every later
-/// sync in such a mount fails, and new ones are refused
-/// (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
+/// `volatile` avoids a sync of the whole file system at unmount. Use it only for a layer that is
+/// removed with its container: after any write error on the disk, every sync in such a mount fails
+/// and new mounts are refused (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
 pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io::Result<PathBuf> {
     std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
     let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();
     let upper = own.join("upper");
     let work = own.join("work");
-    // Whatever the kernel's defaults are, the upper directory holds whole files under their own
-    // names: it is read as a layer.
+    // The upper directory is later read as a layer, so it must hold whole files under their own
+    // names, whatever the kernel's defaults are.
     let data = format!(
         "lowerdir={},upperdir={},workdir={},index=off,redirect_dir=off,metacopy=off",
         lower.join(":"),
@@ -38,7 +37,7 @@ pub(crate) fn mount_overlay(launch: &LaunchRecord, own: &Path, dir: &Path) -> io
         work.display()
     );
     let with = |data: &str| {
-        // The mark of an earlier volatile mount, which the kernel refuses to go on from.
+        // The kernel refuses to mount while the marker of an earlier volatile mount exists.
         let _ = safefs::remove(&work.join("work/incompat"));
         mount(Some("overlay"), &rootfs, Some("overlay"), MsFlags::empty(), Some(data))
     };

@@ -42,7 +42,7 @@ impl SecretReceiver {
         Ok(Self { dir: dir.to_owned(), ..Self::default() })
     }
 
-    /// How many have come whole.
+    /// The number of files that have been received completely.
     pub(crate) fn whole(&self) -> u32 {
         self.whole
     }

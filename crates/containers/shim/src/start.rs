@@ -152,7 +152,7 @@ fn complete_exec_config(
 ) -> Result<(OciConfig, OwnedFd), StartFailure> {
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let process = sys::pidfd_open(container.pid as i32).map_err(step("find the container"))?;
-    // The number may be another process's by now; from here on it cannot become one.
+    // The PID may have been reused by now. After this check it can't be.
     if !container.is_alive() {
         let message = "the container does not run any more".to_owned();
         return Err(StartFailure::new(FailureKind::Other, message));
@@ -204,13 +204,13 @@ fn complete_config(
     set_home(&mut process.env, &user);
     process.user.uid = user.uid;
     process.user.gid = user.gid;
-    // Besides those that a device needs.
+    // Keep the groups that devices need.
     process.user.additional_gids.extend(user.groups);
     process.user.additional_gids.sort_unstable();
     process.user.additional_gids.dedup();
     process.capabilities.get_or_insert_with(|| capabilities(launch.capabilities));
     open_files::apply_original(process);
-    // Needed by whoever joins the container later; a crash loses the container too.
+    // Later execs need this file. It isn't synced, because a crash loses the container too.
     serde_json::to_vec(&config)
         .map_err(io::Error::from)
         .and_then(|bytes| std::fs::write(dir.join(files::CONFIG), bytes))
@@ -234,7 +234,7 @@ fn capabilities(bits: u64) -> Capabilities {
 /// Creates the directories that the image lacks.
 fn create_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> {
     for path in paths {
-        // Whatever else is there is the image's own affair.
+        // Leave anything that the image already has at this path.
         if root.open_at(path, OFlag::O_PATH).is_err() {
             root.open_or_create_dir(path).map_err(|error| {
                 let message = format!("make {} in the image: {error}", path.display());

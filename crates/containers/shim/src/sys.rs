@@ -16,14 +16,14 @@ pub(crate) fn check_single_threaded() -> io::Result<()> {
 
 /// A close-on-exec duplicate of `fd`, numbered 10 or higher.
 pub(crate) fn duplicate_high(fd: RawFd) -> io::Result<OwnedFd> {
-    // SAFETY: fcntl with a number takes no memory; the result is a new descriptor that we own.
+    // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
     let copy = unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 10) };
     check(copy)?;
-    // SAFETY: `copy` was just made and nobody else knows it.
+    // SAFETY: `copy` is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
 }
 
-/// Makes descriptor `fd` (0, 1 or 2) `/dev/null`.
+/// Redirects descriptor `fd` (0, 1 or 2) to `/dev/null`.
 pub(crate) fn null_onto(fd: RawFd) -> io::Result<()> {
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     // SAFETY: dup2 takes two numbers; the old `fd` is one of the standard streams, which are not
@@ -45,10 +45,11 @@ pub(crate) fn close_all_but(keep: &[RawFd]) -> io::Result<()> {
     let mut first = 3;
     for next in keep.iter().copied().chain([u32::MAX]) {
         if next > first {
-            // SAFETY: takes numbers; nobody uses what is closed, as the caller promises.
+            // SAFETY: the call takes no pointers, and the caller guarantees the descriptors are
+            // unused.
             let closed = unsafe { libc::syscall(libc::SYS_close_range, first, next - 1, 0) };
             match check(closed as libc::c_int) {
-                // Kernels before 5.9, or a filter around the daemon.
+                // The kernel is older than 5.9, or a seccomp filter on the daemon blocks the call.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
                     return close_each_but(&keep);
                 }
@@ -65,7 +66,7 @@ fn close_each_but(keep: &[u32]) -> io::Result<()> {
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .collect();
     for fd in numbers.into_iter().filter(|fd| *fd > 2 && !keep.contains(fd)) {
-        // SAFETY: as above. That of the directory is closed already, which does no harm.
+        // SAFETY: as above. The directory's own descriptor is already closed, which is harmless.
         unsafe { libc::close(fd as RawFd) };
     }
     Ok(())
@@ -82,15 +83,15 @@ pub(crate) fn copy_xattrs(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let mut value = vec![0u8; ATTRIBUTE_BYTES_MAX];
     for name in names[..length].split_inclusive(|byte| *byte == 0) {
         let Ok(name) = std::ffi::CStr::from_bytes_with_nul(name) else { continue };
-        // Those of overlayfs are its own affair.
+        // Skip overlayfs's internal attributes.
         if name.to_bytes().starts_with(b"trusted.overlay.") {
             continue;
         }
-        // SAFETY: the name ends with zero; the kernel writes at most as many bytes as given.
+        // SAFETY: the name is NUL-terminated, and the kernel writes at most the buffer's length.
         let size =
             unsafe { libc::fgetxattr(from, name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
         let Ok(size) = usize::try_from(size) else { continue };
-        // SAFETY: the name ends with zero; the kernel reads `size` bytes, which are there.
+        // SAFETY: the name is NUL-terminated, and the buffer holds `size` bytes.
         let set = unsafe { libc::fsetxattr(into, name.as_ptr(), value.as_ptr().cast(), size, 0) };
         match check(set) {
             Err(error) if error.raw_os_error() != Some(libc::EOPNOTSUPP) => return Err(error),
@@ -105,10 +106,10 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns a descriptor for a process, which is unaffected by PID reuse.
 pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: takes numbers.
+    // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) } as libc::c_int;
     check(fd)?;
-    // SAFETY: just made, and nobody else knows it.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -131,10 +132,10 @@ pub(crate) fn clone_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
     const OPEN_TREE_CLONE: libc::c_int = 1;
     let path = std::ffi::CString::new(source.as_os_str().as_encoded_bytes())?;
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | AT_RECURSIVE;
-    // SAFETY: the path ends with zero.
+    // SAFETY: the path is NUL-terminated.
     let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
     check(fd as libc::c_int)?;
-    // SAFETY: just made, and nobody else knows it.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
@@ -144,7 +145,7 @@ pub(crate) fn attach_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<
     let path = std::ffi::CString::new(at.as_os_str().as_encoded_bytes())?;
     let fd = copy.as_raw_fd();
     let empty = c"".as_ptr();
-    // SAFETY: both paths end with zero.
+    // SAFETY: both paths are NUL-terminated.
     let moved = unsafe {
         libc::syscall(
             libc::SYS_move_mount,
@@ -167,7 +168,7 @@ pub(crate) fn set_recursive_read_only(target: &OwnedFd) -> io::Result<()> {
     let attributes = [ATTRIBUTE_READ_ONLY, 0, 0, 0];
     let fd = target.as_raw_fd();
     let flags = libc::AT_EMPTY_PATH | AT_RECURSIVE;
-    // SAFETY: the path is empty and ends with zero; the structure is live and of the size given.
+    // SAFETY: the path is an empty C string, and the structure is live and of the size given.
     let result = unsafe {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, attributes.as_ptr(), 32)
     };
@@ -182,7 +183,7 @@ pub(crate) fn prctl(option: libc::c_int, value: libc::c_ulong) -> io::Result<()>
 
 /// Sets the name that `ps` shows for this process, of at most 15 bytes.
 pub(crate) fn set_name(name: &std::ffi::CStr) -> io::Result<()> {
-    // SAFETY: the kernel copies up to 16 bytes of a string that ends with zero.
+    // SAFETY: the kernel copies up to 16 bytes of a NUL-terminated string.
     check(unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) })
 }
 
@@ -251,7 +252,7 @@ Anonymous:             0 kB
         assert_eq!(clean_file_mappings("nonsense"), []);
     }
 
-    /// In a process of its own, which has descriptors of its own.
+    /// Runs in a child process, so that it doesn't close the descriptors of other tests.
     #[test]
     fn only_what_is_kept_stays_open() {
         for close in [close_all_but, |keep: &[RawFd]| {
@@ -260,14 +261,14 @@ Anonymous:             0 kB
             let open: Vec<_> = (0..4).map(|_| duplicate_high(0).unwrap()).collect();
             let numbers: Vec<RawFd> = open.iter().map(AsRawFd::as_raw_fd).collect();
             let keep = [numbers[2], numbers[0]];
-            // SAFETY: the child calls only what takes no lock, and ends without destructors.
+            // SAFETY: the child takes no locks, and exits without running destructors.
             let child = unsafe { libc::fork() };
             if child == 0 {
                 let closed = close(&keep);
-                // SAFETY: takes numbers.
+                // SAFETY: the call takes no pointers.
                 let is_open = |fd: &RawFd| unsafe { libc::fcntl(*fd, libc::F_GETFD) } >= 0;
                 let left = numbers.iter().map(is_open).eq([true, false, true, false]);
-                // SAFETY: ends the copy.
+                // SAFETY: exits the child.
                 unsafe { libc::_exit(i32::from(!(closed.is_ok() && left && is_open(&2)))) };
             }
             let mut status = 0;

@@ -49,7 +49,8 @@ impl FilesystemView {
     /// Mounts the layers of `launch`, with the upper directory in `dir` as the writable layer.
     /// Blocks.
     pub fn of_layers(dir: &Path, launch: &LaunchRecord) -> io::Result<Self> {
-        // The root alone keeps its mount. The namespace would keep all others of the host, too.
+        // Only the root keeps this mount alive. Holding the namespace would pin all host mounts
+        // too.
         Self::mounted(|| mount_overlay(launch, dir, dir))
             .map(|view| Self { _namespace: None, ..view })
     }
@@ -96,7 +97,7 @@ fn in_private_mount_namespace<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
     let alone = || {
-        // Mounts and the working directory of this thread alone.
+        // Give this thread its own mounts and working directory.
         unshare(CloneFlags::CLONE_FS)?;
         leave_mount_namespace()?;
         work()
@@ -112,7 +113,7 @@ fn mount_scope(dir: &Path, scope: ViewScope) -> io::Result<PathBuf> {
     let access = if let ViewScope::Mounts(access) = scope { access } else { Access::Read };
     let mut own = quota::open(dir, access)?;
     if access == Access::Read {
-        // A file system of its own has none before its first use.
+        // A size-limited layer has no upper directory until its first use.
         let upper = Some(own.join("upper")).filter(|upper| upper.exists());
         let upper = upper.unwrap_or_else(|| dir.join("upper"));
         if scope == ViewScope::Layer {
@@ -144,14 +145,14 @@ fn mount_binds(dir: &Path, launch: &LaunchRecord, rootfs: &Path) -> io::Result<(
     volumes::mount_images(&launch.layers_dir, &launch.more.images)?;
     let unfilled = |volume: &VolumeSetup| VolumeSetup { fill: false, ..volume.clone() };
     volumes::prepare(&root, &launch.more.volumes.iter().map(unfilled).collect::<Vec<_>>())?;
-    // Files are copied there before the first start. The start says what is wrong with it.
+    // Files can be copied there before the first start, which reports any problem with it.
     let _ = crate::start::prepare_workdir(&root, launch, &config);
     for mut bind in config.mounts.iter().filter(|mount| mount.kind == "bind").cloned() {
         let shared = launch.more.shared.iter().find(|item| item.at == Path::new(&bind.source));
         if let Some(shared) = shared {
             bind.source = shared.source.display().to_string();
         }
-        // Secrets are gone with the run, and so is the memory that these mount points were in.
+        // Secrets disappear with the run, and so does the tmpfs that held these mount points.
         let is_kernels =
             ["/dev", "/proc", "/sys"].iter().any(|at| bind.destination.starts_with(at));
         if !is_kernels && Path::new(&bind.source).exists() {

@@ -55,7 +55,7 @@ pub(crate) fn prepare(root: &Root, volumes: &[VolumeSetup]) -> io::Result<()> {
     })
 }
 
-/// Mounts an image's layers, read-only, in the shim's own mounts.
+/// Mounts an image's layers read-only in the shim's mount namespace.
 pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageMount]) -> io::Result<()> {
     for image in images {
         let whole = image.at.with_extension("image");
@@ -131,7 +131,7 @@ fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
     safefs::remove_at(&into, COPYING.as_ref())?;
     match open_dir(&into, COPIED) {
         Ok(copied) => return move_into_place(&copied, &into),
-        // None, or something that a container has given this name.
+        // It doesn't exist, or a container has created something else with this name.
         Err(nix::Error::ENOENT | nix::Error::ENOTDIR | nix::Error::ELOOP) => {}
         Err(error) => return Err(error.into()),
     }
@@ -148,7 +148,7 @@ fn fill(root: &Root, volume: &VolumeSetup) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     let copied = copy(&from, &into).inspect_err(|_| {
-        // Its room may be what is missing.
+        // Free the partial copy, because the disk may be full.
         let _ = safefs::remove_at(&into, COPYING.as_ref());
     })?;
     move_into_place(&copied, &into)
@@ -174,7 +174,7 @@ fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
     copy_below(from, &dir)?;
     copy_metadata(&dir, &fstat(from)?)?;
     if !names(&dir)?.is_empty() {
-        // Else a crash of the host could leave the names with empty files.
+        // Otherwise a host crash could leave empty files under the final names.
         nix::unistd::syncfs(into)?;
     }
     renameat(into, COPYING, into, COPIED)?;
@@ -202,7 +202,7 @@ fn move_into_place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     }
     copy_metadata(into, &like)?;
     safefs::remove_at(into, COPIED.as_ref())?;
-    // Again for its time, which the removal has changed.
+    // The removal changed the directory's time, so set it again.
     copy_metadata(into, &like)
 }
 
@@ -252,7 +252,7 @@ fn copy_entry(from: &OwnedFd, like: &FileStat, into: &OwnedFd, name: &OsStr) -> 
             io::copy(&mut original, &mut copy)?;
             let copy = OwnedFd::from(copy);
             copy_metadata(&copy, like)?;
-            // After the owner, whose change clears file capabilities.
+            // Set these after the owner, because changing the owner clears file capabilities.
             sys::copy_xattrs(&original.into(), &copy)
         }
         SFlag::S_IFLNK => {
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(fs::metadata(volume.join("deep/file")).unwrap().mode() & 0o7777, 0o4751);
         assert_eq!(fs::metadata(&volume).unwrap().mode() & 0o7777, 0o750);
         assert!(fs::read_link(volume.join("link")).unwrap().ends_with("etc/passwd"));
-        // One with content stays as it is, whatever an earlier release has left beside it.
+        // A volume with content is left alone, whatever an earlier release left next to it.
         fs::write(volume.join("deep/file"), "changed").unwrap();
         fs::write(dir.join("volume").join(OLD_MARK), "").unwrap();
         for _ in 0..2 {
@@ -339,17 +339,17 @@ mod tests {
             all.sort();
             all
         };
-        // Killed while it copied.
+        // Simulates a kill during the copy.
         prepare(&root, std::slice::from_ref(&volume_use)).unwrap();
         assert_eq!(content(), ["a: of the image", "b: of the image"]);
-        // Killed while it moved, and then a container wrote.
+        // Simulates a kill during the move, followed by a write from a container.
         fs::create_dir(volume.join(COPIED)).unwrap();
         fs::rename(volume.join("b"), volume.join(COPIED).join("b")).unwrap();
         fs::write(volume.join(COPIED).join("c"), "of the image").unwrap();
         fs::write(volume.join("b"), "written since").unwrap();
         prepare(&root, std::slice::from_ref(&volume_use)).unwrap();
         assert_eq!(content(), ["a: of the image", "b: written since", "c: of the image"]);
-        // A container's link leads nowhere else.
+        // A symlink that a container created is not followed.
         symlink(&image, volume.join(COPIED)).unwrap();
         prepare(&root, &[volume_use]).unwrap();
         assert!(image.join("srv/a").exists() && !volume.join("srv").exists());
@@ -416,7 +416,7 @@ mod tests {
             VolumeSetup { path: volume.clone(), fill: true, target, ..VolumeSetup::default() };
         let error = prepare(&root, &[volume_use]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-        // So that what is written there now is not taken for a part of it.
+        // Otherwise new files could be mistaken for part of the copy.
         assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
         nix::mount::umount2(&volume, nix::mount::MntFlags::MNT_DETACH).unwrap();
         safefs::remove(&dir).unwrap();

@@ -12,7 +12,7 @@ use base::Millis;
 /// What a peer has reported about its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerKeyReport {
-    /// Generations of its keys.
+    /// The generations of the peer's keys.
     pub keys: BTreeSet<u32>,
     /// The newest generation that it uses for all peers, or zero.
     pub sends_with: u32,
@@ -21,9 +21,9 @@ pub struct PeerKeyReport {
 /// Which key to use for each peer, and which keys to drop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyDecision {
-    /// The generation that leads to each peer, by its number; a peer without a common one has none.
+    /// The generation used for each peer, by node number. Peers with none in common are absent.
     pub uses: BTreeMap<u32, u32>,
-    /// The newest that is used towards every peer that can be reached; zero: there is no key.
+    /// The newest generation in use for every reachable peer, or zero if there is no key.
     pub sends_with: u32,
     /// This node's keys that nobody needs any more.
     pub droppable: BTreeSet<u32>,
@@ -38,7 +38,7 @@ pub struct KeyRotation {
     /// The generations and peer numbers for which a handshake was seen.
     handshakes: BTreeSet<(u32, u32)>,
     uses: BTreeMap<u32, u32>,
-    /// The newest generation, and since when nobody sends with an older one.
+    /// The newest generation, and the time since which no node has sent with an older one.
     unused_since: Option<(u32, Millis)>,
 }
 
@@ -77,7 +77,7 @@ impl KeyRotation {
         self.handshakes.remove(&(generation, number));
     }
 
-    /// Peers with whom there should be a session soon.
+    /// `true` if a session with any peer is expected soon.
     #[must_use]
     pub fn awaits_any(&self) -> bool {
         let own = self.own.keys();
@@ -112,7 +112,7 @@ impl KeyRotation {
     fn sends_with(&self) -> u32 {
         let newest = self.own.keys().next_back().copied().unwrap_or_default();
         let lowest = self.uses.values().min().copied().unwrap_or(newest);
-        // Towards a peer without the newest, which is used all the same, an older one.
+        // If a peer's generation is not one of ours, report the next older one that we have.
         self.own.range(..=lowest).next_back().map_or(0, |(generation, _)| *generation)
     }
 
@@ -212,7 +212,7 @@ mod tests {
         rotation.set_own(&own(&[2]), just_before);
         let decision = rotation.decide(just_before);
         assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2)], 2));
-        // It comes back, and needs no handshake to be led to: there is only one way.
+        // The peer comes back, and is routed to without a handshake, as there is only one choice.
         rotation.set_peers(peers([(2, report(&[2], 2)), (3, report(&[1, 2], 1))]));
         assert_eq!(uses(&rotation.decide(just_before)), [(2, 2), (3, 2)]);
     }
@@ -223,7 +223,7 @@ mod tests {
         rotation.set_own(&own(&[4, 5]), Millis(0));
         let decision = rotation.decide(Millis(0));
         assert_eq!((decision.sends_with, decision.droppable), (5, own(&[4])));
-        // A peer that has published no key holds nothing.
+        // A peer that has published no key doesn't block the rotation.
         rotation.set_peers(peers([(2, PeerKeyReport::default())]));
         let decision = rotation.decide(Millis(0));
         assert_eq!((decision.sends_with, decision.droppable), (5, own(&[4])));

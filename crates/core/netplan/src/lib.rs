@@ -61,7 +61,7 @@ pub mod link {
     }
 }
 
-/// Names of sets and maps, in the tables that the shell makes.
+/// Names of the nftables sets and maps that the datapath creates.
 pub mod set {
     /// Maps each virtual IP to its size class.
     pub const VIP4: &str = "svc4";

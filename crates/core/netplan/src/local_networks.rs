@@ -68,7 +68,7 @@ fn check_requested(spec: &NetworkSpec, net: IpNet, used: &UsedSubnets<'_>) -> Re
             return bad(format!("subnet {net} overlaps with subnet {theirs} of network {name}"));
         }
     }
-    // What is a part of a link of the host has the addresses that the link is among.
+    // A network on top of a host interface uses that interface's subnet.
     if spec.driver != NetworkDriver::Bridge {
         return Ok(());
     }

@@ -63,7 +63,7 @@ impl MeshPlan {
             let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
             wanted.set_route(key, Some(RouteTarget::UNREACHABLE), none);
         }
-        // With it the host sends from its loopback to the aliases of its addresses.
+        // This lets the host send from loopback to the aliases of its addresses.
         for v6 in [false, true] {
             let host = pairs[usize::from(v6)].1;
             if let Some(own) = links.alias(0, v6) {

@@ -18,7 +18,7 @@ pub(crate) struct NetworkTable {
     pub(crate) services: BTreeMap<ServiceId, ServicePart>,
     pub(crate) endpoints: BTreeMap<TaskId, EndpointPart>,
     by_service: BTreeMap<ServiceId, BTreeSet<TaskId>>,
-    /// Numbers of nodes that new connections are kept from while there are others.
+    /// Node numbers that get no new connections while other backends are available.
     pub(crate) suspected: BTreeSet<u32>,
 }
 

@@ -157,7 +157,7 @@ fn clear(
     desired: &mut DesiredState,
     changes: &mut StateChanges,
 ) {
-    // Who chose a slot a moment ago still finds it.
+    // A packet that has just picked a slot must still find it.
     let out = &mut changes.later;
     match (frontend.blocks(before), frontend.blocks(now)) {
         (Some((sets, size)), kept) => {

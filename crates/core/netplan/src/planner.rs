@@ -35,7 +35,7 @@ pub struct LocalContainer {
     /// It may open outbound connections.
     pub outward: bool,
     pub host_ports: Vec<HostPortPlan>,
-    /// By which others on the node's own networks know it; the first one is its name.
+    /// Its DNS names on local networks. The first is the container's name.
     pub names: Vec<String>,
     /// The DNS servers that it uses instead of the host's.
     pub nameservers: Vec<String>,
@@ -44,7 +44,7 @@ pub struct LocalContainer {
     pub dns_options: Vec<String>,
     /// It does not belong to a task, so the cleanup after tasks must leave it alone.
     pub standalone: bool,
-    /// The network `host` or `none`, if it is on one of them; it has no links then.
+    /// The `host` or `none` network, if it uses one of them. It then has no links.
     pub linkless: Option<NetworkId>,
 }
 
@@ -82,7 +82,7 @@ pub struct LocalLink {
 /// Settings that only the links of standalone containers have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkOptions {
-    /// Name of the network, for a daemon that has not heard the managers yet.
+    /// The network's name, for a daemon that has not reached the managers yet.
     pub network_name: String,
     /// The link with the highest one has the default route.
     pub gateway_priority: i64,
@@ -153,11 +153,11 @@ pub struct NetworkPlanner {
     /// The addresses of the host's interfaces.
     pub(crate) node_addresses: BTreeMap<String, Vec<IpAddr>>,
     pub(crate) unavailable: BTreeSet<PortBinding>,
-    /// Of the node's own networks, by link.
+    /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
-    /// Numbers of nodes that do not answer, while nobody else says who lives.
+    /// Node numbers that don't respond to probes, while no manager reports which nodes are up.
     pub(crate) suspected: BTreeSet<u32>,
-    /// Addresses that get no new connections any more, and where they did.
+    /// Addresses that no longer get new connections, each with its namespace.
     pub(crate) departed: Vec<(NamespaceId, IpAddr)>,
 }
 

@@ -83,7 +83,7 @@ struct ProbeBudget(u64);
 impl ProbeBudget {
     fn take(&mut self, elapsed: Millis, thousandths_per_ms: u64, most: usize) -> usize {
         let earned = elapsed.0.saturating_mul(thousandths_per_ms);
-        // What was not used up in a second is lost, so that nothing comes in a burst.
+        // Unused budget expires after a second, which prevents bursts.
         let cap = (most as u64).saturating_mul(1_000);
         self.0 = self.0.saturating_add(earned).min(cap);
         let whole = self.0 / 1_000;
@@ -99,7 +99,7 @@ pub struct PathMonitor {
     paths: BTreeMap<PathKey, Path>,
     /// The network that each peer is watched on.
     watched: BTreeMap<u32, NamespaceId>,
-    /// Paths that did not answer the last time, but for those that are watched.
+    /// Paths whose last probe went unanswered, except the watched ones.
     doubtful: BTreeSet<PathKey>,
     now: Millis,
     last_watched: u32,
@@ -117,7 +117,7 @@ impl PathMonitor {
         }
         self.all.clone_from(all);
         self.watched.clear();
-        // The mesh reaches every node while there is one.
+        // If the routing mesh exists, it reaches every node.
         for scope in self.all.keys().rev() {
             for number in self.all[scope].peers.keys() {
                 if self.watched.len() < PATHS_MAX {
@@ -155,12 +155,12 @@ impl PathMonitor {
 
     /// Returns the probes to send now, and counts them as sent. Call it every [`TICK`].
     pub fn next(&mut self, now: Millis) -> Vec<Probe> {
-        // A clock that was not looked at for long owes nothing.
+        // Don't catch up after a long gap between calls.
         let elapsed = Millis(now.0.saturating_sub(self.now.0).min(1_000));
         self.now = now;
         let mut all = Vec::new();
         self.watch_peers(elapsed, now, &mut all);
-        // Before the others, whose answers cannot be here yet.
+        // Do this before the other probes, whose replies can't have arrived yet.
         self.probe_doubtful(elapsed, now, &mut all);
         self.survey(elapsed, now, &mut all);
         all
@@ -214,7 +214,7 @@ impl PathMonitor {
     fn probe_full_size(&mut self, key: PathKey, now: Millis, all: &mut Vec<Probe>) {
         let peer = self.all.get(&key.0).and_then(|peers| peers.peers.get(&key.1));
         let Some(size) = peer.map(|peer| peer.mtu) else { return };
-        // Asked again soon, unless the answer comes.
+        // It is probed again soon, unless the reply arrives.
         self.doubtful.insert(key);
         self.send_probe(key, size, now, all);
     }

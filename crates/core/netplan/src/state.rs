@@ -58,11 +58,11 @@ impl fmt::Debug for LinkName {
 /// Where a route sends its packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteTarget {
-    /// `None`: refused at once, as unreachable.
+    /// `None` makes it an `unreachable` route.
     pub link: Option<LinkName>,
     /// Next hop, of either family, always directly on the link.
     pub via: Option<IpAddr>,
-    /// The source address of what the namespace itself sends.
+    /// The source address for packets that originate in the namespace.
     pub source: Option<IpAddr>,
     /// In bytes. Zero means the link's MTU.
     pub mtu: u32,
@@ -88,8 +88,8 @@ pub enum ElementValue {
     /// A set's element, which has no value.
     Member,
     Bytes(ElementBytes),
-    /// The chain that picks one of so many slots, or is one; as the map has it, its number or the
-    /// way to it.
+    /// The chain that picks one of this many slots, or a slot's own chain. The map holds its number
+    /// or a jump to it.
     Class(u32),
 }
 
@@ -126,7 +126,7 @@ pub struct StateChanges {
     pub routes: Vec<(RouteKey, RouteTarget)>,
     /// One transaction, or several when there are very many.
     pub edits: Vec<ElementEdit>,
-    /// Its own transaction, after `edits`: what a packet under way may still look up.
+    /// A separate transaction after `edits`, for elements that packets in flight may still need.
     pub later: Vec<ElementEdit>,
     pub routes_gone: Vec<RouteKey>,
     pub neighbours_gone: Vec<(String, IpAddr)>,
@@ -141,7 +141,7 @@ pub struct StateChanges {
 /// What to do with state that exists but is not desired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SurplusPolicy {
-    /// It may be an earlier daemon's, and wanted by those that we have not heard of yet.
+    /// An earlier daemon may have created it for containers that we don't know about yet.
     Keep,
     Remove,
 }
@@ -263,7 +263,8 @@ impl DesiredState {
         changes.neighbours_gone.retain(|key| !self.neighbours.contains_key(key));
         changes.forwarding.retain(|(key, value)| self.forwarding.get(key) == Some(value));
         changes.forwarding_gone.retain(|key| !self.forwarding.contains_key(key));
-        // Routes that are all new are as many as endpoints, and none undoes another.
+        // New routes are as numerous as endpoints and never cancel each other, so skip this for
+        // them.
         if std::mem::take(&mut changes.reroutes) {
             changes.routes.retain(|(key, value)| self.routes.get(key) == Some(value));
             changes.routes_gone.retain(|key| !self.routes.contains_key(key));
@@ -374,7 +375,7 @@ impl DesiredState {
                     continue;
                 }
                 let edit = ElementEdit::Delete { set, key: *key };
-                // What leads to slots goes before the slots.
+                // Remove references to slots before the slots themselves.
                 match value {
                     ElementValue::Bytes(_) => changes.later.push(edit),
                     ElementValue::Class(_) | ElementValue::Member => changes.edits.push(edit),

@@ -40,7 +40,7 @@ pub struct TunnelNode {
     pub name: String,
     pub address: IpAddr,
     pub encryption: PeerEncryption,
-    /// Generations of which another peer has the same key, too: it is taken for that one's.
+    /// Generations in which another peer has the same key. The key is attributed to that peer.
     pub doubles: BTreeSet<u32>,
 }
 
@@ -154,7 +154,7 @@ impl NetworkPlanner {
         own: u32,
         all: &mut NamespaceChanges,
     ) {
-        // Before anything of it leads anywhere.
+        // Block unencrypted traffic before any of the network's routes exist.
         seal(&mut self.host, part, true, all.entry(NamespaceId::Host).or_default());
         if part.encrypted {
             self.tunnel.open(part.vni, own, all.entry(NamespaceId::Tunnel).or_default());
@@ -223,7 +223,7 @@ impl NetworkPlanner {
                 encryption: PeerEncryption::default(),
                 doubles: BTreeSet::new(),
             });
-            // Said on one network before the other.
+            // The update can arrive for one network before the other.
             if let Some(output) = &peer.encryption
                 && output.keys.last_key_value() >= node.encryption.keys.last_key_value()
             {

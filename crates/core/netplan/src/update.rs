@@ -86,7 +86,7 @@ impl NetworkPlanner {
     ) -> NamespaceChanges {
         let PendingUpdate { update, renumbered, mut all } = started;
         let (services, tasks) = self.put_parts(&update, renumbered, &mut all, hand_over);
-        // What one service leaves another one may get.
+        // One service may take over what another one releases.
         for (network, service) in &services {
             self.withdraw(*network, *service, &mut all);
         }

@@ -85,5 +85,5 @@ pub(crate) fn configuration(plan: &BuildPlan, stack: &StepResult, epoch_ns: Opti
 }
 
 const COMMENT: &str = "buildkit.dockerfile.v0";
-/// Other fields of the base tell how that was made.
+/// The base image's other fields describe how it was built, so they are dropped.
 const KEPT_FIELDS: [&str; 5] = ["architecture", "os", "variant", "author", "config"];

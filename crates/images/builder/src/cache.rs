@@ -30,18 +30,18 @@ pub struct BuildCache {
     dir: PathBuf,
     bytes_max: u64,
     index: Mutex<CacheIndex>,
-    /// Held while the disk is brought up to the index.
+    /// Held while the index is written to disk.
     saving: Mutex<()>,
-    /// A build has ended.
+    /// Notified when a build finishes.
     due: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct CacheIndex {
     records: BTreeMap<String, CacheRecord>,
-    /// By the names of their directories.
+    /// Keyed by directory name.
     dirs: BTreeMap<String, CacheDir>,
-    /// Keys of records and folders whose rows are out of date.
+    /// Keys of the records and directories whose rows are out of date.
     unsaved: BTreeSet<String>,
     /// Layers were added since the last sync.
     has_new_layers: bool,
@@ -136,7 +136,7 @@ impl Usage {
 }
 
 impl BuildCache {
-    /// To be called before anything else uses the runtime, whose first sweep would take the layers.
+    /// Call this before anything else uses the image store, or its first GC removes the layers.
     pub async fn open(
         runtime: &ContainerRuntime,
         data_dir: &Path,
@@ -209,7 +209,7 @@ impl BuildCache {
         self.index.lock().builds.iter().filter(|build| build.strong_count() > 0).count()
     }
 
-    /// With the time at which it was stored.
+    /// Returns the result and the time at which it was stored.
     pub(crate) fn find(&self, key: &str) -> Option<(StepResult, u64)> {
         let index = &mut *self.index.lock();
         let record = index.records.get_mut(key)?;
@@ -248,7 +248,7 @@ impl BuildCache {
         self.index.lock().pruned_ns
     }
 
-    /// Deletes first: on a full disk nothing can be written before there is room. Blocks.
+    /// Blocks. Deletes first, because nothing can be written to a full disk.
     fn save(&self) -> Result<()> {
         let _alone = self.saving.lock();
         self.runtime.images().collect_garbage();

@@ -154,7 +154,7 @@ impl<'a> Build<'a> {
         Ok(parse_ignore_file(&tree.read(IGNORE_FILE)?.unwrap_or_default()))
     }
 
-    /// With the patterns of its own ignore file, if it has one.
+    /// Also returns the patterns of the Dockerfile's own ignore file, if it has one.
     async fn dockerfile(
         self,
         name: &str,
@@ -193,7 +193,7 @@ impl<'a> Build<'a> {
         if GitSource::parse(url)?.is_some() { Ok(tree) } else { self.unpack(tree).await }
     }
 
-    /// A repository, or a tree with the one file `name`.
+    /// Fetches a Git repository, or downloads a single file as `name`.
     pub(crate) async fn fetch(self, url: &str, name: &str) -> Result<Tree> {
         let vertex = self.job.vertex("[internal] load remote build context");
         match GitSource::parse(url)? {
@@ -210,7 +210,7 @@ impl<'a> Build<'a> {
         }
     }
 
-    /// Unpacks the one file of a context. If that is no archive, it is the Dockerfile.
+    /// Unpacks a context that is a single file. If it is not an archive, it is the Dockerfile.
     pub(crate) async fn unpack(self, packed: Tree) -> Result<Tree> {
         let tree = Tree::scratch(self.runtime())?;
         let name = self.attr_or("filename", "Dockerfile").to_owned();
@@ -300,7 +300,7 @@ impl<'a> Build<'a> {
     }
 }
 
-/// With its port.
+/// Returns the host and port.
 pub(crate) fn host_of(url: &str) -> &str {
     url.split(['/', '?', '#', '\\'])
         .nth(2)

@@ -19,7 +19,7 @@ use crate::Result;
 use crate::selection::{Match, select};
 use crate::tree::{Tree, attributes, set_ownership};
 
-/// `trees` are those of the copy's sources. Blocks.
+/// Blocks. `trees` holds the tree of each source.
 pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64) -> Result<()> {
     let is_known = |name: &str| matches!(name, "" | "root") || name.parse::<u32>().is_ok();
     if copy.link && !copy.chown.split(':').all(is_known) {
@@ -39,7 +39,7 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
     Ok(())
 }
 
-/// Makes `name` in `into` a copy of a selected file or directory, owner and mode included. Blocks.
+/// Copies a selected file or directory to `name` in `into`, with its owner and mode. Blocks.
 pub(crate) fn duplicate(
     into: &Tree,
     name: &str,
@@ -71,7 +71,7 @@ pub(crate) fn create_dir(into: &Tree, path: &str, user: &str) -> Result<()> {
     Writer { into, owner: owner(into, user)?, mode: None }.create_dirs(&into.locate(path)?)
 }
 
-/// Unknown names are root, and a number without a group is the group too, as with BuildKit.
+/// As in BuildKit, unknown names mean root, and a UID without a group is also the GID.
 fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
     if text.is_empty() {
         return Ok(None);
@@ -125,7 +125,7 @@ impl Writer<'_> {
         Ok(self.write(&found.path, &found.meta, &target)?)
     }
 
-    /// `dir` has no links inside the tree.
+    /// `dir` must not contain symlinks.
     fn create_dirs(&self, dir: &Path) -> Result<()> {
         let (uid, gid) = self.owner.unwrap_or_default();
         let mode = if let Some(Chmod::Octal(bits)) = self.mode { bits & 0o777 } else { 0o755 };
@@ -138,7 +138,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Returns `false` if the directory was there.
+    /// Returns `false` if the directory already existed.
     fn create_one_dir(&self, dir: &Path) -> Result<bool> {
         match dir.symlink_metadata() {
             Ok(meta) if meta.is_dir() => Ok(false),
@@ -170,7 +170,7 @@ impl Writer<'_> {
             }
             first_names.extend((meta.nlink() > 1).then(|| ((meta.dev(), meta.ino()), to)));
         }
-        // Last, because writing inside them changes their times.
+        // Do this last, because writing inside a directory changes its time.
         Ok(dirs.iter().try_for_each(|(from, meta, to)| self.copy_metadata(from, meta, to))?)
     }
 

@@ -12,7 +12,7 @@ use crate::options::JobOptions;
 use crate::{Build, Result, export};
 
 impl Build<'_> {
-    /// `None`: this node builds.
+    /// Returns `None` if this node should build.
     pub(crate) async fn delegate(self, options: &JobOptions) -> Result<Option<BuildOutput>> {
         let Some((place, name)) = self.job.placement.as_ref().zip(self.portable_name(options))
         else {
@@ -36,7 +36,7 @@ impl Build<'_> {
         }
     }
 
-    /// The name by which the image comes back, unless the build needs something of this node.
+    /// The name under which the image is fetched back, unless the build has to run on this node.
     fn portable_name(self, options: &JobOptions) -> Option<String> {
         let job = self.job;
         let is_portable = job.client.is_some()
@@ -52,7 +52,7 @@ impl Build<'_> {
         }
     }
 
-    /// Fetches the image by its ID, so that the builder needs no authority over its name.
+    /// Fetches the image by its ID, so that the builder needs no permission to name it.
     async fn fetch_result(self, builder: &str, id: &str) -> Result<BuildOutput> {
         let builder = builder.parse().map_err(BuildError::new)?;
         self.image_sharing().fetch_from_builder(builder, id).await.map_err(BuildError::new)?;

@@ -42,7 +42,7 @@ pub(crate) fn check(exporters: &[Exporter]) -> Result<()> {
     Ok(())
 }
 
-/// Whole names, with a tag.
+/// Returns fully qualified names, each with a tag.
 pub(crate) fn names(exporter: &Exporter) -> Result<Vec<String>> {
     let whole = |name: &str| {
         let tagged = ImageName::parse(name).ok().and_then(|name| name.tagged());

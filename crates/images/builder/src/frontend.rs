@@ -24,7 +24,7 @@ use crate::{Build, Result, blocking};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepOrder {
     Concurrent,
-    /// As the old builder: one instruction after the other, each announced in the log.
+    /// Like the legacy builder: one instruction at a time, each announced in the log.
     Sequential,
 }
 

@@ -80,7 +80,7 @@ impl Git<'_> {
         self.run(&["init", "-q", "--template="]).await?;
         self.run(&["remote", "add", "--", "origin", remote]).await?;
         let mut commit = "FETCH_HEAD";
-        // Simple servers have no shallow fetch, and old ones give no commit by its id.
+        // Dumb servers don't support shallow fetches, and old ones can't fetch a commit by its ID.
         if !self.succeeds(&["fetch", "-q", "--depth=1", "origin", reference]).await? {
             let may_be_commit = reference.bytes().all(|byte| byte.is_ascii_hexdigit());
             match self.run(&["fetch", "-q", "origin", reference]).await {

@@ -14,8 +14,8 @@ use crate::cache::{LayerStamp, StepResult};
 use crate::options::{is_on, list};
 use crate::{Build, Result, export};
 
-/// Layers of imported images by their content keys. Only the build that imports them sees them: a
-/// content key is known only when its step is due, so the image could name any other build's.
+/// Layers of imported images, by content key. They are visible only to the importing build: a
+/// content key is known only when its step is due, so an image could claim another build's key.
 pub(crate) type Imported = BTreeMap<String, StepResult>;
 
 impl Build<'_> {
@@ -41,7 +41,7 @@ impl Build<'_> {
         );
         for reference in named {
             let vertex = self.job.vertex(&format!("importing cache manifest from {reference}"));
-            // The first build has none; the vertex shows the reason.
+            // On the first build there is nothing to import. The vertex shows the error.
             let layers = vertex.run(self.import(reference, None, wanted, &vertex)).await;
             imported.extend(layers.unwrap_or_default());
         }
@@ -61,7 +61,7 @@ impl Build<'_> {
         imported
     }
 
-    /// `built` is the id that the cluster knows for an image which the user has not named.
+    /// `built` is the cluster's ID for an image that the user has not named.
     async fn import(
         self,
         reference: String,

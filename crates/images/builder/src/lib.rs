@@ -44,7 +44,7 @@ pub use crate::frontend::StepOrder;
 /// The node's settings for builds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BuilderConfig {
-    /// `None`: a tenth of the disk.
+    /// `None` means a tenth of the disk.
     pub cache_bytes_max: Option<u64>,
     /// `RUN --security=insecure` may be granted.
     pub allow_insecure: bool,
@@ -84,14 +84,14 @@ impl Builder {
         Self { host, cache, config, platform: platform.unwrap_or_default(), slots }
     }
 
-    /// Runnable processes for each core, of which every running build counts as one at least.
+    /// Runnable processes per core. Every running build counts as at least one.
     #[must_use]
     pub fn load(&self) -> f64 {
         let average = nix::sys::sysinfo::sysinfo().map_or(0.0, |info| info.load_average().0);
         average.max(self.cache.running_builds() as f64) / self.host.cpus.max(1) as f64
     }
 
-    /// Takes a context that comes as one archive.
+    /// Receives a context that is sent as a single archive.
     pub async fn upload(
         &self,
         job: &BuildJob,
@@ -207,5 +207,5 @@ async fn blocking<T: Send + 'static>(
     interfaces::run_blocking(work).await.map_err(BuildError::new)?
 }
 
-/// Steps mostly wait for downloads, and one of them must not hold up all builds of a small node.
+/// Steps mostly wait for downloads, so one step must not block all builds on a small node.
 const SLOTS_MIN: usize = 4;

@@ -17,7 +17,7 @@ pub(crate) struct JobOptions {
     pub(crate) epoch_ns: Option<u64>,
 }
 
-/// Settings of all RUN steps, which are in no cache key.
+/// Settings for all RUN steps. They are not part of any cache key.
 pub(crate) struct Sandbox {
     pub(crate) hosts: Vec<String>,
     pub(crate) shm_bytes: i64,

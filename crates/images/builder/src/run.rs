@@ -83,7 +83,7 @@ impl Solver<'_> {
     async fn spec(&self, run: &Run) -> ContainerSpec {
         let mut spec = ContainerSpec {
             command: run.args.clone(),
-            // A name alone removes the variable, which a step does not have.
+            // A name without a value unsets the variable, which build steps don't get.
             env: [&["HOSTNAME".to_owned()], &run.proxy_env[..], &run.env].concat(),
             workdir: run.workdir.clone(),
             user: run.user.clone(),
@@ -97,7 +97,7 @@ impl Solver<'_> {
             let mut device_ids = self.build.runtime().devices().await;
             let kind = format!("{}=", name.trim_end_matches("=*"));
             device_ids.retain(|known| known == name || known.starts_with(&kind));
-            // The runtime refuses it, and says which devices there are.
+            // The runtime rejects the unknown device, and lists the available ones.
             device_ids.extend((device_ids.is_empty() && *required).then(|| name.clone()));
             spec.host.device_requests.push(DeviceRequest {
                 driver: "cdi".into(),

@@ -21,11 +21,11 @@ use crate::tree::{Tree, attributes, is_missing};
 
 /// One file or directory that a selection's path matches.
 pub(crate) struct Match {
-    /// As it was named, before links were followed.
+    /// The name as written, before symlinks were followed.
     pub(crate) name: OsString,
     pub(crate) path: PathBuf,
     pub(crate) meta: Metadata,
-    /// Of a directory, parents first.
+    /// The contents of a directory, parents first.
     pub(crate) entries: Vec<Entry>,
 }
 
@@ -78,7 +78,7 @@ fn not_found(path: &Path) -> BuildError {
     format!("failed to compute cache key: {:?}: not found", path.to_string_lossy()).into()
 }
 
-/// The paths that a pattern may mean, in order.
+/// Returns the paths that a pattern can match, in order.
 fn expand(tree: &Tree, pattern: &str) -> Result<Vec<PathBuf>> {
     let mut found = vec![PathBuf::from("/")];
     for part in pattern.split('/').skip(1) {
@@ -201,5 +201,5 @@ fn digest_entry(path: &Path, meta: &Metadata, buffer: &mut [u8]) -> io::Result<D
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Links to directories can multiply the matches of each wildcard.
 const MATCHES_MAX: usize = 1_000_000;
-/// Of one tree, about 300 bytes each. Files beyond these are read at every build.
+/// Per tree, at about 300 bytes each. Files beyond this limit are read on every build.
 const DIGESTS_MAX: usize = 200_000;

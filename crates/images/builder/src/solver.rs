@@ -144,7 +144,8 @@ impl<'a> Solver<'a> {
         self.states[at].tree.get_or_try_init(mount).await.cloned()
     }
 
-    /// The digest of a source of step `at`, whose failure it is if the files are not there.
+    /// Returns the digest of a source of step `at`. Missing files are reported as that step's
+    /// failure.
     async fn digest(&self, at: StepNumber, source: &Selection) -> Result<String> {
         let tree = self.tree(source.step).await?;
         let source = source.clone();
@@ -196,7 +197,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// `--no-cache` is meant for cache mounts too, as with BuildKit.
+    /// As in BuildKit, `--no-cache` also applies to cache mounts.
     fn empty_cache_mounts(&self) {
         for mount in
             self.plan.runs().filter(|(step, _)| step.no_cache).flat_map(|(_, run)| &run.mounts)
@@ -207,7 +208,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// The target, and all that a step without a hit needs.
+    /// Returns the target, and the inputs of every step that missed the cache.
     fn needed(&self) -> BTreeSet<StepNumber> {
         let mut needed = BTreeSet::from([self.plan.target]);
         for at in (0..self.states.len()).rev() {
@@ -347,7 +348,7 @@ impl<'a> Solver<'a> {
         Ok(digests)
     }
 
-    /// Makes a layer on `lower`, and puts it on `base`.
+    /// Creates a layer on top of `lower`, and appends it to `base`.
     async fn change(
         &self,
         change: &Change,

@@ -18,11 +18,11 @@ use crate::Result;
 pub(crate) struct Tree {
     pub(crate) root: PathBuf,
     pub(crate) digests: Digests,
-    /// Keeps the directory there.
+    /// Keeps the directory alive.
     _owner: Arc<dyn Any + Send + Sync>,
 }
 
-/// Digests of entries by their paths, each with the inode, size and times that it was made for.
+/// Digests by path, each with the inode, size and times that it was computed for.
 pub(crate) type Digests =
     Arc<Mutex<BTreeMap<std::ffi::OsString, ([i64; 6], ring::digest::Digest)>>>;
 
@@ -31,14 +31,14 @@ impl Tree {
         Self { root, digests: Digests::default(), _owner: Arc::new(owner) }
     }
 
-    /// An empty one that goes with its last clone. Users of a container may read it.
+    /// An empty tree that is deleted with its last clone. Container users can read it.
     pub(crate) fn scratch(runtime: &ContainerRuntime) -> Result<Self> {
         let dir = runtime.images().scratch().map_err(BuildError::new)?;
         set_mode(dir.path(), 0o755)?;
         Ok(Self::new(dir.path().to_owned(), dir))
     }
 
-    /// A directory of it as a tree of its own.
+    /// Returns a subdirectory as a tree.
     pub(crate) fn below(self, path: &str) -> Result<Self> {
         match self.locate(path)? {
             root if root.is_dir() => Ok(Self { root, ..self }),
@@ -59,7 +59,7 @@ impl Tree {
         Ok(self.root.join(safefs::resolve(path.as_ref(), link_at)?))
     }
 
-    /// A small plain file; `None` when there is none.
+    /// Reads a small regular file. Returns `None` if it doesn't exist.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let path = self.locate(name)?;
         let most = dockerfile::FILE_BYTES_MAX;

@@ -24,20 +24,20 @@ pub struct BuildJob {
     pub exporters: Vec<Exporter>,
     pub cache_imports: Vec<Exporter>,
     pub cache_exports: Vec<Exporter>,
-    /// Logins in JSON by registry, of a client without a back channel.
+    /// JSON credentials by registry, from a client without a session.
     pub logins: BTreeMap<String, String>,
     pub client: Option<ClientSession>,
-    /// To be asked before each image, URL and repository.
+    /// Consulted before each image, URL and repository is used.
     pub policy: Option<ClientSession>,
     pub progress: BuildProgress,
-    /// `None` for a job that another node has placed here.
+    /// `None` for a job that another node has delegated to this one.
     pub placement: Option<Placement>,
 }
 
 /// Finds another node to build.
 pub type Placement = Arc<dyn Fn() -> BackendFuture<'static, Option<RemoteBuilder>> + Send + Sync>;
 
-/// A node that takes a build, and a connection to its builder.
+/// A node that accepts a build, and a connection to its builder.
 pub struct RemoteBuilder {
     pub name: String,
     pub id: String,
@@ -56,7 +56,7 @@ pub enum BuildInput {
 pub trait Artifact: Any + Send + Sync {
     fn metadata(&self) -> BTreeMap<String, String>;
 
-    /// The place of one of its files on this machine, with all links resolved inside it.
+    /// Returns the host path of one of its files, with all symlinks resolved inside the artifact.
     fn locate(&self, path: &str) -> Result<PathBuf, BuildError>;
 }
 
@@ -70,8 +70,8 @@ pub trait BuildBackend: Send + Sync {
 
     fn solve<'a>(&'a self, job: &'a BuildJob) -> BackendFuture<'a, Arc<dyn Artifact>>;
 
-    /// Fetches a remote source for a client that wants to read it. A download gets `name`; without
-    /// one it is unpacked as a context.
+    /// Fetches a remote source for a client to read. A download is saved as `name`, or unpacked as
+    /// a context if there is no name.
     fn fetch<'a>(
         &'a self,
         job: &'a BuildJob,
@@ -94,20 +94,21 @@ pub trait BuildBackend: Send + Sync {
 }
 
 impl BuildJob {
-    /// Empty when it is not given.
+    /// Returns an empty string if the attribute is not set.
     #[must_use]
     pub fn attr(&self, key: &str) -> &str {
         self.attrs.get(key).map_or("", String::as_str)
     }
 
-    /// A vertex that only this build has.
+    /// Creates a vertex that is unique to this build.
     #[must_use]
     pub fn vertex(&self, name: &str) -> Vertex {
         self.progress.vertex(crate::digest(format!("{} {name}", self.id).as_bytes()), name)
     }
 
     /// # Errors
-    /// The client has opened none.
+    ///
+    /// Fails if the client has not opened a session.
     pub fn session(&self) -> Result<&ClientSession, BuildError> {
         self.client
             .as_ref()

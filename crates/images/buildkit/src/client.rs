@@ -27,14 +27,14 @@ pub struct BuildOptions {
     pub attrs: BTreeMap<String, String>,
     /// `context`, `dockerfile`, and each `NAME` that an attribute gives as `local:NAME`.
     pub directories: BTreeMap<String, PathBuf>,
-    /// A file that is the context: an archive, or a Dockerfile alone.
+    /// A single file as the context: an archive, or just a Dockerfile.
     pub upload: Option<PathBuf>,
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Sockets of ssh agents.
     pub agents: BTreeMap<String, PathBuf>,
     pub logins: Option<Logins>,
     pub entitlements: Vec<String>,
-    /// The attribute `dest` stays here: a directory for `local`, else a file.
+    /// The `dest` attribute is not sent. It is a directory for `local`, and otherwise a file.
     pub exporters: Vec<Exporter>,
     pub cache: CacheOptions,
 }
@@ -54,8 +54,8 @@ pub async fn build(
     solve(stream, request, (shared_key, services), on_event).await
 }
 
-/// Has the builder at the other end perform a job. Its calls go on to the job's client. `attrs`
-/// take the place of the job's.
+/// Runs a job on a remote builder, and forwards that builder's calls to the job's client. `attrs`
+/// replaces the job's attributes.
 pub async fn delegate(
     stream: Box<dyn Connection>,
     job: &BuildJob,
@@ -92,7 +92,7 @@ async fn solve(
         }
         Ok::<_, Status>(())
     };
-    // Their failure is also that of the build, which says it better.
+    // If these tasks fail, the build fails too, with a better message.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(connection);
     tasks.spawn(serve_session(channel.clone(), id.clone(), back).map(drop));

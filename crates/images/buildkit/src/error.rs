@@ -19,7 +19,7 @@ use crate::proto::{Any, RpcStatus};
 pub struct BuildError {
     pub message: String,
     pub place: Option<(Arc<DockerfileSource>, LineRange)>,
-    /// Command and exit code of a RUN step, which the old builder reports in its own words.
+    /// The command and exit code of a RUN step, which the legacy builder reports in its own format.
     pub exit: Option<(String, i32)>,
 }
 

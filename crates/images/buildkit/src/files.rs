@@ -118,7 +118,7 @@ const KINDS: [(u32, u32); 5] = [
 ];
 const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
-/// Errors travel in an HTTP header, which has no room for a very long path.
+/// Errors are sent in an HTTP header, which is too small for a very long path.
 const SHOWN_BYTES_MAX: usize = 512;
 pub(crate) const PACKETS_MAX: usize = 64;
 /// A client may walk a large tree without finding anything to send.

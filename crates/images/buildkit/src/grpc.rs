@@ -37,12 +37,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection for T {}
 pub(crate) trait Message: prost::Message + Default + 'static {}
 impl<T: prost::Message + Default + 'static> Message for T {}
 
-/// The calling end of a connection.
+/// The client end of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel(SendRequest<Body>);
 
 impl Channel {
-    /// The future drives the connection, and ends with it.
+    /// The returned future drives the connection until it closes.
     pub(crate) async fn open(
         stream: Box<dyn Connection>,
     ) -> Result<(Self, BoxFuture<'static, ()>), Status> {
@@ -75,7 +75,7 @@ impl Channel {
         Ok(call.await?.into_inner())
     }
 
-    /// Passes a call on unread.
+    /// Forwards a call without decoding it.
     pub(crate) async fn forward(mut self, call: Call) -> Result<Reply, Status> {
         let reply = self.0.send_request(call.map(Body::new)).await;
         Ok(reply.map_err(|error| Status::unavailable(error.to_string()))?.map(Body::new))
@@ -108,7 +108,7 @@ impl tower::Service<http::Request<Body>> for Channel {
     }
 }
 
-/// Answers calls until the connection ends.
+/// Serves calls until the connection closes.
 pub(crate) async fn serve(stream: Box<dyn Connection>, response: Services) {
     let service = hyper::service::service_fn(move |call| {
         response(call).map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http)))
@@ -119,7 +119,7 @@ pub(crate) async fn serve(stream: Box<dyn Connection>, response: Services) {
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_concurrent_streams(CALLS_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    // Clients also open one only to see whether they can.
+    // Clients also connect just to test that they can.
     if let Err(error) = served.await {
         tracing::debug!(%error, "a connection for builds has ended");
     }
@@ -155,7 +155,7 @@ pub(crate) fn reply<R: Message>(message: R) -> Reply {
     replies(futures::stream::iter([Ok(message)]).boxed())
 }
 
-/// Values beyond ASCII are escaped, and `KEY-encoded` says so.
+/// Non-ASCII values are escaped, and flagged with `KEY-encoded`.
 pub(crate) fn metadata(entries: &[(&'static str, &[String])]) -> Result<HeaderMap, Status> {
     let mut headers = HeaderMap::new();
     for (key, values) in entries {
@@ -184,7 +184,7 @@ pub(crate) fn value(headers: &HeaderMap, key: &str) -> String {
     values(headers, key).pop().unwrap_or_default()
 }
 
-/// All that a reader gives, as messages.
+/// Turns a reader's data into messages.
 pub(crate) fn read_data(reader: impl AsyncRead + Unpin + Send + 'static) -> Replies<Data> {
     Box::pin(futures::stream::try_unfold(reader, |mut reader| async {
         let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
@@ -193,7 +193,7 @@ pub(crate) fn read_data(reader: impl AsyncRead + Unpin + Send + 'static) -> Repl
     }))
 }
 
-/// Messages up to the first error, for a request, which cannot carry one.
+/// Stops at the first error, because a request stream can't carry one.
 pub(crate) fn until_error<T: Send + 'static>(messages: Replies<T>) -> BoxStream<'static, T> {
     tokio_stream::StreamExt::map_while(messages, Result::ok).boxed()
 }
@@ -210,12 +210,12 @@ pub(crate) async fn write_data(
     Ok(writer.shutdown().await?)
 }
 
-/// Replies that end when `work` has ended too, with its error if it has one.
+/// A reply stream that ends only after `work` has finished, and includes its error.
 pub(crate) fn replies_with_work<R: Message>(
     messages: Replies<R>,
     work: BoxFuture<'static, Result<(), Status>>,
 ) -> Reply {
-    // A task of its own: a reply that waits for its window is not polled.
+    // Spawn it, because a reply stream that waits for flow control is not polled.
     let mut task = tokio::task::JoinSet::new();
     task.spawn(work);
     let end = futures::stream::once(async move { task.join_next().await?.ok()?.err().map(Err) });
@@ -229,12 +229,12 @@ pub(crate) fn bytes_of(messages: Streaming<Data>) -> impl Stream<Item = io::Resu
 }
 
 pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
-/// With these a context arrives as fast as the client reads it.
+/// With these windows a context arrives as fast as the client reads it.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// BuildKit's limit.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// An error carries its Dockerfile in a header.
 const HEADER_BYTES_MAX: u32 = 16 << 20;
-/// Bake has four for each target at once.
+/// Bake makes four concurrent calls per target.
 const CALLS_MAX: u32 = 2_000;

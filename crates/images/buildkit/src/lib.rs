@@ -36,7 +36,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A name for a build, a back channel or a record.
+/// Generates an ID for a build, a session or a record.
 #[must_use]
 pub fn random_id() -> String {
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());

@@ -37,7 +37,7 @@ struct Queue {
     is_closed: bool,
 }
 
-/// One line of the progress. Without a name it says nothing.
+/// One line of the progress display. A vertex without a name is silent.
 #[derive(Clone, Debug)]
 pub struct Vertex {
     progress: BuildProgress,
@@ -78,7 +78,8 @@ impl BuildProgress {
         self.0.1.notify_one();
     }
 
-    /// All events in batches, until the queue is closed and empty. For one reader.
+    /// Yields all events in batches, until the queue is closed and empty. Only one reader may call
+    /// it.
     pub fn batches(&self) -> impl Stream<Item = Vec<ProgressEvent>> + Send + use<> {
         futures::stream::unfold(self.clone(), |this| async move {
             loop {
@@ -95,7 +96,7 @@ impl BuildProgress {
         })
     }
 
-    /// Vertexes and warnings are never left out: the Dockerfile bounds their number.
+    /// Vertexes and warnings are never dropped, as the Dockerfile limits their number.
     pub(crate) fn push(&self, mut event: ProgressEvent) {
         let mut queue = self.0.0.lock();
         match &mut event {
@@ -149,7 +150,7 @@ impl Vertex {
         result
     }
 
-    /// Says how many bytes of a part are done, at most ten times a second.
+    /// Reports a part's progress in bytes, at most ten times a second.
     pub fn count(&self, part: &str, current: u64, total: u64) {
         let mut counted = self.counted.lock();
         if counted.is_none_or(|last| last.elapsed() >= COUNT_PERIOD) {
@@ -161,7 +162,7 @@ impl Vertex {
         }
     }
 
-    /// Says that a part is done.
+    /// Reports that a part is done.
     pub fn done(&self, part: &str, bytes: u64) {
         self.push(ProgressEvent::Status(VertexStatus {
             completed: Some(now()),
@@ -229,7 +230,7 @@ impl Drop for Completion<'_> {
     }
 }
 
-/// Messages in which the events keep their order: each ends before an event of an earlier field.
+/// Groups events into messages in order: an event of an earlier field starts a new message.
 pub(crate) fn to_responses(events: Vec<ProgressEvent>) -> Vec<StatusResponse> {
     let mut all = Vec::new();
     let mut last = StatusResponse::default();

@@ -27,7 +27,7 @@ use crate::{
 #[derive(Clone)]
 pub struct BuildkitServer {
     shared: Arc<Shared>,
-    /// Of one connection.
+    /// Set per connection.
     placement: Option<Placement>,
 }
 
@@ -41,7 +41,7 @@ struct Shared {
 struct Build {
     progress: BuildProgress,
     request: SetOnce<SolveRequest>,
-    /// The end of the client's part, when it drives the build over the bridge.
+    /// Set when a client that drives the build over the bridge has finished.
     returned: SetOnce<ReturnRequest>,
     ended: SetOnce<()>,
     artifacts: Mutex<BTreeMap<String, Arc<dyn Artifact>>>,
@@ -67,13 +67,13 @@ impl BuildkitServer {
         Self { shared: Arc::new(shared), placement: None }
     }
 
-    /// Answers gRPC on a connection until it ends.
+    /// Serves gRPC on a connection until it closes.
     pub async fn serve(mut self, stream: Box<dyn Connection>, placement: Option<Placement>) {
         self.placement = placement;
         grpc::serve(stream, Box::new(move |call| self.clone().dispatch(call).boxed())).await;
     }
 
-    /// Keeps a connection as the back channel that `headers` name, until it ends.
+    /// Uses a connection as the session that `headers` names, until it closes.
     pub async fn attach(self, headers: HeaderMap, stream: Box<dyn Connection>) {
         struct Listed(BuildkitServer, String);
         impl Drop for Listed {
@@ -103,7 +103,7 @@ impl BuildkitServer {
         }
     }
 
-    /// Prunes the cache, of which builds that have ended hold nothing then.
+    /// Prunes the cache, after releasing whatever finished builds still hold.
     pub async fn prune(&self, choice: PruneRequest) -> Result<Vec<UsageRecord>, BuildError> {
         for build in self.builds().iter().filter(|build| build.ended.initialized()) {
             build.artifacts.lock().clear();
@@ -176,7 +176,7 @@ impl BuildkitServer {
             let ReturnRequest { result, error } = build.returned.wait().await.clone();
             error.map_or(Ok(()), Err)?;
             let id = result.and_then(|result| result.reference).unwrap_or_default().id;
-            // Buildx begins with a build of nothing, to learn the capabilities.
+            // Buildx starts with an empty build, to learn the capabilities.
             if id.is_empty() {
                 return Ok(BTreeMap::new());
             }
@@ -234,7 +234,7 @@ impl BuildkitServer {
         Ok(build)
     }
 
-    /// The build, once its `Solve` call has come.
+    /// Returns the build once its `Solve` call has arrived.
     async fn started(&self, id: &str) -> Result<Arc<Build>, Status> {
         let build = self.build(id)?;
         timeout(RENDEZVOUS_TIMEOUT, build.request.wait())
@@ -251,7 +251,7 @@ impl BuildkitServer {
 
 /// The release of BuildKit whose behaviour the tests record.
 const PROTOCOL_VERSION: &str = "v0.32.2";
-/// Buildx puts its value in the place of `host-gateway` in `--add-host`.
+/// Buildx substitutes this label's value for `host-gateway` in `--add-host`.
 const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(30);
 const BUILDS_MAX: usize = 10_000;

@@ -23,21 +23,21 @@ use crate::{BuildError, Vertex, method};
 #[derive(Clone, Debug)]
 pub struct ClientSession {
     pub(crate) channel: Channel,
-    /// The same for each build of one directory by one client; may be empty.
+    /// Stable across builds of one directory by one client. It may be empty.
     pub shared_key: String,
 }
 
 /// Files of a directory that the client is to send.
 #[derive(Clone, Debug, Default)]
 pub struct FileFilter {
-    /// With all that their links lead to. None: everything.
+    /// Includes the targets of their symlinks. An empty list selects everything.
     pub paths: Vec<String>,
     pub exclude: Vec<String>,
 }
 
 impl ClientSession {
-    /// Makes `dir` a copy of the client's directory `name`; only changed files travel, at most
-    /// `room_bytes`. `dir` is kept until the last write, also when the future is dropped.
+    /// Mirrors the client's directory `name` into `dir`. Only changed files are transferred, up to
+    /// the size limit. `dir` stays alive until the last write, even if the future is dropped.
     pub async fn receive(
         &self,
         (name, filter): (&str, &FileFilter),
@@ -65,7 +65,7 @@ impl ClientSession {
     ) -> Result<(), BuildError> {
         let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
         let (packets, outgoing) = mpsc::channel(files::PACKETS_MAX);
-        // The client answers only once it has packets.
+        // The client responds only after it has received packets.
         let incoming =
             self.channel.stream(method::FILES_OUT, headers, ReceiverStream::new(outgoing).boxed());
         let mut rest = files::send(dir, FileFilter::default(), incoming, packets).await?;
@@ -131,7 +131,7 @@ impl ClientSession {
         matches!(self.call(method::CHECK_AGENT, Name { name: id.into() }).await, Ok(Some(Empty {})))
     }
 
-    /// Joins one connection to the client's ssh agent.
+    /// Forwards one connection to the client's SSH agent.
     pub async fn forward_agent(&self, id: &str, connection: UnixStream) -> Result<(), BuildError> {
         let (reader, writer) = connection.into_split();
         let headers = metadata(&[(method::AGENT_ID, &[id.to_owned()])])?;
@@ -144,7 +144,8 @@ impl ClientSession {
     }
 
     /// # Errors
-    /// The client's policy does anything but allow the source.
+    ///
+    /// Fails unless the client's policy allows the source.
     pub async fn check_policy(
         &self,
         source: proto::SourceOp,

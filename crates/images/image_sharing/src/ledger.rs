@@ -17,11 +17,11 @@ use types::{ImageKey, ImageOrigin, SharedImage};
 pub(crate) struct Ledger {
     /// Cluster and epoch that names were announced to.
     pub scope: String,
-    /// Names that were given on this node.
+    /// Names that were assigned on this node.
     pub own: BTreeMap<String, OwnName>,
-    /// Names that were removed or pulled here, until the leader knows.
+    /// Names that were removed or pulled here, and not yet reported to the leader.
     pub withdrawn: BTreeSet<ImageKey>,
-    /// Copies that go with their records.
+    /// Copies that are removed together with their records.
     pub received: BTreeSet<ImageKey>,
     /// Copies from before a restore or from another cluster. They are never removed automatically.
     pub received_earlier: BTreeSet<ImageKey>,
@@ -29,8 +29,9 @@ pub(crate) struct Ledger {
     pub from_workers: BTreeSet<String>,
     /// IDs of a registry's images that came from a manager without a provable digest.
     pub pulled: BTreeSet<String>,
-    /// Names that this worker may not change for the cluster, and so has changed only for itself.
-    /// Each has the ID that the cluster's name had then; a later build of its holder counts again.
+    /// Names that this worker may not change for the cluster, and has changed only locally. Each
+    /// has the ID that the cluster's name had then, so a later build by the name's owner applies
+    /// again.
     pub local: BTreeMap<String, Option<String>>,
 }
 
@@ -46,9 +47,9 @@ pub(crate) struct OwnName {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Claim {
-    /// Given outside this cluster: it counts if the name is free.
+    /// Assigned outside this cluster. It applies only if the name is free.
     Offered,
-    /// Given in this cluster, and not yet known to the leader.
+    /// Assigned in this cluster, and not yet known to the leader.
     Named,
     Announced,
 }
@@ -63,7 +64,7 @@ impl Ledger {
         self.received.contains(key) || self.received_earlier.contains(key)
     }
 
-    /// `true` if a report is on its way that ends the record.
+    /// `true` if a pending report will remove the record.
     pub(crate) fn is_ending(&self, record: &SharedImage) -> bool {
         let replaces = |own: &OwnName| {
             let is_offered = !self.local.contains_key(&record.name);
@@ -73,7 +74,7 @@ impl Ledger {
         self.own.get(&record.name).is_some_and(replaces) || self.withdrawn.contains(&record.key())
     }
 
-    /// `true` if the record's name means something else on this node.
+    /// `true` if the record's name refers to another image on this node.
     pub(crate) fn overrules(&self, record: &SharedImage) -> bool {
         self.is_ending(record)
             || self.local.get(&record.name).is_some_and(|id| id.as_ref() == Some(&record.id))
@@ -108,7 +109,7 @@ impl Ledger {
         }
     }
 
-    /// Notes the facts of the table that this node still needs when the records are gone.
+    /// Saves the facts from the table that this node still needs after the records are gone.
     pub(crate) fn learn(&mut self, table: &SharedImages) {
         for (name, own) in self.own.iter_mut().filter(|(_, own)| own.claim == Claim::Announced) {
             if let Some(record) = table.records.get(&(name.clone(), own.id.clone())) {

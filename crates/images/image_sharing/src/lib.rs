@@ -63,7 +63,7 @@ pub struct ImageSharing {
     ledger: LedgerFile,
     /// Keeps reports about names in their order.
     announcing: Mutex<()>,
-    /// Whether this node was a manager when it last made its reports.
+    /// Whether this node was a manager when it last sent its reports.
     was_manager: AtomicBool,
     fetches: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
     checks: Mutex<trust::Checks>,
@@ -96,8 +96,8 @@ impl ImageSharing {
         }
     }
 
-    /// `true` if other nodes may ask for the image by its ID. Any node can make a record with any
-    /// ID, so a record alone does not open an image that may have needed a login.
+    /// `true` if other nodes may request the image by its ID. Any node can create a record with any
+    /// ID, so a record alone does not expose an image that may have needed a login.
     pub fn is_shared(&self, image: &ImageRecord) -> bool {
         let ledger = self.ledger.read();
         !is_from_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
@@ -172,7 +172,7 @@ impl ImageSharing {
         Ok(local.filter(|image| !self.is_copy_from_worker(image)))
     }
 
-    /// `false`: the reference means no image of the cluster.
+    /// Returns `false` if the reference is not a shared image.
     async fn provide_shared(
         &self,
         reference: &str,
@@ -183,7 +183,7 @@ impl ImageSharing {
         Ok(is_shared)
     }
 
-    /// Makes the reference mean what the cluster's record says, if there is one that prevails.
+    /// Points the reference at the image in the cluster's record, if that record takes precedence.
     async fn follow_record(
         &self,
         reference: &str,
@@ -256,7 +256,7 @@ impl ImageSharing {
         }
     }
 
-    /// Gets an image that the cluster has no record of: from its registry, or else from a node.
+    /// Fetches an image that the cluster has no record of, from its registry or else from a node.
     async fn pull_for_task(
         &self,
         reference: &str,
@@ -265,7 +265,7 @@ impl ImageSharing {
         let name = ImageName::parse(reference)
             .map_or_else(|_| reference.to_owned(), |name| name.to_string());
         if let Some(local) = self.runtime.find_image(reference).await? {
-            // The copy of a name that has left the cluster stays while a container has it.
+            // After a name is withdrawn, its copy stays for as long as a container uses it.
             let is_stale = self.table.borrow().is_some()
                 && !is_from_registry(&local)
                 && self.ledger.read().received.contains(&(name.clone(), local.id));
@@ -274,7 +274,7 @@ impl ImageSharing {
                 false => Ok(()),
             };
         }
-        // A pull tries for long, which is in vain where a node has the image and no registry does.
+        // A pull retries for a long time, which is pointless if only a node has the image.
         if self.peer_has(&name).await
             && !self.registry_has(reference, login.clone()).await
             && self.fetch_image(&name).await.is_ok()

@@ -19,19 +19,20 @@ use crate::{ImageSharing, no_leader};
 
 /// How long a user waits for the leader. After that the report is sent in the background.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a stored record to come back to this node.
+/// How long to wait for a stored record to reach this node.
 const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Names that the leader has rejected, with its reasons.
 type Rejections = BTreeMap<String, Fault>;
 
 impl ImageSharing {
-    /// Lets a name of this node mean its image on every node, and returns once it does. Outside a
-    /// cluster that is remembered for the next one.
+    /// Makes a local name refer to its image on every node, and returns once it does. Outside a
+    /// cluster, the name is remembered for the next one.
     ///
     /// # Errors
-    /// The leader cannot be told just now, and is told later. Or this node is a worker that may not
-    /// have the name, which then means the image only here.
+    ///
+    /// Fails if the leader is unreachable, in which case the name is reported later. Also fails if
+    /// this node is a worker that may not use the name, which then applies only here.
     pub async fn share_image(&self, name: &str, origin: ImageOrigin) -> Result<(), Fault> {
         let Some(name) = ImageName::parse(name)?.tagged() else { return Ok(()) };
         let Some(image) = self.runtime.find_image(&name).await.map_err(internal)? else {
@@ -66,11 +67,12 @@ impl ImageSharing {
         }
     }
 
-    /// Ends the cluster's meaning of a name, and with it the spare copies. A worker does that only
-    /// for its own names; any other name keeps its meaning on the other nodes.
+    /// Withdraws a name from the cluster, which removes its replicas. A worker can only withdraw
+    /// its own names. Any other name stays valid on the other nodes.
     ///
     /// # Errors
-    /// The leader cannot be told just now; it is told later.
+    ///
+    /// Fails if the leader is unreachable. The withdrawal is then reported later.
     pub async fn withdraw_image(&self, name: &str) -> Result<(), Fault> {
         let parsed = ImageName::parse(name)?;
         let Some(name) = parsed.tagged() else { return Ok(()) };
@@ -94,7 +96,7 @@ impl ImageSharing {
         self.announce_now(turn.ok()).await.map(drop)
     }
 
-    /// `true` if the leader would let this node end the record's name.
+    /// `true` if the leader would let this node withdraw the record's name.
     pub fn may_withdraw(&self, record: &SharedImage) -> bool {
         let own = self.cluster.info_now().and_then(|facts| facts.node);
         // A leader of format 3 sends no rank, and lets every node withdraw.
@@ -107,7 +109,7 @@ impl ImageSharing {
         self.cluster.info_now().is_some_and(|facts| facts.manager)
     }
 
-    /// The origin that a further name of the image has; `None` for an image of a registry.
+    /// The origin for an additional name of the image, or `None` for a registry's image.
     pub fn origin_of_image(&self, image: &interfaces::runtime::ImageRecord) -> Option<ImageOrigin> {
         let own =
             self.ledger.read().own.values().find(|own| own.id == image.id).map(|own| own.origin);
@@ -118,9 +120,9 @@ impl ImageSharing {
         self.is_shared(image).then_some(origin)
     }
 
-    /// `turn` is `None` if the reports before have not ended in time.
+    /// `turn` is `None` if the earlier reports did not finish in time.
     async fn announce_now(&self, turn: Option<MutexGuard<'_, ()>>) -> Result<Rejections, Fault> {
-        // Without a table this is no cluster, or one whose managers do not know images yet.
+        // Without a table, there is no cluster, or its managers don't support shared images yet.
         if self.table.borrow().is_none() {
             return Ok(Rejections::new());
         }
@@ -133,7 +135,7 @@ impl ImageSharing {
         })
     }
 
-    /// Makes all reports that are due.
+    /// Sends all pending reports.
     pub(crate) async fn announce(&self) -> Result<(), Fault> {
         self.announce_in(self.announcing.lock().await).await.map(drop)
     }

@@ -14,12 +14,12 @@ use wire::v1::image_report::Report;
 use crate::ImageSharing;
 use crate::names::REPORT_TIMEOUT;
 
-/// A node that takes this long to fail counts as not answering.
+/// A node that takes this long to fail counts as unresponsive.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
 impl ImageSharing {
-    /// Removes those of the images `among` that no container uses and the cluster can spare: the
-    /// ones without a name, or all. Returns Docker's lines and the bytes that were freed.
+    /// Removes the images in `among` that no container uses and the cluster can spare: the unnamed
+    /// ones, or all. Returns Docker's output lines and the bytes freed.
     pub async fn prune_images(
         &self,
         among: &[String],
@@ -63,11 +63,12 @@ impl ImageSharing {
         Ok(pruned)
     }
 
-    /// Rejects the removal of a spare copy that is the last intact one, unless the removal ends its
-    /// names anyway.
+    /// Rejects the removal of the last intact replica, unless the removal withdraws its names
+    /// anyway.
     ///
     /// # Errors
-    /// When the image has to stay.
+    ///
+    /// Fails if the image has to stay.
     pub async fn check_replica_removal(&self, image: &ImageRecord) -> Result<(), Fault> {
         let outlives = |record: &SharedImage| {
             record.id == image.id

@@ -15,7 +15,7 @@ use crate::ledger::Claim;
 const POLL_PERIOD: Duration = Duration::from_secs(3);
 
 impl ImageSharing {
-    /// Runs until it is dropped. A long fetch holds up neither reports nor removals.
+    /// Runs until it is dropped. A long fetch delays neither reports nor removals.
     pub async fn run(&self) {
         tokio::join!(
             self.with_each_table(|| self.remove_stale_copies()),
@@ -53,12 +53,12 @@ impl ImageSharing {
 
     async fn fetch_replicas(&self) {
         for record in self.replicas() {
-            // A user may just be giving its name to another image here.
+            // A user may be assigning its name to another image here right now.
             if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
                 continue;
             }
             let mut kept = self.fetch_shared(&record).await;
-            // A name that ranks below the registry's is taken only when it is used.
+            // A name that ranks below the registry's is applied only when it is used.
             if kept.is_ok() && record.origin == ImageOrigin::Built && !record.is_from_worker() {
                 kept = self.take_name(&record).await;
             }
@@ -72,7 +72,7 @@ impl ImageSharing {
         if self.runtime.find_image(&record.id).await?.is_some() {
             return Ok(());
         }
-        // Before, for a crash; and after, for a record that has gone meanwhile.
+        // Record it before in case of a crash, and again after in case the record was removed.
         self.note_received(record).await?;
         self.fetch_image(&record.id).await?;
         self.note_received(record).await
@@ -80,7 +80,8 @@ impl ImageSharing {
 
     async fn note_received(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         let noted = self.ledger.change(|ledger| {
-            // A user may have loaded the same image here meanwhile: that one is no copy.
+            // A user may have loaded the same image here meanwhile. It then doesn't count as a
+            // copy.
             if ledger.own.get(&record.name).is_none_or(|own| own.id != record.id) {
                 ledger.received.insert(record.key());
                 ledger.from_workers.extend(record.is_from_worker().then(|| record.id.clone()));
@@ -89,7 +90,7 @@ impl ImageSharing {
         noted.await
     }
 
-    /// Gives this node's copy the record's name, if that is still its name.
+    /// Tags this node's copy with the record's name, if that name is still current.
     pub(crate) async fn take_name(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         let is_current = self.runnable_image(&record.name).is_some_and(|now| now.id == record.id);
         let Some(image) = self.runtime.find_image(&record.id).await? else { return Ok(()) };
@@ -153,7 +154,7 @@ impl ImageSharing {
         }
     }
 
-    /// `false`: another record still needs the image.
+    /// Returns `false` if another record still needs the image.
     async fn remove_copy(&self, (name, id): &ImageKey) -> Result<bool, RuntimeError> {
         let image = self.runtime.find_image(id).await?;
         let Some(image) = image.filter(|image| !is_from_registry(image)) else { return Ok(true) };

@@ -26,18 +26,18 @@ use wire::v1::image_report::Report;
 
 use crate::ImageSharing;
 
-/// As long as a pull may take: for a turn, and for the receiver's work between two layers.
+/// As long as a pull may take. It covers queueing, and the receiver's work between two layers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// For a sender to read the image's layers once. After that the receiver tries another node.
+/// Time for a sender to read the image's layers once. The receiver then tries another node.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The receiver gives up on a sender that is silent for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an empty frame signals that the offer is still being prepared.
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
-/// Failures of senders and of the leader; with the pause, more than an election takes.
+/// Counts sender and leader failures. With the pauses, it outlasts an election.
 const FAILURES_MAX: u32 = 10;
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-/// In place of a layer's number: asks the sender to verify its copy. A node of format 3 hangs up.
+/// Sent instead of a layer number, to have the sender verify its copy. Format 3 nodes hang up.
 const VERIFY: u32 = u32::MAX;
 /// The largest configuration, escaped once more.
 const FRAME_BYTES_MAX: usize = 20 * 1024 * 1024;
@@ -55,7 +55,7 @@ impl ImageSharing {
                 .is_ok_and(|(reply, _)| reply.problem.is_empty())
     }
 
-    /// Fetches an image by its ID or whole reference from the nodes that the leader names.
+    /// Fetches an image by ID or full reference from the nodes that the leader names.
     pub(crate) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
         let _turn = self.lock_image(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
@@ -87,7 +87,7 @@ impl ImageSharing {
             let Err(error) = fetched else { return Ok(()) };
             tracing::debug!(image, %error, "not fetched yet");
             failures += 1;
-            // Damage says more than a later node that only lacks the image.
+            // A corruption error is more useful than a later node's "not found".
             if !last.as_ref().is_some_and(|last| last.contains("cannot reproduce layer")) {
                 last = Some(error.to_string());
             }
@@ -115,7 +115,7 @@ impl ImageSharing {
         self.receive_image(id, self.peers.connect(reply, stream).await?).await
     }
 
-    /// Has a keeper of the image `id` read its copy, and succeeds if that is intact.
+    /// Asks a replica of the image `id` to read its copy, and succeeds if that is intact.
     pub(crate) async fn verify_copy_on(&self, replica: NodeId, id: &str) -> io::Result<()> {
         let node = wire::id_bytes(replica.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
@@ -144,7 +144,7 @@ impl ImageSharing {
         }
         self.runtime.images().receive_image(offer, fetch).await.map_err(io::Error::other)?;
         tracing::info!(image, "image fetched from another node");
-        // Before the link ends: the next node in line then fetches from this one.
+        // Report before the link closes, so that the next node in line can fetch from this one.
         if let Err(fault) = self.cluster.report_image(Report::Fetched(image.to_owned())).await {
             tracing::debug!(image, %fault, "the leader learns of the copy later");
         }
@@ -178,7 +178,7 @@ impl ImageSharing {
     async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
         let may_send = |found: &ImageRecord| match found.id == image {
             true => self.is_shared(found),
-            // The receiver takes a tag on this node's authority.
+            // The receiver trusts a tag because this node sent it.
             false => image.contains('@') || !self.is_copy_from_worker(found),
         };
         match self.runtime.find_image(image).await? {
@@ -199,7 +199,7 @@ async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
     timeout(IDLE_TIMEOUT, read_frame(stream, FRAME_BYTES_MAX)).await?
 }
 
-/// Sends the result of `work` as one frame, and signs of life until it is there.
+/// Sends keepalives until `work` finishes, and then its result as one frame.
 async fn send_result<T: Serialize>(
     stream: &mut PeerStream,
     work: impl Future<Output = Result<T, RuntimeError>>,
@@ -224,8 +224,7 @@ async fn read_result<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result
     }
 }
 
-/// Leaves the offer the name that was asked for, with those digests of its repository that it
-/// proves.
+/// Restricts the offer to the requested name, and the digests in that repository that it can prove.
 fn restrict_offer(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
     if !offer.references.iter().chain(&offer.digests).chain([&offer.id]).any(|name| name == image)
         || image.starts_with("sha256:") && offer.id != image
@@ -251,7 +250,8 @@ async fn request_layer(
     link.stream.write_u32(u32::try_from(layer).map_err(io::Error::other)?).await?;
     link.stream.flush().await?;
     let first = receive(&mut link.stream).await?;
-    // One piece ahead: a reader that stops at the archive's end leaves no frame behind.
+    // Read one chunk ahead, so that a reader that stops at the archive's end leaves no frame
+    // unread.
     let pieces =
         futures::stream::try_unfold((link, first, count), |(mut link, piece, count)| async move {
             if piece.is_empty() {

@@ -15,7 +15,7 @@ use crate::ImageSharing;
 use crate::{REGISTRY_TIMEOUT, is_from_registry};
 
 impl ImageSharing {
-    /// The cluster's record for a reference, if a manager's authority is behind it.
+    /// The cluster's record for a reference, if a manager vouches for it.
     pub fn trusted_image(&self, reference: &str) -> Option<SharedImage> {
         self.shared_image(reference).filter(|record| !record.is_from_worker())
     }
@@ -42,7 +42,7 @@ impl ImageSharing {
             .then(|| format!("image {reference} comes from worker {worker}"))
     }
 
-    /// `true` if the image has this whole name here only because a record of the cluster said so.
+    /// `true` if the image has this full name here only because of a cluster record.
     pub(crate) fn has_name_from_peer(&self, image: &ImageRecord, name: &str) -> bool {
         let key = (name.to_owned(), image.id.clone());
         !is_from_registry(image) && self.ledger.read().is_copy(&key)
@@ -63,7 +63,7 @@ impl ImageSharing {
             && ledger.own.values().all(|own| own.id != image.id)
     }
 
-    /// Takes the tag from a copy of a worker's image, so that the caller asks the registry next.
+    /// Untags a copy of a worker's image, so that the caller asks the registry next.
     pub(crate) async fn untag_copy_from_worker(&self, reference: &str) -> Result<(), RuntimeError> {
         let tag = ImageName::parse(reference).ok().and_then(|name| name.tagged());
         // Without a table, the record may still be in force.
@@ -94,7 +94,7 @@ impl ImageSharing {
         let name = ImageName::parse(reference).ok().and_then(|name| name.pinned());
         let pinned = name.filter(|pinned| !pinned.ends_with(&image.id));
         let key = pinned.clone().unwrap_or_else(|| image.id.clone());
-        // Whoever comes second waits here, so that it doesn't use the image meanwhile.
+        // A second caller waits here, so that it doesn't use the image meanwhile.
         let _turn = self.lock_image(&format!("check {key}")).await;
         if !self.checks.lock().await.is_due(&key) {
             return;
@@ -147,7 +147,7 @@ impl ImageSharing {
     }
 }
 
-/// When each image or digest is to be checked again; `None`: not while the daemon runs.
+/// When to check each image or digest again. `None` means not until the daemon restarts.
 #[derive(Default)]
 pub(crate) struct Checks(BTreeMap<String, Option<Instant>>);
 

@@ -61,9 +61,9 @@ pub(crate) fn apply_layer(
 struct LayerApplier {
     layer: LayerDir,
     below: MergedLayers,
-    /// Directories of the layer that are still to get their attributes from below.
+    /// Directories of the layer that still need their attributes from a lower layer.
     implicit_dirs: BTreeSet<PathBuf>,
-    /// Directories that are links below, and where these lead.
+    /// Directories that are symlinks in a lower layer, and their targets.
     moved: Vec<(PathBuf, PathBuf)>,
     /// The whiteouts, by their resolved paths.
     whiteouts: BTreeSet<PathBuf>,
@@ -85,7 +85,7 @@ struct Merge {
 impl LayerApplier {
     /// Goes in sorted order, so that a whiteout is known before the paths below it are looked up.
     fn collect_whiteouts(&mut self, needs: &LowerDependencies) -> io::Result<()> {
-        // They are about what was there before, so links of this layer do not count.
+        // Whiteouts apply to the lower layers, so this layer's symlinks are ignored.
         for path in &needs.whiteouts {
             let name = path.file_name().unwrap_or_default();
             if let Some(directory) = self.resolve_below(path.parent().unwrap_or(Path::new("")))? {
@@ -312,7 +312,7 @@ impl LayerApplier {
         let mut removed = self.whiteouts.clone();
         let emptied = self.opaque_dirs.clone();
         if emptied.contains(Path::new("")) {
-            // The mark of the root itself is not looked at.
+            // Overlayfs ignores an opaque marker on the root.
             removed.extend(self.below.names(Path::new(""))?.into_iter().map(PathBuf::from));
         }
         for path in emptied.iter().filter(|path| path.file_name().is_some()) {

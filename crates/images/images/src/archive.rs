@@ -53,7 +53,7 @@ pub(crate) fn load(
 /// An image inside the archive.
 struct ArchivedImage {
     config: Vec<u8>,
-    /// Entry and, where the archive names it, the digest of the stored bytes; lowest layer first.
+    /// Each layer's entry name and, if the archive gives it, its stored digest. Lowest layer first.
     layers: Vec<(String, Option<String>)>,
     references: Vec<String>,
 }
@@ -97,7 +97,7 @@ fn oci_images(index: &ArchiveIndex) -> Result<Vec<ArchivedImage>, RuntimeError> 
             .iter()
             .map(|layer| (blob_path(&layer.digest), Some(layer.digest.clone())))
             .collect();
-        // A name without a repository is only a tag, and a tag of what?
+        // A name without a repository is only a tag, which is useless on its own.
         let named = reference.filter(|name| name.contains(['/', ':']));
         let references =
             named.iter().map(|name| normalize_reference(name)).collect::<Result<_, _>>()?;
@@ -175,11 +175,11 @@ fn add_image(
         config_json: String::from_utf8_lossy(&found.config).into_owned(),
         layers,
     })?;
-    // Names that the image had before are none of the archive's.
+    // Report only the archive's names, not those that the image already had.
     Ok(StoredImage { references, ..added })
 }
 
-/// `entry` is the layer's name in the archive and, where that says it, the digest of its bytes.
+/// `entry` is the layer's name in the archive and, if known, the digest of its bytes.
 fn add_layer(
     store: &DiskStore,
     index: &ArchiveIndex,
@@ -300,7 +300,7 @@ impl ArchiveIndex {
     }
 }
 
-/// Large layers are passed over without reading them.
+/// Skips large layers without reading them.
 impl TarSource for BufReader<File> {
     fn skip_bytes(&mut self, count: u64) -> io::Result<()> {
         let count = i64::try_from(count).map_err(io::Error::other)?;

@@ -47,7 +47,7 @@ pub fn stream_from_writer(write: WriteJob) -> BoxStream<io::Result<Bytes>> {
     tokio::task::spawn_blocking(move || {
         let mut writer = ChunkWriter { sender, chunk: Vec::with_capacity(CHUNK_BYTES) };
         if let Err(error) = write(&mut writer).and_then(|()| writer.flush()) {
-            // Half an archive is none: the reader is told.
+            // A partial archive is useless, so the reader gets an error.
             let _ = writer.sender.blocking_send(Err(error));
         }
     });

@@ -31,7 +31,7 @@ impl Compression {
 
 /// Wraps a reader that may or may not be compressed.
 pub(crate) fn decompress<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    // A connection may bring the first bytes one by one.
+    // The first bytes may arrive one at a time.
     let mut start = Vec::new();
     reader.by_ref().take(6).read_to_end(&mut start)?;
     let compression = Compression::detect(&start);

@@ -63,7 +63,7 @@ fn extract_with(
     mut clear: impl FnMut(&FileLocation, &TarEntry, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut reader = TarReader::new(decompress(archive)?);
-    // Set last, because making files inside changes them.
+    // Set last, because creating files in a directory changes its times.
     let mut times = BTreeMap::new();
     while let Some(entry) = reader.next()? {
         let Some(path) = entry_path(base, &entry.path)? else { continue };

@@ -16,7 +16,7 @@ use crate::unpack::unpack_layer;
 
 /// Unpacks the bytes as a layer into the empty directory `dest`, and applies it on top of `below`.
 pub fn layer(bytes: &[u8], dest: &Path, below: &[PathBuf]) {
-    // That garbage is refused is the rule.
+    // Most garbage is rejected, which is fine.
     if let Ok(unpacked) = unpack_layer(bytes, dest) {
         drop(apply_layer(dest, unpacked.needs, below));
     }

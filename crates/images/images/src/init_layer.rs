@@ -57,7 +57,7 @@ impl LowerLayers {
         }
         let name = OsStr::new("etc");
         let etc = image.find(Path::new("etc"))?;
-        // A directory would hide a link of the image, and all that is behind it.
+        // A directory would hide the image's symlink, and everything behind it.
         if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
             let dir = create_implicit_dir(&top, name)?;
             for file in HOST_FILES {
@@ -86,7 +86,7 @@ impl LowerLayers {
             let path = image.resolve(target)?;
             let kinds = path.ancestors().map(|path| image.kind_of_resolved(path));
             let kinds = kinds.collect::<io::Result<Vec<_>>>()?;
-            // Below a file the mount itself fails, and says why.
+            // If a parent is a file, the mount itself fails and reports why.
             if kinds[0] != PathKind::Missing || kinds.contains(&PathKind::Other) {
                 continue;
             }

@@ -64,7 +64,7 @@ async fn load(
             let progress = sender.clone();
             blocking("load the archive", move || {
                 archive::load(&store, &path, &mut |item| {
-                    // A slow reader misses steps, not the end.
+                    // A slow reader may miss progress updates, but not the final result.
                     let _ = progress.try_send(Ok(PullItem::Progress(item)));
                 })
             })

@@ -90,7 +90,7 @@ impl ImageStore {
             let mut bytes = 0;
             for image in self.inner.disk.list().into_iter().filter(|item| unused.contains(&item.id))
             {
-                // By its id, with all its names; one that came into use meanwhile stays.
+                // Remove it by ID with all its names. An image that came into use meanwhile stays.
                 let references = image.references.clone();
                 let mut removed = Ok(Vec::new());
                 for reference in &references {

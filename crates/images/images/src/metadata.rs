@@ -50,7 +50,7 @@ impl FileMetadata {
         safefs::set_owner(fd, self.uid, self.gid)?;
         for (attribute, value) in &self.xattrs {
             match safefs::set_attribute(fd, attribute, value) {
-                // The filesystem has no such attributes: docker goes on too.
+                // The file system doesn't support these attributes. Docker ignores that too.
                 Err(error)
                     if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EPERM)) => {}
                 other => other?,

@@ -44,8 +44,8 @@ pub struct Subtree {
     pub root: Root,
     /// Its path below the root, or `.` for the root itself.
     pub from: PathBuf,
-    /// The name that it has in the archive. `.` stays with each name below it, as docker's clients
-    /// put theirs in its place.
+    /// The name in the archive. `.` is kept as a prefix of each name below it, because Docker
+    /// clients replace it with their own.
     pub top: PathBuf,
 }
 
@@ -151,7 +151,7 @@ impl TreeWriter<'_, '_> {
                 self.describe(&attributes, &mut header, path, None)?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 header.set_size(size);
-                // As long as the header says, also if somebody changes it.
+                // Write exactly the size in the header, even if the file changes meanwhile.
                 let content =
                     safefs::open_regular(fd, OFlag::empty())?.chain(io::repeat(0)).take(size);
                 self.put(&mut header, path, content)?;
@@ -218,7 +218,7 @@ impl TreeWriter<'_, '_> {
         }
     }
 
-    /// Adds an entry whose header is complete but, in a layer, for its name.
+    /// Adds an entry whose header is complete, except for the name in the case of a layer.
     fn put(&mut self, header: &mut Header, path: &Path, content: impl Read) -> io::Result<()> {
         match self.is_layer {
             true => self.archive.append_data(header, path, content),
@@ -291,7 +291,7 @@ impl TreeWriter<'_, '_> {
             records.push(("mtime".into(), format_pax_time(seconds, nanos).into_bytes()));
         }
         for (name, value) in &attributes.xattrs {
-            // An archive has no place for names that are no text.
+            // PAX headers can't hold names that are not UTF-8.
             if let Ok(name) = std::str::from_utf8(name) {
                 records.push((format!("SCHILY.xattr.{name}"), value.clone()));
             }

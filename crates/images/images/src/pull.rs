@@ -46,11 +46,11 @@ impl ImageStore {
             let result = {
                 let held: SharedGcGuard = Arc::new(pause_gc(&inner).await);
                 let pull = pull(&inner.disk, &reference, auth, &inner.registry, &sender, &held);
-                // A panic must not look like the end of a pull that went well.
+                // A panic must not look like a successful pull.
                 let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
                 tokio::select! {
                     biased;
-                    // Nobody wants it any more.
+                    // The caller has cancelled the pull.
                     () = sender.closed() => Err(refused("pull the image", "nobody waits for it")),
                     result = pull => result.unwrap_or_else(|_| {
                         Err(refused("pull the image", "it broke off; see the daemon's log"))
@@ -93,7 +93,7 @@ async fn pull_from(
     held: &SharedGcGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let (manifest, digest, chain) = session.manifest().await?;
-    // The first item: the registry has the image.
+    // The first progress item shows that the registry has the image.
     report_progress(progress, "manifest", "Pulling", 0, 0);
     let config_bytes = session.fetch_document(&manifest.config).await?;
     let config = ImageConfig::parse(&config_bytes)?;
@@ -122,7 +122,7 @@ async fn pull_from(
     let (layers, size_bytes) = stack.finish();
     for (at, Descriptor { media_type, digest, size, .. }) in manifest.layers.into_iter().enumerate()
     {
-        // A manifest may claim anything of a blob that was not read.
+        // A manifest's claims about a blob that was not read are unverified.
         if read.contains(&at) || store.blobs_of(&layers[at]).iter().any(|b| b.digest == digest) {
             let repository = name.repository();
             let diff_id = config.rootfs.diff_ids[at].clone();
@@ -172,7 +172,8 @@ async fn fetch_layer(
     let wanted = layer.digest.clone();
     let unpacked = tokio::task::spawn_blocking(move || {
         let mut reader = HashingReader::new(ChunkReader::new(receiver));
-        // The digest is known only when all was read, and the store asks before it commits.
+        // The digest is known only after the last byte, and the store requests it before
+        // committing.
         let digest = std::cell::RefCell::new(None);
         let mut shared = SharedReader { reader: &mut reader, digest: &digest };
         let staged = store.unpack(&position, &mut shared, || match digest.borrow().as_deref() {
@@ -193,7 +194,7 @@ async fn fetch_layer(
     let download = session.download(&layer, sender, &report);
     let (downloaded, unpacked) = futures::join!(download, unpacked);
     let unpacked = unpacked.map_err(|_| refused("unpack a layer", "the unpacking task ended"))?;
-    // When unpacking fails the download breaks off too, but the former is the reason.
+    // A failed unpack also aborts the download, so report the unpack error first.
     match (downloaded, unpacked) {
         (Ok(()), result) => {
             if result.is_ok() {

@@ -107,7 +107,7 @@ impl ImageStore {
         let manifest = Push { store, name: &name, session, progress }.push_image(&image).await?;
         let digest = digest_of(manifest.as_bytes());
         match self.add_image_digest(&image.id, &format!("{}@{digest}", name.repository())).await {
-            // Removed here meanwhile.
+            // The image was removed locally meanwhile.
             Ok(()) | Err(RuntimeError::ImageMissing { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -200,11 +200,11 @@ impl Push<'_> {
         let store = Arc::clone(self.store);
         let layer = layer.to_owned();
         let (blob, file) = blocking(PUSH_STEP, move || compress(&store, &layer)).await?;
-        // Another node makes the same bytes of the same layer.
+        // Another node produces the same bytes for the same layer, and may have pushed them.
         if self.session.has_blob(&blob.digest).await? {
             return Ok((blob, EXISTS.into()));
         }
-        // A full channel loses a step, which the next one makes up for.
+        // A full channel drops a progress update, which the next one supersedes.
         let tell =
             |sent| drop(self.progress.try_send(Ok(progress_item(id, "Pushing", sent, blob.size))));
         let content = BlobContent::File(Arc::new(file), blob.size);

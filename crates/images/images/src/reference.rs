@@ -9,8 +9,8 @@ use types::ImageName;
 /// An image reference: a name, or an ID prefix that could also be a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ParsedReference {
-    /// `sha256:…` of a configuration, or at least [`SHORT_ID_MIN`] of its first digits; these may
-    /// also be a name.
+    /// The `sha256:…` of a configuration, or a prefix of at least [`SHORT_ID_MIN`] digits. A prefix
+    /// can also be a name.
     IdOrName {
         id_prefix: String,
         name: Option<ImageName>,

@@ -65,7 +65,7 @@ pub(crate) fn save(
     archive.add_file(OCI_INDEX, index.to_string().as_bytes())?;
     archive.add_file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
     archive.add_file(DOCKER_MANIFEST, Value::from(docker).to_string().as_bytes())?;
-    // Two empty blocks are the end.
+    // Two empty blocks end the archive.
     archive.out.write_all(&[0; 2 * BLOCK])?;
     archive.out.flush()
 }

@@ -103,7 +103,7 @@ impl DiskStore {
         Ok(match parse_reference(text)? {
             ParsedReference::Name(name) => known.by_name(&name),
             ParsedReference::IdOrName { id_prefix, name } => {
-                // A whole ID is what it says, whatever else is called so.
+                // A full ID always wins over an image that has it as a name.
                 let whole = known.images.get(&id_prefix).cloned();
                 match whole.or_else(|| name.and_then(|name| known.by_name(&name))) {
                     Some(image) => Some(image),
@@ -234,8 +234,8 @@ impl DiskStore {
         if dead.is_empty() {
             return Ok(false);
         }
-        // Not the other way round: on a full disk nothing can be written down before there is room.
-        // A record that outlives its layer goes with the next change, or at the next start.
+        // Delete files before records, because nothing can be written to a full disk. A record that
+        // outlives its layer is removed with the next change, or at the next start.
         for id in &dead {
             known.layers.remove(id);
             let _ = fs::remove_file(self.link_path(id));

@@ -205,7 +205,7 @@ impl ImageStore {
             let config = offer.validate()?;
             let store = Arc::clone(&self.inner.disk);
             let held: SharedGcGuard = Arc::new(pause_gc(&self.inner).await);
-            // Due when the guard goes, however this ends.
+            // Request a GC on every exit path. It runs once the guard is dropped.
             request_gc(&self.inner);
             // Only missing layers are checked, since those that the store has are never fetched.
             let missing = self.missing_layers(&offer)?;
@@ -344,7 +344,7 @@ impl ImageStore {
             if found.digests.contains(&pinned) {
                 return Ok(());
             }
-            // Without its tags: one may go to another image meanwhile.
+            // Leave out its tags, as one may move to another image meanwhile.
             let named = StoredImage { references: Vec::new(), digests: vec![pinned], ..found };
             blocking("name the image", move || store.add_image(named).map(drop)).await
         })

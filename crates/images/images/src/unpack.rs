@@ -45,13 +45,13 @@ pub(crate) struct UnpackedLayer {
 /// other.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LowerDependencies {
-    /// Directories that hold something of the layer, but that it does not describe.
+    /// Directories that contain entries of the layer, but have no entry of their own.
     pub(crate) implicit_dirs: BTreeSet<PathBuf>,
     /// The paths that this layer removes from lower layers.
     pub(crate) whiteouts: BTreeSet<PathBuf>,
     /// The directories whose contents in lower layers it hides.
     pub(crate) opaque_dirs: BTreeSet<PathBuf>,
-    /// Names for files that it does not hold, with their turn and the file's name.
+    /// Hard links to files in lower layers, each with its position in the archive and its target.
     pub(crate) links: BTreeMap<PathBuf, (u64, PathBuf)>,
 }
 
@@ -105,7 +105,7 @@ fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Resul
         })?;
     }
     unpacker.finish()?;
-    // Padding behind the end mark belongs to the digest too.
+    // The padding after the end marker is part of the digest.
     io::copy(&mut plain, &mut io::sink())?;
     let diff_id = plain.finish();
     outline.into_inner().finish(&diff_id)?;
@@ -162,8 +162,8 @@ impl LayerDir {
 
 struct Unpacker {
     layer: LayerDir,
-    /// The directory of the last entry, as written and without links: most entries follow one of
-    /// the same directory.
+    /// The last entry's directory, as written and resolved. Most entries share it with the previous
+    /// one.
     parent: Option<(PathBuf, PathBuf, OwnedFd)>,
     /// These are set last, because creating files in a directory changes its time.
     dir_times: BTreeMap<PathBuf, TimeSpec>,
@@ -202,7 +202,7 @@ impl Unpacker {
             return self.add_whiteout(directory, hidden);
         }
         if entry.kind == EntryKind::Char && entry.device == (0, 0) {
-            // How overlayfs marks it, in an archive of its own directory.
+            // This is overlayfs's own whiteout, as found in an archive of an upper directory.
             self.count_path(&path)?;
             self.needs.whiteouts.insert(path);
             return Ok(());
@@ -231,7 +231,7 @@ impl Unpacker {
         match hidden {
             b".wh..opq" => drop(self.needs.opaque_dirs.insert(directory.to_owned())),
             b"" | b"." | b".." => return Err(invalid_data("a mark that removes no name")),
-            // Notes of an old union filesystem to itself.
+            // Internal metadata of AUFS.
             _ if hidden.starts_with(b".wh.") => {}
             _ => drop(self.needs.whiteouts.insert(directory.join(OsStr::from_bytes(hidden)))),
         }
@@ -305,7 +305,7 @@ impl Unpacker {
         let directory = resolve(directory, |path| self.layer.link_at(path))?;
         let target =
             directory.join(target.file_name().ok_or_else(|| invalid_data("a link to the root"))?);
-        // A directory that is here only for what is in it may be a link further down.
+        // An implicit directory may be a symlink in a lower layer.
         if self.layer.find(&target)?.is_some_and(|(_, stat)| !is_dir(&stat)) {
             return self.layer.link(&target, parent, name);
         }

@@ -135,7 +135,7 @@ async fn try_transports(
             }
             Err(error) => request_failed(&registry, &error),
         };
-        // What the way says that should have been the right one.
+        // Report the first error, which is from the preferred way to connect.
         first.get_or_insert(error);
     }
     Err(first.expect("there is a way to every registry"))
@@ -234,7 +234,7 @@ async fn exchange(
     }
     let what = if is_identity { "the identity token" } else { "the request for a token" };
     check_status(registry, &response, what)?;
-    // What is cut off does not parse.
+    // A truncated body fails to parse.
     let body = read_body(response, RESPONSE_BYTES_MAX).await;
     let body = body.map_err(|error| request_failed(registry, &error.into()))?;
     let tokens: TokenResponse = serde_json::from_slice(&body).map_err(|_| {
@@ -291,7 +291,7 @@ async fn request_token(
 fn request_failed(registry: &LoginTarget<'_>, error: &SendError) -> LoginError {
     let words = base::chain(error).to_string();
     if registry.connection.transport == Transport::VerifiedTls {
-        // What TLS says to an answer that is none of its own.
+        // The TLS error for a response that is not TLS.
         if words.contains("InvalidContentType") {
             return LoginError::Final(failed(
                 registry,
@@ -375,7 +375,7 @@ impl BearerChallenge {
                 if !found.realm.is_empty() {
                     break;
                 }
-                // Before it there may be schemes without parameters.
+                // Schemes without parameters may come first.
                 let scheme = schemes.rsplit(' ').next().unwrap_or_default();
                 is_bearer = scheme.eq_ignore_ascii_case("bearer");
                 name = parameter;
@@ -610,7 +610,7 @@ pub(crate) mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
             let mut stream = listener.accept().unwrap().0;
-            // To it this is no request, so it does not wait for the rest.
+            // The server doesn't see a valid request, so it doesn't wait for the rest.
             let _ = stream.read(&mut [0; 4096]).unwrap();
             stream.write_all(http("400 Bad Request", "", "").as_bytes()).unwrap();
         });

@@ -52,7 +52,7 @@ pub struct RegistrySession {
     pub(crate) retries: u32,
     /// The image's name as the user wrote it, for error messages.
     pub(crate) display_name: String,
-    /// One logs in, the others wait for it.
+    /// One request logs in while the others wait.
     pass: tokio::sync::Mutex<Option<Arc<ActiveLogin>>>,
     redirect_token: parking_lot::Mutex<Option<RedirectToken>>,
     /// The number of requests whose login was accepted.

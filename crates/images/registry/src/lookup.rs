@@ -39,7 +39,7 @@ impl RegistryClient {
                     return Ok(found);
                 }
             }
-            // Somebody waits, who can go on without.
+            // The caller is waiting, and can continue without the result.
             let mut session = self.session(&name, reference, auth);
             session.retries = 0;
             describe(&session).await

@@ -16,7 +16,7 @@ use crate::transport::read_body;
 /// Why a request to a registry failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// It answered, in the words of OCI's distribution specification if it knows them.
+    /// The registry responded with an error, with an OCI distribution error code if it sent one.
     #[error("it says {status}{words}")]
     Refused { status: StatusCode, codes: Vec<String>, words: String, after: Option<Duration> },
     #[error("the connection failed")]

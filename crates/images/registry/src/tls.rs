@@ -48,7 +48,7 @@ impl TlsSettings {
             if name.ends_with(".crt") {
                 match read_certificates(&path) {
                     Ok(found) => trust.ca_certificates.extend(found),
-                    // Docker passes over it; the registry may do without.
+                    // Docker skips it too, as the registry may not need it.
                     Err(error) => tracing::warn!(%error, "an authority for a registry is not read"),
                 }
             } else if let Some(stem) = name.strip_suffix(".cert") {
@@ -92,7 +92,7 @@ impl TlsSettings {
     /// Returns a configuration that verifies the server's certificate.
     pub fn verifying_config(self) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
-        // As everywhere, what is no certificate after all is passed over.
+        // Invalid certificates are skipped, as other clients do.
         roots.add_parsable_certificates(self.ca_certificates.iter().cloned());
         let known = self.ca_certificates.clone();
         self.config(|provider| Arc::new(CaVerifier { roots, known, provider }))
@@ -153,7 +153,7 @@ fn system_cas() -> Vec<CertificateDer<'static>> {
         None => SYSTEM_DIRS.iter().map(PathBuf::from).collect(),
     };
     let mut found = files.iter().find_map(|path| read_certificates(path).ok()).unwrap_or_default();
-    // A bundle holds what the folder beside it does, which has hundreds of files.
+    // A bundle has the same certificates as the directory next to it, which has hundreds of files.
     if found.is_empty() || from_env("SSL_CERT_DIR").is_some() {
         for entry in dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten() {
             found.extend(read_certificates(&entry.path()).unwrap_or_default());
@@ -200,9 +200,9 @@ impl ServerCertVerifier for CaVerifier {
             algorithms,
         );
         match vouched {
-            // `openssl req -x509`, which the registry's manual names, makes an authority of the
-            // server's certificate, and webpki takes none for a server. Go does when it is known.
-            // webpki looks at the time before it says so.
+            // `openssl req -x509`, which the registry's manual recommends, creates a CA
+            // certificate. webpki rejects that for a server, but Go accepts it if it is trusted.
+            // webpki checks the validity period before it returns this error.
             Err(error)
                 if is_ca_used_as_server(&error)
                     && self.known.iter().any(|known| known.as_ref() == client_files.as_ref()) => {}

@@ -208,7 +208,7 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Stri
         ("ALL_PROXY", Proxy::all),
     ] {
         if let Some((name, address)) = first(name) {
-            // Without the address: it may have a password in it.
+            // Leave out the address, as it may contain a password.
             let proxy = make(address).map_err(|_| format!("{name} is no proxy's address"))?;
             found.push(proxy.no_proxy(except.clone()));
         }
@@ -275,7 +275,7 @@ mod tests {
     async fn loopback_bypasses_the_proxy() {
         use super::super::auth::tests::{http, serve};
         let (address, server) = serve(vec![http("200 OK", "", "{}")]);
-        // Nobody listens there.
+        // Nothing listens on this port.
         let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());
         let tls = TlsSettings::default().insecure_config().unwrap();
         let mut client = Client::builder().tls_backend_preconfigured(tls);

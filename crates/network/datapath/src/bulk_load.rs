@@ -57,7 +57,7 @@ impl DataPathState {
         let (sender, receiver) = sync_channel(parts);
         let (mut changes, edited, loaders) = std::thread::scope(|threads| {
             let laying = threads.spawn(move || install_routes(loaders, &receiver));
-            // Who does not take it has panicked, which is seen below.
+            // The receiver is gone only if it panicked, which is handled below.
             let hand_over = |scope: NamespaceId, routes: &mut Routes| {
                 if filters.contains_key(&scope) {
                     let _ = sender.send((scope, take(routes)));

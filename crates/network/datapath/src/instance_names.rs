@@ -38,7 +38,7 @@ impl InstanceNames {
             link_prefix,
             alias: format!("shoal/{instance}"),
             table: format!("shoal-{instance}"),
-            // Group 0 is everybody's.
+            // Group 0 is the default for every link.
             group: hash as u32 | 1 << 31,
             hash,
         })

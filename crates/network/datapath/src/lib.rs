@@ -72,9 +72,9 @@ pub struct DataPathOptions {
     pub run_dir: PathBuf,
     /// Names this daemon among those of one machine: letters, digits and `-`, at most 32.
     pub instance_id: String,
-    /// Where node-local addresses come from; `None`: the first free one of [`CANDIDATES`].
+    /// The subnet for node-local addresses. `None` picks the first free one of [`CANDIDATES`].
     pub subnet: Option<Ipv4Net>,
-    /// Where this node's VXLAN packets come from; `None` before it is in a cluster.
+    /// The source address of this node's VXLAN packets. `None` until it joins a cluster.
     pub address: Option<IpAddr>,
     pub encryption: EncryptionMode,
     /// Where resolvers of containers listen unless [`DataPath::set_resolver`] says otherwise.
@@ -93,7 +93,7 @@ struct Inner {
     node: Mutex<DataPathState>,
     containers: NamespaceDir,
     resolvers: ResolverPorts,
-    /// The containers after the last change: readers need not wait for the kernel.
+    /// The containers as of the last change, so that readers don't wait for the kernel.
     attached: Mutex<BTreeMap<String, LocalContainer>>,
     /// The host's namespace.
     namespace: OwnedFd,
@@ -342,7 +342,7 @@ impl NodeNetworking for DataPath {
         let ended = async {
             loop {
                 let now = looks.tick().await;
-                // What cannot be counted is waited for as if it were open.
+                // If the connections can't be counted, wait as if some were open.
                 if now >= least && self.open_connections(leaver.clone()).await == Some(0) {
                     break;
                 }

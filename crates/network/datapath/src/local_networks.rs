@@ -46,7 +46,7 @@ impl DataPathState {
         for family in [V4, V6] {
             for route in self.host.route.routes(family)? {
                 let link = name(route.link);
-                // What the node's own networks have is known better than by their routes.
+                // The subnets of local networks are known directly, so their routes are ignored.
                 let counts = route.net.prefix_len() > 0
                     && route.kind == libc::RTN_UNICAST
                     && !own.contains(&link)
@@ -130,8 +130,7 @@ impl DataPathState {
         self.delete_devices(&network)?;
         // Its gateway was an address of the host.
         self.refresh_host_info()?;
-        // Those of containers that left it end with their namespaces, which may take the kernel a
-        // while.
+        // The links of former containers go away with their namespaces, which can take a while.
         self.remove_stale_links()?;
         Ok(Ok(()))
     }
@@ -197,7 +196,7 @@ impl DataPathState {
             return count;
         }
         let all: Vec<LocalNetwork> = self.local.values().cloned().collect();
-        // One look serves all networks, until one of them had to be mended.
+        // One listing serves all networks, until one of them needs a repair.
         let mut seen = None;
         for network in all {
             let mended = seen.take().map_or_else(|| self.host_links(), Ok).and_then(|host| {
@@ -270,7 +269,7 @@ impl DataPathState {
         }
         let there = links.iter().find(|link| link.name == name);
         let index = match (there, network.parent().and_then(split_vlan)) {
-            // Whether a link of the host's is up is the host's affair.
+            // The administrator decides whether a host interface is up.
             (Some(link), _) if link.alias != self.names.alias => return Ok(false),
             (Some(link), _) => link.index,
             (None, Some((base, tag))) => {
@@ -287,7 +286,8 @@ impl DataPathState {
     }
 
     fn add_device(&mut self, name: &str, device: Device) -> io::Result<u32> {
-        // Until it says whose it is, it has a name that tells: what is left of a crash is removed.
+        // Until its alias marks it as ours, it has a recognisable name, so crash leftovers are
+        // removed.
         let first = self.new_link_name();
         let first = format!("{}{first}", self.names.link_prefix);
         self.host.route.request(devices::add_device(&first, device))?;
@@ -383,7 +383,7 @@ impl DataPathState {
             inside.route.batch(vec![route::delete_link(far.index)], ABSENT)?;
         }
         for link in self.departed.take_over(end) {
-            // Its container is gone, but it answers for the address until it is deleted.
+            // Its container is gone, but it responds for the address until it is deleted.
             self.host
                 .route
                 .batch(vec![route::delete_link(0).text(libc::IFLA_IFNAME, &link)], ABSENT)?;
@@ -401,7 +401,8 @@ impl DataPathState {
         };
         let namespace = self.containers.open_one(id)?;
         if network.spec.driver != NetworkDriver::Bridge {
-            // Kernels until 6.1 look for the name where the request is made: the host has it too.
+            // Kernels up to 6.1 check the name in the requesting namespace, and the host has it
+            // too.
             self.create_child_link(network, (end, interface), stands_on, inside, &namespace)?;
             return Ok(true);
         }
@@ -440,7 +441,7 @@ impl DataPathState {
         let left = inside.refresh_links()?.into_iter().filter(|l| l.name.starts_with(prefix));
         let left = left.map(|link| route::delete_link(link.index)).collect();
         inside.route.batch(left, ABSENT)?;
-        // Kernels until 6.1 look for the name where the request is made: the host has it too.
+        // Kernels up to 6.1 check the name in the requesting namespace, and the host has it too.
         let name = format!("{prefix}{name}");
         let part = ChildLink {
             name: &name,

@@ -55,7 +55,7 @@ mod tests {
                 order.lock().push(name);
                 drop(turn);
             }));
-            // It waits when the next one comes.
+            // Make sure that it is waiting before the next one arrives.
             tokio::task::yield_now().await;
         }
         assert!(order.lock().is_empty(), "one change at a time");

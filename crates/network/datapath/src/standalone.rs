@@ -83,15 +83,15 @@ impl DataPath {
         let Some(container) = self.container(id).filter(|item| item.standalone) else {
             return Ok(());
         };
-        // A part of a link of the host has no end outside the namespace, which may live on.
+        // A child link of a host interface exists only inside the namespace, which may live on.
         if container.links.iter().any(|end| end.link.is_empty())
             && self.inner.containers.is_mounted(id)
         {
             self.disconnect_standalone(id, |end| end.link.is_empty()).await?;
         }
-        // Links that vanished before the plan knew of it would be taken for damage.
+        // Links that vanish before the plan is updated would look like damage.
         let _alive = self.inner.containers.open_one(id);
-        // The mount goes first: the next daemon drops a record that has none.
+        // Remove the mount first: the next daemon drops a record that has no mount.
         let step = "detach the container";
         let id = id.to_owned();
         let namespaces = self.inner.containers.clone();

@@ -272,7 +272,7 @@ impl DataPathState {
         let mut all: Vec<NamespaceId> =
             self.planner.networks().map(|part| NamespaceId::Overlay(part.id)).collect();
         all.extend([NamespaceId::Mesh, NamespaceId::Host]);
-        // Others need what is in it.
+        // Other namespaces depend on this one.
         let tunnel = self.planner.is_tunnelled().then_some(NamespaceId::Tunnel);
         tunnel.into_iter().chain(all).collect()
     }
@@ -296,7 +296,7 @@ impl DataPathState {
                     self.handle(scope).map_or(Ok(()), |handle| handle.apply(changes))
                 }
                 _ => {
-                    // The changes are not carried out one by one, so nothing is as it was.
+                    // The changes were not applied incrementally, so the cached state is stale.
                     if let Some(handle) = self.handle(scope) {
                         handle.invalidate();
                     }
@@ -370,7 +370,7 @@ impl DataPathState {
         }
         let before = self.handle(scope).map(|handle| handle.links().clone());
         let differing = self.repair_scope(scope)?;
-        // What encrypts has made a device, or ended one: its routes follow.
+        // A tunnel device was created or removed, so its routes must follow.
         let follows = self.handle(scope).map(|handle| handle.links()) != before.as_ref();
         Ok(if follows { 0 } else { differing })
     }

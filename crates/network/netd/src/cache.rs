@@ -136,7 +136,7 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
         let is_authority = (usize::from(answers)..usize::from(answers) + usize::from(authorities))
             .contains(&index);
         if is_authority && record.kind == TYPE_SOA {
-            // The last of its numbers (RFC 2308, 4).
+            // The SOA record's last field (RFC 2308, 4).
             let minimum = answer.get(record.end - 4..record.end)?.first_chunk::<4>()?;
             negative = Some(u32::from_be_bytes(*minimum).min(record.ttl));
         }

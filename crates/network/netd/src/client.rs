@@ -41,8 +41,8 @@ impl NetdOptions {
 /// Why netd did not carry out a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetdError {
-    /// It cannot be started or reached; the next call tries again. Its reason stands in
-    /// `netd.log` of the run directory.
+    /// netd can't be started or reached, and the next call tries again. The reason is in `netd.log`
+    /// in the run directory.
     #[error("netd cannot be reached: {0}")]
     Unreachable(String),
     /// It did not respond in time, and is being restarted.
@@ -59,7 +59,7 @@ pub enum NetdError {
 /// The port on 127.0.0.11 at which each container's resolver listens, inside its namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolverPorts {
-    /// Counts the processes that have held them: after a change all ports are others.
+    /// Counts the netd processes that have held the ports. When it changes, all ports are new.
     pub epoch: u64,
     pub by_container: BTreeMap<String, u16>,
 }

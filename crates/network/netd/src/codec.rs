@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
         let count = self.u32()?;
         let mut items = Vec::new();
         for _ in 0..count {
-            // Every item takes at least a byte, so a false count ends with the bytes.
+            // Every item takes at least one byte, so a bogus count runs out of input.
             if self.is_empty() {
                 return Err(CodecError::Short);
             }

@@ -68,7 +68,7 @@ impl NetdConnection {
     pub(crate) fn kill(&self) {
         if let Some(pid) = self.pid {
             let pid = nix::unistd::Pid::from_raw(pid);
-            // It may end by itself in this moment.
+            // It may be exiting on its own right now.
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
     }
@@ -85,7 +85,7 @@ async fn read_replies(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply
                 frame.map(|frame| Ok((frame.tag, Reply::decode(&frame)?))).transpose()
             }) {
                 Ok(None) => break,
-                // A kind of a later version.
+                // A frame type from a later version.
                 Ok(Some((_, None))) => {}
                 Ok(Some((tag, Some(reply)))) => {
                     if replies.send((tag, reply)).await.is_err() {

@@ -7,13 +7,13 @@ use std::cell::Cell;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters of events since netd began.
+        /// Event counters since netd started.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        /// The same, counting.
+        /// The live version of the same counters.
         #[derive(Debug, Default)]
         pub(crate) struct Counting {
             $(pub(crate) $name: Cell<u64>,)*
@@ -38,21 +38,21 @@ macro_rules! counters {
 counters! {
     /// Messages that came from containers.
     questions,
-    /// Answered from what is known here.
+    /// Answered from local records.
     answered,
-    /// Passed on to a server.
+    /// Forwarded to an upstream server.
     forwarded,
-    /// Answered from what a server had said.
+    /// Answered from the cache.
     cached,
-    /// Not a question that can be understood.
+    /// Malformed queries.
     malformed,
-    /// Not passed on: too many were under way.
+    /// Not forwarded, because too many queries were in flight.
     refused,
-    /// Passed on, and no server gave an answer.
+    /// Forwarded, but no server responded.
     unanswered,
-    /// Answers of servers that did not fit the question.
+    /// Upstream responses that did not match the query.
     mismatched,
-    /// Answers that the container's socket did not take.
+    /// Responses that could not be sent to the container.
     undelivered,
     /// Connections beyond the limit, closed at once.
     connections_refused,

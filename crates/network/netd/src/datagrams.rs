@@ -46,7 +46,7 @@ impl DatagramBatch {
         let flags = MsgFlags::MSG_DONTWAIT;
         let messages = recvmmsg(socket, &mut self.incoming, slices.iter_mut(), flags, None)?;
         for message in messages {
-            // Each has one: the socket is not connected.
+            // Every message has an address, as the socket is not connected.
             let Some(peer) = message.address else { continue };
             self.received.push((message.bytes, peer));
         }
@@ -71,7 +71,7 @@ impl DatagramBatch {
         while sent < self.peers.len() {
             match self.send(socket, sent) {
                 Ok(count @ 1..) => sent += count,
-                // The first of them is the one that is refused.
+                // The error belongs to the first unsent message.
                 Ok(_) | Err(_) => {
                     undelivered += 1;
                     sent += 1;

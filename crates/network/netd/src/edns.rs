@@ -97,7 +97,7 @@ mod tests {
             assert_eq!(output, speaks.then_some((1_232, true)));
             assert!(sent.edns.is_none_or(|edns| edns.options().as_ref().is_empty()));
 
-            // And the server's word not to the client.
+            // The server's options are not passed to the client either.
             let mut answer = question.clone().into_response();
             cookie(&mut answer, 512);
             let mut answer = answer.to_vec().unwrap();

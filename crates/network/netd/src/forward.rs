@@ -102,7 +102,7 @@ async fn query_servers(
         let Ok(Ok(mut answer)) = requested else { continue };
         let code = if query.is_signed { None } else { edns::remove_opt(&mut answer) };
         let code = code.unwrap_or(u16::from(answer[3] & 0xf));
-        // Others may do better: it fails, does not know how, or refuses us.
+        // On SERVFAIL, NOTIMP or REFUSED, another server may do better.
         if [2, 4, 5].contains(&code) || code > 15 {
             failed.get_or_insert(answer);
         } else {
@@ -140,7 +140,7 @@ async fn query_server(
             let mut patience = RESEND_FIRST;
             let mut again = Instant::now() + RESEND_FIRST;
             loop {
-                // A datagram may be lost, on its way there or back.
+                // The query or its response may be lost.
                 let Ok(readable) = timeout_at(again, socket.readable()).await else {
                     socket.send(&sent).await?;
                     patience *= 2;

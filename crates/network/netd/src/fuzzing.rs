@@ -106,7 +106,7 @@ pub fn journal(bytes: &[u8]) {
         let Ok(Some(request)) = Request::decode(&frame) else { continue };
         let Request::NetworkMap { full, piece, .. } = request else { continue };
         let mut change = MapChange::default();
-        // What cannot be read ends the piece; what was read before stands.
+        // An unreadable part ends the chunk. Earlier parts still apply.
         let _ = match full {
             true => network_map.apply_chunk(&piece).map(drop),
             false => change.add_chunk(&piece),
@@ -122,7 +122,7 @@ pub fn journal(bytes: &[u8]) {
 
 /// Treats the bytes as frames in both directions between the daemon and netd.
 pub fn frames(bytes: &[u8]) {
-    // In two pieces: a frame may be cut anywhere.
+    // Feed it in two chunks, as a frame may be split anywhere.
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let mut decoder = Decoder::default();
     for piece in [first, second] {

@@ -37,7 +37,7 @@ impl HashIndex {
             if moved == 0 {
                 break;
             }
-            // One that would stand before its own place stays.
+            // An entry stays if moving it would put it before its ideal slot.
             let from_home = at.wrapping_sub((moved >> 32) as usize) & mask;
             if from_home >= (at.wrapping_sub(hole) & mask) {
                 self.slots[hole] = moved;
@@ -78,7 +78,7 @@ impl HashIndex {
     fn resize(&mut self, count: usize) {
         let old = std::mem::replace(&mut self.slots, vec![0; count].into());
         self.used = 0;
-        // From behind an empty slot on, so that those that went around the end keep their order.
+        // Start after an empty slot, so that entries that wrapped around keep their order.
         let begin = old.iter().position(|entry| *entry == 0).unwrap_or(0);
         for entry in old[begin..].iter().chain(&old[..begin]).filter(|entry| **entry != 0) {
             self.put(*entry);

@@ -39,14 +39,14 @@ pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Res
     };
     let mut message = [0; READY.len()];
     match timeout(START_TIMEOUT, output.read_exact(&mut message)).await {
-        // The runtime reaps it when it ends.
+        // Tokio reaps the child when it exits.
         Ok(Ok(_)) if message == READY => Ok(()),
         Ok(_) => {
             let reason = std::fs::read_to_string(dir.join(LOG)).unwrap_or_default();
             Err(io::Error::other(format!("netd ended at once: {}", reason.trim())))
         }
         Err(_) => {
-            // It may have ended in this moment.
+            // It may have just exited.
             let _ = child.start_kill();
             Err(io::Error::new(io::ErrorKind::TimedOut, "netd does not begin"))
         }

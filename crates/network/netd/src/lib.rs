@@ -71,7 +71,7 @@ pub struct DnsClient {
 /// Where queries for names outside the container's networks go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarding {
-    /// Nobody: other names do not exist. For containers with internal networks only.
+    /// Nothing is forwarded, so other names don't exist. Used if all networks are internal.
     None,
     /// These servers, one after the other. If there are none, other names cannot be resolved.
     Servers(Vec<UpstreamServer>),

@@ -46,7 +46,7 @@ impl Forwarder {
         let shared = shared.clone();
         let task = match protocol {
             PortProtocol::Tcp => {
-                // Connections inherit it: closed ones must not keep the next holder from the port.
+                // Connections inherit this, so closed ones don't block the port's next user.
                 setsockopt(&fd, sockopt::ReuseAddr, &true)?;
                 listen(&fd, Backlog::new(BACKLOG)?)?;
                 spawn_local(forward_streams(shared, TcpListener::from_std(fd.into())?, port))
@@ -124,7 +124,7 @@ async fn forward_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
             let Ok(Ok(mut onward)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await else {
                 return reset(&stream);
             };
-            // Either end may break off at any time.
+            // Either end may disconnect at any time.
             let _ = copy_bidirectional(&mut stream, &mut onward).await;
         });
     }
@@ -171,7 +171,7 @@ async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
                 onward
             }
         };
-        // A full queue loses datagrams, as any queue on the way.
+        // A full queue drops datagrams, like any other queue on the path.
         let _ = onward.try_send(&buffer[..length]);
     }
 }
@@ -179,7 +179,7 @@ async fn forward_datagrams(shared: Rc<Shared>, socket: UdpSocket, port: u16) {
 async fn backend_socket(port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     socket.connect((Ipv4Addr::LOCALHOST, port)).await?;
-    // Until the runtime has heard of it, nothing can be sent without waiting.
+    // Sending fails until Tokio has seen that the socket is writable.
     socket.writable().await?;
     Ok(socket)
 }
@@ -194,7 +194,7 @@ async fn forward_replies(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: Socke
         if onward.try_recv_buf(&mut buffer).is_ok() {
             let _ = socket.send_to(&buffer, to).await;
         }
-        // Between two answers a sender holds no memory.
+        // An idle sender holds no buffer.
         buffer = Vec::new();
     }
 }

@@ -33,7 +33,7 @@ impl NamespaceRunner {
         let (jobs, receiver) = sync_channel(JOBS_MAX);
         let host_netns = File::open(OWN_NAMESPACE)?;
         let there = host_netns.try_clone()?;
-        // It ends with the last sender, that is with the process.
+        // The thread exits when the last sender is dropped, which is when the process exits.
         std::thread::Builder::new()
             .name("netns".into())
             .stack_size(STACK_BYTES)
@@ -60,7 +60,7 @@ impl NamespaceRunner {
     ) -> io::Result<T> {
         let (done, result) = oneshot::channel();
         let work = Box::new(move |entered: io::Result<()>| {
-            // Nobody waits any more when the asker was aborted.
+            // The receiver is gone if the requesting task was aborted.
             let _ = done.send(entered.and_then(|()| work()));
         });
         match self.jobs.try_send(Job { netns: netns.to_owned(), work }) {

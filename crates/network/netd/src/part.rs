@@ -321,7 +321,7 @@ impl<'a> ServiceEntry<'a> {
         let (v4, v6) = read_addresses(&mut r, has_v4, has_v6)?;
         let names = r.texts()?;
         let ports = r.clone();
-        // All of it is read once, so that later readings of it hold.
+        // Validate everything once, so that later reads can't fail.
         r.list(|r| read_port(r).map(drop))?;
         Ok(Self { mode, v4, v6, names, ports })
     }

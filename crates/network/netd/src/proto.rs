@@ -33,7 +33,7 @@ pub(crate) const BINDINGS_MAX: usize = 8_192;
 /// A request from the daemon to netd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// One piece of a change of a network map; it takes effect with the last one.
+    /// One chunk of a network map update. The update takes effect with the last chunk.
     NetworkMap {
         scope: MapSource,
         full: bool,
@@ -50,8 +50,8 @@ pub(crate) enum Request {
     },
     /// The complete set of ports to forward from ::1.
     Loopback6(Vec<(PortProtocol, u16)>),
-    /// All tunnels that are to be served, in pieces; a tunnel with more peers than fit into one
-    /// comes again in the next. It takes effect with the last one.
+    /// One chunk of the list of tunnels to serve. A tunnel with too many peers for one chunk is
+    /// repeated in the next. The list takes effect with the last chunk.
     Tunnels {
         more: bool,
         tunnels: Vec<TunnelConfig>,
@@ -86,7 +86,7 @@ pub(crate) enum Reply {
         more: bool,
         missing: Vec<PortBinding>,
     },
-    /// Counters in the order of [`crate::Counters`], and one piece of the containers served.
+    /// Counters in the order of [`crate::Counters`], and one chunk of the containers served.
     Status {
         more: bool,
         index: u64,
@@ -152,7 +152,7 @@ impl Decoder {
         if self.taken == self.bytes.len() {
             self.bytes.clear();
             self.taken = 0;
-            // What a large frame took is not kept.
+            // Release the memory that a large frame needed.
             self.bytes.shrink_to(READ_BYTES);
         }
         Ok(Some(Frame { kind, tag, payload }))
@@ -355,7 +355,7 @@ fn read_container(r: &mut Reader<'_>) -> Result<DnsClient, CodecError> {
     let forwards = r.flag()?;
     let upstreams = r.list(read_upstream)?;
     let forward = if forwards { Forwarding::Servers(upstreams) } else { Forwarding::None };
-    // Who has none, or an earlier daemon, says nothing of it.
+    // The field is absent if there are no search domains, or the daemon is older.
     let search = if r.is_empty() { Vec::new() } else { r.texts()?.map(str::to_owned).collect() };
     let links = if r.is_empty() { Vec::new() } else { r.list(|r| Ok((r.text()?, r.text()?)))? };
     Ok(DnsClient { id, netns, networks, forward, search, links })
@@ -389,7 +389,7 @@ fn read_bindings(r: &mut Reader<'_>) -> Result<Vec<PortBinding>, CodecError> {
     })
 }
 
-/// Bytes asked for at a time.
+/// The number of bytes read at a time.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 
 /// Version, kind and tag.

@@ -208,7 +208,7 @@ pub(crate) fn put_opt(code: u8, dnssec: bool, out: &mut Vec<u8>) {
     out.push(0);
     out.extend(TYPE_OPT.to_be_bytes());
     out.extend(OWN_UDP_BYTES.to_be_bytes());
-    // Then our version, and the flag that signatures were asked for.
+    // Then our EDNS version, and the DNSSEC OK flag.
     out.extend([code, 0, u8::from(dnssec) << 7, 0, 0, 0]);
 }
 

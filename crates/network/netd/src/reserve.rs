@@ -122,7 +122,7 @@ impl Reservations {
                 }
                 None => (SocketOwner::Own, open(port.0, (LOOPBACK6_ADDRESS, port.1).into())),
             };
-            // The host's own program on that port answers for ::1 then.
+            // A host process that has that port then serves ::1.
             let Ok(fd) = fd else { continue };
             if let Ok(forwarder) = Forwarder::start(shared, port.0, port.1, fd) {
                 self.forwarders.insert(*port, (source, forwarder));
@@ -139,7 +139,7 @@ impl HeldSockets {
     fn bind(binding: &PortBinding) -> io::Result<Self> {
         let open = |ip: IpAddr| match open(binding.protocol, SocketAddr::new(ip, binding.port)) {
             Ok(fd) => Ok(Some(fd)),
-            // Without the protocol or the family nobody on this host can take the port either.
+            // If the protocol or family is unsupported, no other process can take the port either.
             Err(error) if is_unsupported(&error) => Ok(None),
             Err(error) => Err(error),
         };
@@ -184,12 +184,13 @@ fn open(protocol: PortProtocol, address: SocketAddr) -> io::Result<OwnedFd> {
         setsockopt(&fd, sockopt::IpFreebind, &true)?;
     }
     if protocol == PortProtocol::Udp {
-        // Nobody reads it: what arrives while no rule leads it elsewhere takes no memory.
+        // The socket is never read, so limit the memory used by packets that no rule redirects.
         setsockopt(&fd, sockopt::RcvBuf, &0)?;
     }
     let address = SockaddrStorage::from(address);
     match bind(fd.as_raw_fd(), &address) {
-        // Closed connections of the last holder stay for a minute; a listener is refused still.
+        // The previous user's closed connections linger for a minute. A live listener still
+        // conflicts.
         Err(nix::Error::EADDRINUSE) if protocol == PortProtocol::Tcp => {
             setsockopt(&fd, sockopt::ReuseAddr, &true)?;
             bind(fd.as_raw_fd(), &address)?;

@@ -72,7 +72,7 @@ fn search_list<'a>(host: &'a str, dns: &'a DnsConfig) -> Vec<&'a str> {
         });
         search = lines.last().unwrap_or_default();
     }
-    // docker's word for none.
+    // Docker uses `.` to mean no search domains.
     search.retain(|domain| *domain != ".");
     search
 }
@@ -202,7 +202,7 @@ mod tests {
             let line = format!("search {}\n", domains.join(" "));
             assert_eq!(resolv_conf(host, &none).contains(&line), !domains.is_empty(), "{host}");
         }
-        // Who says how many dots there are to be has the search done as it says.
+        // An explicit `ndots` option is respected.
         assert_eq!(search_domains(HOST, &dns(&[], &[], &["ndots:1"])), Vec::<String>::new());
     }
 }

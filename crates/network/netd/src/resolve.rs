@@ -189,7 +189,7 @@ impl Scratch {
     /// Rotates the addresses, so that a different one comes first in each response.
     fn next_first(&mut self) -> usize {
         let count = self.addresses.len() as u64;
-        // An odd step that is far from every small divisor: neighbours in time differ.
+        // The step is odd and has no small divisors, so consecutive responses differ.
         self.turn = self.turn.wrapping_add(STEP);
         if count > 1 { ((self.turn >> 16) % count) as usize } else { 0 }
     }

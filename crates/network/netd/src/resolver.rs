@@ -245,7 +245,7 @@ fn open_pair() -> io::Result<(OwnedFd, OwnedFd, u16)> {
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);
     for port in std::iter::once(RESOLVER_PORT).chain([0; PAIR_ATTEMPTS]) {
         match open_both(port) {
-            // Somebody in the container has it, or a netd that this one replaces.
+            // A process in the container has the port, or the netd that this one replaces.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => last = error,
             result => return result,
         }
@@ -283,7 +283,8 @@ async fn answer_datagrams(
         }
         while forwards.try_join_next().is_some() {}
         answer_batch(&shared, &resolver, &socket, |question, peer| {
-            // The port is to be free when the loop has ended, whoever still waits for a server.
+            // The port must be free once the loop exits, even if queries are still waiting for a
+            // server.
             let shared = shared.clone();
             let resolver = resolver.clone();
             let socket = Rc::downgrade(&socket);
@@ -313,12 +314,12 @@ fn answer_batch(
     let received = socket.try_io(Interest::READABLE, || {
         let may_be_more = batch.receive(fd)?;
         has_some = true;
-        // Another look would only be told that there is nothing: the next one is waited for.
+        // Another read would find nothing, so wait for the next datagram.
         if may_be_more { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
     });
     if !has_some {
         if received.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
-            // The error of an answer that could not be delivered.
+            // This error is from an earlier response that could not be delivered.
             increment(&shared.counting.undelivered);
         }
         return;

@@ -23,7 +23,7 @@ pub(crate) fn with_domain(query: &Query<'_>, domain: &str) -> Option<Vec<u8>> {
         bytes.push(u8::try_from(part.len()).ok()?);
         bytes.extend_from_slice(part.as_bytes());
     }
-    // The end of the name, type and class, and what the client says of itself.
+    // The end of the name, the type and class, and the client's EDNS record.
     bytes.extend_from_slice(fixed);
     bytes.extend_from_slice(&query.bytes[HEADER_BYTES + query.question.len()..]);
     Some(bytes)
@@ -42,7 +42,7 @@ pub(crate) fn as_alias(query: &Query<'_>, found: &[u8]) -> Option<Vec<u8>> {
     let alias = Record::from_rdata(requested.name().clone(), ttl, RData::CNAME(CNAME(target)));
     message.answers.insert(0, alias);
     message.queries = vec![requested];
-    // Nobody has signed the alias.
+    // The alias is not signed.
     message.metadata.authentic_data = false;
     message.to_vec().ok()
 }

@@ -50,12 +50,12 @@ pub(crate) enum RunError {
 pub(crate) fn run(dir: PathBuf, build: String) -> Result<(), RunError> {
     let absolute = dir.canonicalize();
     let dir = absolute.map_err(|source| RunError::Directory { dir, source })?;
-    // Fails only for one that leads its session already.
+    // Fails only if this process is already a session leader.
     let _ = setsid();
-    // The daemon's directory may be on something that is to be unmounted.
+    // Don't keep the daemon's working directory busy, as it may need to be unmounted.
     let _ = std::env::set_current_dir("/");
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        // Two sockets a container and two a port.
+        // Each container and each port needs two sockets.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -109,7 +109,7 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
 /// Listens on the directory's socket, replacing any previous one.
 fn listen(dir: &Path) -> io::Result<(UnixListener, NamespaceId)> {
     let fresh = dir.join(format!("{SOCKET}.{}", std::process::id()));
-    // One of a process with the same number that died at this very point.
+    // An earlier process with the same PID may have died at this point.
     let _ = std::fs::remove_file(&fresh);
     let mask = umask(Mode::from_bits_truncate(0o177));
     let listener = UnixListener::bind(&fresh);
@@ -123,7 +123,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, NamespaceId)> {
 /// Tells the parent process that the socket is ready.
 fn announce() -> io::Result<()> {
     use io::Write as _;
-    // Whoever started us may be gone; that is nothing to us.
+    // Our parent may have exited, which is fine.
     let _ = io::stdout().write_all(READY);
     let _ = io::stdout().flush();
     dup2_stdout(std::fs::File::options().write(true).open("/dev/null")?)?;
@@ -169,12 +169,12 @@ impl Netd {
         journal
             .replay(async |frame| {
                 if let Ok(Some(request)) = Request::decode(&frame) {
-                    // What could be done then and cannot be now is asked for again by a daemon.
+                    // If a replayed request fails now, the daemon sends it again.
                     let _ = state
                         .handle_request(&self.shared, &mut staged, request, RequestOrigin::File)
                         .await;
                 }
-                // Tunnels, which stand first, begin before all names are read.
+                // Tunnels come first in the file, and start before all names have been read.
                 tokio::task::yield_now().await;
             })
             .await?;
@@ -197,7 +197,7 @@ impl Netd {
                 let frame = match decoder.next_frame() {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
-                    // Out of step: only a new connection helps.
+                    // The stream is out of sync, so the client has to reconnect.
                     Err(_) => return,
                 };
                 let tag = frame.tag;
@@ -223,7 +223,7 @@ impl Netd {
                 if stop {
                     return self.stopped.notify_one();
                 }
-                // The resolvers have their turn between two pieces of a large network map.
+                // Let the resolvers run between two chunks of a large network map.
                 tokio::task::yield_now().await;
             }
         }
@@ -329,7 +329,7 @@ impl State {
         match change {
             CompleteUpdate::NetworkMap(network_map) => {
                 let old = std::mem::replace(slot, network_map);
-                // A large one takes a while to take apart.
+                // Dropping a large map takes a while.
                 tokio::task::spawn_blocking(move || drop(old));
             }
             CompleteUpdate::Change(change) => {
@@ -345,7 +345,7 @@ impl State {
             None => container,
             Some(served) => match served.reconfigure(shared, container) {
                 Ok(()) => return Reply::Served { port: served.port(), error: String::new() },
-                // Its namespace is another one now.
+                // Its namespace has changed.
                 Err(container) => *container,
             },
         };
@@ -400,7 +400,7 @@ impl State {
 
     async fn set_tunnels(&mut self, shared: &Rc<Shared>, wanted: Vec<TunnelConfig>, persist: bool) {
         let is_new = self.tunnels.desired() != wanted;
-        // Even if not: there may be a reason why it is said now.
+        // Apply it even if nothing changed, as the daemon may have a reason to send it now.
         self.tunnels.set(shared, wanted).await;
         if persist && is_new {
             let requests = tunnel_requests(self.tunnels.desired());
@@ -626,7 +626,7 @@ mod tests {
         await_start(&state, 1).await;
         assert!(!is_free());
 
-        // A successor has its time, and is told what it is to serve by the file.
+        // A successor gets time to start, and reads what to serve from the state file.
         state
             .handle_request(&shared, &mut staged, Request::Yield, RequestOrigin::Daemon)
             .await
@@ -636,11 +636,11 @@ mod tests {
         state.retry(&shared, true).await;
         assert!(state.tunnels.statuses().is_empty() && is_free());
         assert_eq!(state.tunnels.desired(), std::slice::from_ref(&wanted));
-        // One that has the directory's socket is there, however long it takes.
+        // A successor that owns the socket exists, however long it takes.
         state.tunnels.skip_successor_wait(Duration::ZERO);
         state.retry(&shared, false).await;
         assert!(state.tunnels.statuses().is_empty() && is_free());
-        // None came: they are served again, once.
+        // No successor came, so the tunnels are served again, once.
         state.retry(&shared, true).await;
         await_start(&state, 1).await;
         state.retry(&shared, true).await;
@@ -648,7 +648,7 @@ mod tests {
         assert!(!is_free());
         assert_eq!(state.tunnels.desired(), std::slice::from_ref(&wanted));
 
-        // What a daemon says after a hand-over is what counts.
+        // After a handover, the daemon's next request takes precedence.
         state
             .handle_request(&shared, &mut staged, Request::Yield, RequestOrigin::Daemon)
             .await
@@ -664,7 +664,7 @@ mod tests {
     fn tunnels_are_taken_back_when_no_successor_comes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_owned();
-        // A host of its own: its port is nobody's.
+        // Use a separate network namespace, so that the port is free.
         let host = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             let mut runtime = tokio::runtime::Builder::new_current_thread();

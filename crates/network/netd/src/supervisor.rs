@@ -62,7 +62,7 @@ struct DesiredState {
     has_full_map: [bool; 2],
     index: [u64; 2],
     containers: BTreeMap<String, DnsClient>,
-    /// `None` until asked for, as above.
+    /// `None` until requested, as above.
     bindings: Option<BTreeSet<PortBinding>>,
     loopback: Option<BTreeSet<(PortProtocol, u16)>>,
     tunnels: Option<Vec<TunnelConfig>>,
@@ -171,7 +171,7 @@ impl NetdSupervisor {
                 Event::Unresponsive => {
                     tracing::warn!("netd does not answer and is ended");
                     connection.kill();
-                    // Its end is seen as any other.
+                    // Its exit is handled like any other.
                     self.progress = Instant::now();
                 }
                 Event::Lost => {
@@ -370,7 +370,7 @@ impl NetdSupervisor {
                     return false;
                 }
                 if waiting.is_resync {
-                    // What an earlier daemon asked for, too.
+                    // This includes containers that an earlier daemon requested.
                     let still = all.containers.iter().filter(|(id, _)| !self.released.contains(id));
                     self.known.extend(still.cloned());
                 }
@@ -424,7 +424,7 @@ impl NetdSupervisor {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(BACKOFF_MAX);
         };
-        // Nothing that was asked for is lost: it is part of what was just told again.
+        // No request is lost, as the desired state that was just resent includes them all.
         let mut unanswered: Vec<(u32, PendingRequest)> = unanswered.into_iter().collect();
         unanswered.sort_by_key(|(tag, _)| *tag);
         for (_, PendingRequest { kind, done, .. }) in unanswered {

@@ -26,7 +26,7 @@ use crate::proto::{Reply, Request};
 pub struct TunnelConfig {
     /// The generation of this node's key. There is one tunnel per generation.
     pub generation: u32,
-    /// The namespace where its device is, or is made. The socket is in netd's own.
+    /// The namespace in which its device exists or is created. The socket is in netd's namespace.
     pub netns: PathBuf,
     pub device: String,
     pub port: u16,
@@ -34,8 +34,8 @@ pub struct TunnelConfig {
     pub address: Ipv4Addr,
     /// The device's MTU.
     pub mtu: u32,
-    /// The file with the private key, which only its owner may read. netd reads it each time it
-    /// begins, and keeps it nowhere else.
+    /// The private key file, which only its owner may read. netd reads it on every start, and
+    /// stores the key nowhere else.
     pub key_file: PathBuf,
     pub peers: Vec<TunnelPeer>,
 }
@@ -62,7 +62,7 @@ pub struct TunnelStatus {
     pub key: Option<NetworkKey>,
     /// The device's offload level: `none`, `tcp`, `udp` or `tunnel`.
     pub offload: String,
-    /// Error that keeps the tunnel from working, or a peer from being served; it is tried again.
+    /// The error that keeps the tunnel or one of its peers from working. netd keeps retrying.
     pub failure: Option<String>,
     /// How many times it has been started.
     pub starts: u64,

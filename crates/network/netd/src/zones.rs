@@ -210,7 +210,7 @@ impl NetworkZone {
         self.free.push(number);
         let Some(PartKey { object, .. }) = PartKey::of(NetworkId::MIN, &bytes) else { return };
         self.by_key.remove(self.hash(&object), number);
-        // It was readable when it came in.
+        // It was validated when it arrived.
         match Part::read(&bytes) {
             Ok(Some(Part::Service(part))) => self.remove_service(number, &object, &part),
             Ok(Some(Part::Endpoint(part))) => self.remove_endpoint(number, &part),
@@ -225,7 +225,7 @@ impl NetworkZone {
         for address in both(part.v4, part.v6) {
             self.by_address.insert(self.hash_address(address), number);
         }
-        // Endpoints may be there before their service, and stay when it is replaced.
+        // Endpoints may arrive before their service, and stay when it is replaced.
         let Some(id) = ServiceId::from_bytes(&object[1..]) else { return };
         self.services.entry(id).or_default().part = Some(number);
     }
@@ -249,7 +249,7 @@ impl NetworkZone {
         for name in part.names.clone() {
             self.add_name(name, number);
         }
-        // One without a name is nothing that an address could be called.
+        // An endpoint without a name gets no reverse record.
         for address in both(part.v4, part.v6).filter(|_| !part.name().is_empty()) {
             self.by_address.insert(self.hash_address(address), number);
         }
@@ -322,7 +322,7 @@ impl NetworkZone {
             _ => None,
         });
         let own = self.own.as_ref();
-        // The one that came last.
+        // The most recent one wins.
         if let Some((name, ttl)) = named.last() {
             let name = match own.filter(|own| !own.name.is_empty()) {
                 Some(own) => format!("{name}.{}", own.name),
@@ -405,7 +405,7 @@ impl<'a> NameMatch<'a> {
             is_service = true;
             ttl = ttl.min(self.network.service_addresses(number, of_tasks, into));
         }
-        // The name of a service goes before the same name of a container.
+        // A service's name takes precedence over the same name of a container.
         if is_service {
             return ttl;
         }

@@ -88,7 +88,7 @@ prop_compose! {
 
 prop_compose! {
     fn endpoints()(
-        // Few, or more than a datagram takes.
+        // Either a few, or more than fit in a datagram.
         count in prop_oneof![0..8_usize, 60..130_usize],
     )(list in prop::collection::vec(
         (0..2_usize, prop::option::weighted(0.8, 0..6_u128), prop::bool::weighted(0.7),
@@ -505,7 +505,7 @@ fn check_truncated(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8
     let of_whole = Message::from_vec(whole).unwrap();
     let of_cut = Message::from_vec(cut).unwrap();
     let fits = whole.len() <= bytes_max;
-    // Addresses of tasks beside a location are left out first, and that is not a cut.
+    // Additional address records are dropped first, which doesn't count as truncation.
     if !fits && !of_whole.additionals.is_empty() && !of_cut.metadata.truncation {
         assert_eq!(lines(&of_cut.answers), lines(&of_whole.answers));
         return;

@@ -112,7 +112,7 @@ fn network_map(
         ..NetworkMapUpdate::default()
     };
     for (id, container) in containers {
-        // A container's id is its task's.
+        // A task's container has the task's ID.
         let Ok(task) = id.parse::<TaskId>() else { continue };
         for end in &container.links {
             let Some(network) = end.network else { continue };
@@ -121,7 +121,7 @@ fn network_map(
                     network,
                     task,
                     service: None,
-                    // It is this one; nobody asks which.
+                    // The endpoint is always on this node, so the ID is never read.
                     node: NodeId::MIN,
                     number: 0,
                     v4: end.v4,

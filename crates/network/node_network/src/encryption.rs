@@ -24,7 +24,7 @@ use crate::keys::{DesiredKeys, Keys, NetworkKeys};
 pub(super) struct EncryptionKeys {
     files: NetworkKeys,
     wanted: Arc<Mutex<DesiredKeys>>,
-    /// Keys that the data path was told; the lock allows one change at a time.
+    /// The keys last given to the data path. The lock allows one change at a time.
     applied: Arc<tokio::sync::Mutex<Option<Keys>>>,
     /// An update has been applied since this daemon started.
     has_update: watch::Sender<bool>,
@@ -66,7 +66,7 @@ impl EncryptionKeys {
     pub(super) fn learn(&self, update: &NetworkMapUpdate) -> bool {
         let wanted = match &update.own {
             Some(own) => DesiredKeys::Generation(own.encryption.generation),
-            // Only where there is no cluster.
+            // This only happens outside a cluster.
             None if update.full => DesiredKeys::None,
             None => return false,
         };
@@ -181,7 +181,7 @@ impl NodeNetwork {
     /// Tells netd which tunnels to run, and returns whether that worked.
     async fn send_tunnels(&self, wanted: Vec<datapath::UserSpaceTunnel>) -> bool {
         if wanted.is_empty() && !*self.encryption.has_update.borrow() {
-            // Those of an earlier daemon are needed until it is known that they are not.
+            // Keep an earlier daemon's tunnels until it is known that they are not needed.
             return true;
         }
         let tunnels = wanted.into_iter().map(|tunnel| {
@@ -210,7 +210,7 @@ impl NodeNetwork {
         let wanted: BTreeSet<u32> =
             self.path.tunnels().borrow().iter().map(|tunnel| tunnel.generation).collect();
         let mut now = LastObservation::default();
-        // One that goes loses its device before netd hears of it.
+        // A removed tunnel loses its device before netd is told.
         for tunnel in seen.iter().filter(|tunnel| wanted.contains(&tunnel.generation)) {
             let received = tunnel.peers.iter().filter(|peer| peer.handshake_age.is_some());
             now.heard.extend(received.map(|peer| (tunnel.generation, peer.key)));

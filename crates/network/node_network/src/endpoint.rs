@@ -110,7 +110,7 @@ impl NodeNetwork {
     fn local_subnets(&self, id: NetworkId) -> Option<Vec<IpNet>> {
         match self.local_networks.get(id) {
             Some(own) => Some(own.nets().collect()),
-            // It has no subnet before its first container, and never one of IPv6.
+            // It has no subnet until its first container, and never has IPv6.
             None if id == NetworkId::BRIDGE => Some(vec![IpNet::default()]),
             None => id.is_predefined().then(Vec::new),
         }
@@ -188,7 +188,7 @@ fn parse_sysctl(text: &str) -> Result<(String, String), String> {
         !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     };
     match name.split('.').collect::<Vec<_>>()[..] {
-        // Docker's command turns the whole option into lower case.
+        // The Docker CLI converts the whole option to lower case.
         ["net", family @ ("ipv4" | "ipv6" | "mpls"), group, "IFNAME" | "ifname", switch]
             if is_word(group) && is_word(switch) && is_valid_endpoint_name(value) =>
         {

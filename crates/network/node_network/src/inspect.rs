@@ -57,7 +57,7 @@ impl NodeNetwork {
             (None, Some(part)) => (part.name, part.subnets.iter().map(|(net, _)| *net).collect()),
             _ if network == NetworkId::HOST => ("host".into(), Vec::new()),
             _ if network == NetworkId::NONE => ("none".into(), Vec::new()),
-            // The managers have not been heard since the daemon's start.
+            // The daemon has not reached the managers since it started.
             _ if end.options.network_name.is_empty() => (network.to_string(), Vec::new()),
             _ => (end.options.network_name.clone(), Vec::new()),
         };

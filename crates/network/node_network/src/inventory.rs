@@ -43,7 +43,7 @@ pub struct NetworkView {
     pub in_use: bool,
     pub vni: u32,
     pub mtu: u32,
-    /// Containers of this node; only when one network is asked for, as are tunnels.
+    /// This node's containers. Like tunnels, they are filled in only for a single network.
     pub containers: Vec<NetworkContainer>,
     pub tunnels: Vec<TunnelCheckResult>,
 }
@@ -105,7 +105,8 @@ impl NodeNetwork {
 
     /// Finds a network by ID, name or ID prefix.
     pub fn find(&self, text: &str) -> Result<KnownNetwork, Fault> {
-        // Every start and stop asks by id, and the list of overlays waits for the data path.
+        // Look up IDs directly: every start and stop does this, and listing overlays waits for the
+        // data path.
         match text.parse().ok().and_then(|id| self.local_networks.get(id)) {
             Some(own) => Ok(KnownNetwork::Local(own)),
             None => pick(self.known_networks(), text),
@@ -227,7 +228,7 @@ fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool
         && any(&filter.scopes, known.scope())
         && any(&filter.types, kind)
         && has_labels(&known.labels(), &filter.labels)
-        // What every node has is never left over.
+        // Predefined networks are never dangling.
         && filter.dangling.is_none_or(|dangling| {
             dangling != (in_use || known.id().is_predefined())
         })

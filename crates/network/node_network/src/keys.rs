@@ -64,7 +64,7 @@ impl NetworkKeys {
         for generation in keep {
             match self.load(generation) {
                 Ok(key) => drop(keys.insert(generation, key)),
-                // The newest is made anew; peers learn of that as of any key.
+                // The newest key is generated again, and peers learn of it like any other key.
                 Err(error) => {
                     tracing::error!(generation, error = format!("{error:#}"), "key unusable");
                 }
@@ -165,7 +165,7 @@ mod tests {
         let second = keys.sync(DesiredKeys::Generation(2), &BTreeSet::from([1])).unwrap();
         assert_eq!(second, Keys::from([(2, both[&2].clone())]));
         assert!(!keys.file(1).exists());
-        // One that was away for longer: the one before the last would have the newest one's port.
+        // After a longer outage, the second-to-last key would share the newest key's port.
         let later = keys.sync(DesiredKeys::Generation(4), &none()).unwrap();
         assert_eq!(later.keys().copied().collect::<Vec<_>>(), [4]);
         assert_eq!(keys.sync(DesiredKeys::None, &none()).unwrap(), Keys::new());

@@ -86,18 +86,17 @@ enum Wakeup {
 pub struct NodeNetwork {
     path: DataPath,
     netd: netd::NetdClient,
-    /// Networks of the cluster that this node takes part in; `None` before the managers have been
-    /// heard.
+    /// The cluster networks that this node is on. `None` until the managers have been reached.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
-    /// Containers whose names are served, and whether nobody else is asked for them.
+    /// Containers that have a resolver, and whether it is barred from forwarding queries.
     served: Arc<Mutex<BTreeMap<String, bool>>>,
-    /// Where this node's data path ends; `None` before it is in a cluster.
+    /// This node's data path address. `None` until it joins a cluster.
     address: watch::Sender<Option<IpAddr>>,
     local_networks: LocalNetworks,
     encryption: EncryptionKeys,
     /// The names on local networks that were last sent to netd.
     local_dns: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
-    /// Results of the containers' last attempts to be on their networks.
+    /// The result of each container's last attempt to attach to its networks.
     attach_results: connect::AttachResults,
     /// `true` while the node is in contact with a manager.
     contact: watch::Sender<bool>,
@@ -115,7 +114,7 @@ impl NodeNetwork {
     /// Adopts what an earlier daemon left. Fails if the kernel lacks something that every container
     /// needs, or if netd does not start.
     pub async fn open(options: NodeNetworkOptions) -> Result<Self> {
-        // Side by side with what needs it.
+        // Runs concurrently with the setup that depends on it.
         let lacking = tokio::task::spawn_blocking(datapath::missing_features);
         let path = DataPath::open(datapath::DataPathOptions {
             run_dir: options.run_dir.clone(),
@@ -165,7 +164,7 @@ impl NodeNetwork {
         &self.path
     }
 
-    /// As it was set last.
+    /// Returns the address that was set last.
     pub fn address(&self) -> Option<IpAddr> {
         *self.address.borrow()
     }
@@ -203,7 +202,7 @@ impl NodeNetwork {
         let mut ports = self.netd.ports();
         let mut wanted = self.path.reservations();
         let mut problem = self.path.conditions();
-        // Whether containers of an earlier daemon are led to this very netd is not known yet.
+        // It is not yet known whether an earlier daemon's containers point at this netd.
         let mut missing = false;
         let mut epoch = None;
         ports.mark_changed();
@@ -247,7 +246,7 @@ impl NodeNetwork {
     async fn redirect_resolvers(&self, ports: &netd::ResolverPorts) -> bool {
         for (id, port) in &ports.by_container {
             if let Err(error) = self.path.set_resolver(id, *port).await {
-                // Gone meanwhile, or the data path is mended by its own loop.
+                // The container is gone, or the data path's own loop will repair it.
                 tracing::warn!(container.id = id, error = %chain(&error), "resolver not led to");
             }
         }
@@ -265,7 +264,7 @@ impl NodeNetwork {
     async fn reserve(&self) -> Option<Vec<PortBinding>> {
         let _reserving = self.reserving.lock().await;
         let all = self.path.reservations().borrow().clone();
-        // A port on both loopback addresses: the forwarder's socket holds it on ::1.
+        // For a port on both loopback addresses, the forwarder's socket reserves it on ::1.
         let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) =
             all.iter().partition(|item| {
                 item.address == Some(Ipv6Addr::LOCALHOST.into())
@@ -309,7 +308,8 @@ impl NodeNetwork {
             match (self.local_networks.get(id), parts.as_ref()) {
                 (Some(own), _) => own.spec.internal,
                 (None, Some(parts)) => parts.get(&id).is_some_and(|part| part.internal),
-                // Not heard yet since the daemon's start: as it was before.
+                // The managers have not been reached since the daemon started, so keep the old
+                // setting.
                 (None, None) => !container.outward,
             }
         };
@@ -375,7 +375,7 @@ impl NodeNetwork {
             step: "make the node's part of a network",
             problem: fault.message,
         })?;
-        // Names are served while links are laid.
+        // Start the resolver while the links are being created.
         let (started, container) = oneshot::channel();
         let served = async {
             let alone = [NetworkId::HOST, NetworkId::NONE];
@@ -383,7 +383,7 @@ impl NodeNetwork {
                 return Ok(None);
             }
             let (container, host) = tokio::join!(container, host_resolvers());
-            // Without one the attachment has failed.
+            // If no container arrives, the attachment has failed.
             let Ok(container) = container else { return Ok(None) };
             let port = self.start_resolver(&wanted.id, &container, &host).await?;
             Ok::<_, RuntimeError>(Some((port, netd::resolv_conf(&host, &wanted.dns))))
@@ -461,7 +461,7 @@ fn networks_of(container: &LocalContainer) -> impl Iterator<Item = NetworkId> {
 
 impl NodeNetworking for NodeNetwork {
     async fn update(&self, mut update: NetworkMapUpdate) -> Result<(), RuntimeError> {
-        // Guests on networks that each node makes for itself: neither routes nor names follow.
+        // External endpoints on node-local networks need neither routes nor DNS records.
         let bare = update.endpoints.extract_if(.., |part| part.v4.is_none() && part.v6.is_none());
         let bare: Vec<_> = bare.collect();
         self.update_cluster_networks(&update);
@@ -473,7 +473,7 @@ impl NodeNetworking for NodeNetwork {
             tracing::warn!(error = format!("{error:#}"), "keys of encrypted networks");
             self.encryption.try_again();
         }
-        // Nobody is sent to one that leaves while the data path is still at work, or in trouble.
+        // Remove departing endpoints from DNS first, in case the data path is slow or fails.
         let reported = match dns::removed_endpoints(&update) {
             Some(departures) => self.netd.update(&departures).await,
             None => Ok(()),

@@ -71,7 +71,7 @@ impl LocalNetworks {
         all.values().find(uses).map(|network| network.spec.name.clone())
     }
 
-    /// Every network of the node's own, the three that every node has among them.
+    /// Returns all local networks, including the three predefined ones.
     pub(super) fn all(&self) -> Vec<LocalNetwork> {
         let mut all = self.lock().clone();
         for network in predefined() {
@@ -104,7 +104,7 @@ impl NodeNetwork {
         now: Timestamp,
     ) -> Result<(), Fault> {
         if spec.config_only {
-            // As docker shows them; the driver is said by who refers to it.
+            // Shown as Docker shows them. The network that refers to it sets the driver.
             spec.driver = NetworkDriver::None;
         }
         validate_local_network_spec(&spec)?;
@@ -192,7 +192,7 @@ impl NodeNetwork {
         self.create_in_kernel(&network).await?;
         self.announce_routes();
         if let Err(error) = self.local_networks.db.put(&network) {
-            // What is not on disk must not be in the kernel.
+            // A network that is not on disk must not stay in the kernel.
             self.path.remove_local(network.id).await?;
             return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
         }
@@ -221,7 +221,7 @@ impl NodeNetwork {
     async fn delete_local(&self, network: &LocalNetwork) -> Result<(), Fault> {
         self.path.remove_local(network.id).await?;
         if let Err(error) = self.local_networks.db.remove(network.id) {
-            // It is there again as long as it is listed.
+            // It is still listed, so create it in the kernel again.
             self.create_in_kernel(network).await?;
             return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
         }
@@ -261,7 +261,7 @@ impl NodeNetwork {
     /// Removes the default bridge from the kernel if no container is on it.
     pub async fn release_bridge(&self) {
         let _changing = self.local_networks.changing.lock().await;
-        // With a container on it, it stays.
+        // This fails if a container is on it.
         let _ = self.path.remove_local(NetworkId::BRIDGE).await;
     }
 }

@@ -165,7 +165,8 @@ impl NodeNetwork {
     /// Removes the container's namespace, which frees its names, addresses and ports.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
         let Some(container) = self.standalone(id) else { return Ok(()) };
-        // First: after a crash in between nobody would know that netd still holds the namespace.
+        // Do this first: after a crash in between, nothing would record that netd holds the
+        // namespace.
         let released = self.stop_resolver(id).await;
         self.path.detach_standalone(id).await?;
         self.sync_dns().await;

@@ -32,8 +32,8 @@ impl NodeNetwork {
             self.path.set_alert(!received);
             let wanted = match (received, silence.borrow_and_update().clone()) {
                 (true, _) => BTreeSet::new(),
-                // However many: where this node's own end is at fault nothing is lost, as what
-                // does not answer its questions does not answer its connections either.
+                // Suspect any number of peers. If this node is at fault nothing is lost, as peers
+                // that miss its probes would miss its connections too.
                 (false, now) => now.silent,
             };
             let result = self.apply_suspicions(wanted, &mut done).await;

@@ -130,7 +130,7 @@ impl Run {
             match socket.send_segments(bytes, size, self.to) {
                 Ok(()) => return,
                 Err(error) if is_gso_error(&error) => {
-                    // The path takes less than it did, or the kernel does not segment at all.
+                    // The path MTU has shrunk, or the kernel doesn't support segmentation.
                     if let Some(peer) = &self.peer {
                         peer.disable_gso();
                     }

@@ -6,7 +6,7 @@
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if bytes.len() >= WIDE_BYTES_MIN && std::arch::is_x86_feature_detected!("avx2") {
-        // SAFETY: the processor has what the function is compiled for.
+        // SAFETY: the CPU has the features that the function is compiled for.
         return unsafe { sum_wide(bytes) };
     }
     sum_by_four(bytes)

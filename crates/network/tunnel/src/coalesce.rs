@@ -224,7 +224,7 @@ impl Slot {
             |at: usize| same(at, at + 2) && same(at + 6, at + 10) && same(at + 12, at + IP4_HEADER);
         let base = first.base;
         let at = first.transport();
-        // Outside: ports, and from the identifier on; a checksum there is none.
+        // Compare the outer ports, and everything from the VNI on. There is no outer checksum.
         let outside = base == 0
             || (is_ip4(0) && same(IP4_HEADER, IP4_HEADER + 4) && same(IP4_HEADER + 6, VXLAN));
         let network =

@@ -29,37 +29,37 @@ macro_rules! causes {
 }
 
 causes! {
-    /// To be sent: the super-packet and its header do not agree.
+    /// Outbound: the super-packet doesn't match its header.
     Malformed => "malformed",
-    /// To be sent: no peer has the destination address.
+    /// Outbound: no peer has the destination address.
     NoPeer => "no-peer",
-    /// To be sent: it is not known where the peer is.
+    /// Outbound: the peer's endpoint is unknown.
     NoEndpoint => "no-endpoint",
-    /// To be sent: there is no session yet, and enough packets wait for one.
+    /// Outbound: there is no session yet, and the queue is full.
     NoSession => "no-session",
-    /// To be sent: the system refused it.
+    /// Outbound: the send call failed.
     SendFailed => "send-failed",
-    /// Received: not a message of the protocol.
+    /// Inbound: not a WireGuard message.
     Garbage => "garbage",
-    /// Received: a handshake or data of a peer that is not known.
+    /// Inbound: a handshake or data from an unknown peer.
     UnknownPeer => "unknown-peer",
-    /// Received: made without our public key, or with another one.
+    /// Inbound: not created for our public key.
     WrongKey => "wrong-key",
-    /// Received: for a session that is not there any more, or was never.
+    /// Inbound: for a session that has expired or never existed.
     UnknownSession => "unknown-session",
-    /// Received: altered on the way, or made by somebody without the session's key.
+    /// Inbound: modified in transit, or created without the session key.
     Forged => "forged",
-    /// Received: seen before, or older than what was seen.
+    /// Inbound: a duplicate, or too old for the replay window.
     Replayed => "replayed",
-    /// Received: more handshakes than are answered; the sender got a cookie to prove its address.
+    /// Inbound: over the handshake rate limit. The sender got a cookie to prove its address.
     Limited => "limited",
-    /// Received: a true peer sent what is no IP packet.
+    /// Inbound: an authenticated peer sent something other than an IP packet.
     NotIp => "not-ip",
-    /// Received: a true peer sent with an address that is not its own.
+    /// Inbound: an authenticated peer used a source address that is not its own.
     WrongSource => "wrong-source",
-    /// Received: a true peer sent to an address that is not ours.
+    /// Inbound: an authenticated peer sent to an address that is not ours.
     WrongDestination => "wrong-destination",
-    /// Received: the device did not take it.
+    /// Inbound: the write to the device failed.
     WriteFailed => "write-failed",
 }
 

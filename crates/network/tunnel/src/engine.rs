@@ -29,8 +29,8 @@ use crate::{TunnelError, threads, timers};
 pub struct TunnelOptions {
     /// This node's only address inside the tunnel.
     pub address: Ipv4Addr,
-    /// Handshakes of others answered each second before they have to prove their address; twice the
-    /// number of nodes lets all of them start at once.
+    /// Handshakes accepted per second before senders must prove their address. Twice the number of
+    /// nodes lets all of them start at once.
     pub handshakes_per_second: u32,
 }
 
@@ -91,7 +91,7 @@ impl TunnelEngine {
         options: TunnelOptions,
     ) -> Result<Self, TunnelError> {
         let public = key.public().point();
-        // Each is counted twice: when its sender is looked for, and when it is answered.
+        // Each handshake counts twice: once to find its sender, and once to respond.
         let limit = 2 * u64::from(options.handshakes_per_second.max(1));
         let tables = SharedPeerTable::default();
         let shared = Arc::new(Shared {
@@ -134,7 +134,8 @@ impl TunnelEngine {
     ) -> Result<(), TunnelError> {
         let shared = Arc::clone(&self.shared);
         let body = move || {
-            // The protocol's library logs what is counted here, and calls quiet peers errors.
+            // The WireGuard library logs events that we count instead, and logs idle peers as
+            // errors.
             let silence = tracing::subscriber::NoSubscriber::default();
             let ended = tracing::subscriber::with_default(silence, || work(&shared));
             if let Err(error) = ended {
@@ -247,7 +248,7 @@ impl Drop for TunnelEngine {
         self.shared.newcomers.stop();
         self.shared.turns.stop();
         for thread in self.threads.drain(..) {
-            // One that panicked has ended too.
+            // A thread that panicked has exited too.
             let _ = thread.join();
         }
         for peer in &self.shared.tables.newest().peers {
@@ -261,7 +262,7 @@ impl Shared {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Whoever minds the device has it meanwhile.
+    /// The thread that currently reads the device holds this lock.
     pub(crate) fn outbound(&self) -> MutexGuard<'_, Outbound> {
         self.outbound.lock()
     }

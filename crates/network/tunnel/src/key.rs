@@ -46,7 +46,7 @@ impl PrivateKey {
         Zeroizing::new(STANDARD.encode(*self.0))
     }
 
-    /// Parses the text that [`PrivateKey::to_text`] gives, perhaps with space around it.
+    /// Parses the output of [`PrivateKey::to_text`], ignoring surrounding whitespace.
     pub fn from_text(text: &str) -> Result<Self, TunnelError> {
         let mut bytes = Zeroizing::new([0; DECODED_MAX]);
         match STANDARD.decode_slice(text.trim(), bytes.as_mut()) {

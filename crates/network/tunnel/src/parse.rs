@@ -13,7 +13,7 @@ use crate::split::{
 /// The offsets of a packet's headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PacketLayout {
-    /// Where the IP header is whose payload is meant: 0, or behind the headers of VXLAN.
+    /// The offset of the relevant IP header: 0, or just after the VXLAN headers.
     pub(crate) base: usize,
     pub(crate) v6: bool,
     pub(crate) protocol: u8,
@@ -96,7 +96,7 @@ impl PacketLayout {
     /// Compares the protocol, addresses and ports. Two packets of the same VXLAN also match if the
     /// contents of one are unknown.
     pub(crate) fn is_same_flow(&self, headers: &[u8], other: &Self, others: &[u8]) -> bool {
-        // Addresses and ports of the outside, which is IPv4.
+        // The outer addresses and ports. The outer header is always IPv4.
         let outside = || headers[12..IP4_HEADER + 4] == others[12..IP4_HEADER + 4];
         if self.base != other.base {
             let plain = if self.base == 0 { self } else { other };

@@ -23,7 +23,7 @@ pub struct PeerConfig {
     pub endpoint: Option<SocketAddr>,
     /// Its only address inside the tunnel.
     pub address: Ipv4Addr,
-    /// Seconds between packets that keep a way through address translation open.
+    /// Seconds between keepalive packets, which hold NAT mappings open.
     pub keepalive: Option<NonZeroU16>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Peer {
     pub(crate) counters: Counters,
     /// This node lets the peer retry a handshake first.
     yields: bool,
-    /// When segments may be tried again, in milliseconds after `begun`; 0 when they may.
+    /// When to try GSO again, in milliseconds since the start. Zero means that it is enabled.
     no_gso_until: AtomicU64,
     created_at: Instant,
     state: Mutex<PeerState>,
@@ -65,7 +65,7 @@ pub(crate) struct PeerState {
     handshake: Option<Instant>,
     /// Packets that wait for a session.
     parked: usize,
-    /// When this peer's initiation with an old time was last answered with one of ours.
+    /// When we last responded to this peer's stale initiation with one of our own.
     answered: Option<Instant>,
     /// How many extra handshake initiations have been sent.
     early: u8,

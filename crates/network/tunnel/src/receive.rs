@@ -39,7 +39,7 @@ impl<'a> Inbound<'a> {
         Self { view, inbox: ReceiveBuffers::new(), receiver, messages: 0 }
     }
 
-    /// How many messages came so far, whatever they are.
+    /// The number of messages of any kind received so far.
     pub(crate) fn messages(&self) -> u64 {
         self.messages
     }
@@ -288,7 +288,7 @@ fn decrypt(
     };
     match tunn.decapsulate(Some(from), message, place) {
         TunnResult::WriteToTunnelV4(packet, source) => {
-            // The length is what the packet says of itself.
+            // Use the length from the packet's own header.
             if packet.len() < IP4_HEADER {
                 return dropped(DropCause::NotIp);
             }
@@ -301,13 +301,13 @@ fn decrypt(
             Some(packet.len())
         }
         TunnResult::WriteToTunnelV6(..) => dropped(DropCause::WrongSource),
-        // Only what is decrypted is looked at as a packet.
+        // Only decrypted data is parsed as a packet.
         TunnResult::Err(WireGuardError::InvalidPacket) => dropped(DropCause::NotIp),
         TunnResult::Err(error) => {
             count_drop(shared, peer, cause_of(&error));
             None
         }
-        // To keep the way open.
+        // A keepalive.
         TunnResult::Done | TunnResult::WriteToNetwork(_) => Some(0),
     }
 }

@@ -78,7 +78,7 @@ struct Layout {
     protocol: u8,
     /// Outer UDP header, for a packet in a tunnel.
     outer: Option<usize>,
-    /// The IP header of the segments' own packet.
+    /// The offset of the inner IP header.
     network: usize,
     v6: bool,
     transport: usize,
@@ -171,7 +171,7 @@ impl Layout {
             fix_ip4(&mut segment[..outer], number, 0);
             let length = segment.len();
             fix_ip4_length(&mut segment[..outer], length);
-            // None is needed over IPv4; the tunnel's authentication covers it.
+            // IPv4 needs no UDP checksum, and the tunnel authenticates the packet.
             write_u16(segment, outer + 4, (length - outer) as u16);
             write_u16(segment, outer + UDP_CHECKSUM, 0);
         }

@@ -11,10 +11,10 @@ pub(crate) struct StopSignal(OwnedFd);
 
 impl StopSignal {
     pub(crate) fn new() -> io::Result<Self> {
-        // SAFETY: no pointers; the descriptor that comes back is ours alone.
+        // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
         check(fd)?;
-        // SAFETY: just made, and owned by nobody else.
+        // SAFETY: the descriptor is new, and nothing else owns it.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
@@ -40,7 +40,7 @@ impl StopSignal {
             match check(count) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
-                // An error is there to be read, too.
+                // A pending error also counts as readable.
                 Ok(_) => return Ok(std::array::from_fn(|at| entries[1 + at].revents != 0)),
             }
         }
@@ -100,7 +100,7 @@ pub(crate) fn encode(to: SocketAddr, v6: bool) -> Option<(RawAddress, libc::sock
     }
     let IpAddr::V4(address) = to.ip() else { return None };
     raw.sin6_family = libc::AF_INET as u16;
-    // The address of IPv4 stands where IPv6 has its flow.
+    // `sockaddr_in` has its address where `sockaddr_in6` has the flow label.
     raw.sin6_flowinfo = u32::from_ne_bytes(address.octets());
     Some((raw, size_of::<libc::sockaddr_in>() as libc::socklen_t))
 }

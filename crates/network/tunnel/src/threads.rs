@@ -59,13 +59,13 @@ pub(crate) fn run_socket_thread(shared: &Shared) -> io::Result<()> {
     raise_priority();
     let mut inbound = Inbound::new(shared);
     let mut load = Load::new(Instant::now());
-    // Whether there may be something.
+    // Whether there may be data to read.
     let mut of_socket = true;
     while !shared.is_stopped() {
         let split = shared.turns.is_split();
         let mut more = of_socket && inbound.step()?;
         of_socket = true;
-        // Always: what comes in makes the kernel send, above all acknowledgements do.
+        // Always check the device: inbound packets make the kernel send, especially ACKs.
         if !split {
             more |= shared.outbound().step(shared)?;
         }
@@ -140,13 +140,13 @@ mod tests {
         // A stream: many packets, few acknowledgements.
         assert!(!load.should_split(at(10), 4_000, 100, false));
         assert!(!load.should_split(at(20), 4_100, 4_100, false));
-        // Both, but it is too early to tell.
+        // Traffic in both directions, but it is too early to tell.
         assert!(!load.should_split(at(21), 5_000, 5_000, false));
         assert!(load.should_split(at(30), 8_000, 8_000, false));
-        // What would not part them does not join them either.
+        // A load that is too low to split the threads doesn't merge them either.
         assert!(load.should_split(at(40), 8_300, 12_000, true));
         assert!(!load.should_split(at(50), 8_400, 16_000, true));
-        // After a pause a burst is nothing.
+        // A burst after a pause doesn't count.
         assert!(!load.should_split(at(10_050), 9_400, 17_000, false));
     }
 

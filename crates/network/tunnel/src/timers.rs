@@ -90,7 +90,7 @@ fn update(shared: &Shared, peer: &Peer, buffer: &mut [u8]) {
     let length = match tunn.update_timers(buffer) {
         TunnResult::WriteToNetwork(message) => Some(message.len()),
         TunnResult::Err(WireGuardError::ConnectionExpired) => {
-            // What waited is gone too.
+            // The queued packets are gone too.
             state.unpark(&shared.parking);
             None
         }

@@ -16,13 +16,13 @@ use crate::virtio_header::{OffloadHeader, PLAIN_BYTES, TUNNEL_BYTES};
 /// frames, and are faster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Offload {
-    /// Packets, each with its checksum.
+    /// Single packets with complete checksums.
     None,
-    /// TCP of up to 64 KiB.
+    /// TCP super-packets of up to 64 KiB.
     Tcp,
-    /// UDP too; kernels from 6.2 on.
+    /// Also UDP. Needs Linux 6.2.
     Udp,
-    /// TCP and UDP inside VXLAN too; kernels from 6.17 on.
+    /// Also TCP and UDP inside VXLAN. Needs Linux 6.17.
     Tunnel,
 }
 
@@ -48,7 +48,7 @@ pub struct Tun {
     file: File,
     name: String,
     offload: Offload,
-    /// Before each packet that is written: to this link, from it, IPv4 or IPv6.
+    /// The Ethernet header that is put before each written packet.
     link: [u8; ETHERNET],
 }
 
@@ -82,10 +82,10 @@ impl Tun {
     fn negotiate(file: File, name: String, max_offload: Offload) -> io::Result<Self> {
         set_nonblocking(&file)?;
         let mut request = InterfaceRequest::named("")?;
-        // Of the descriptor itself, wherever the link is.
+        // Query the descriptor itself, which works in whichever namespace the link is.
         ioctl_ptr(&file, libc::SIOCGIFHWADDR as libc::Ioctl, &raw mut request)?;
         let mut link = [0; ETHERNET];
-        // Behind the family.
+        // The address follows the family field.
         link[..6].copy_from_slice(&request.value[2..8]);
         link[6..12].copy_from_slice(&request.value[2..8]);
         let rungs = [Offload::Tunnel, Offload::Udp, Offload::Tcp, Offload::None];
@@ -179,7 +179,7 @@ impl AsFd for Tun {
 #[repr(C, align(8))]
 struct InterfaceRequest {
     name: [u8; libc::IFNAMSIZ],
-    /// Flags or a number, by request.
+    /// Flags or a number, depending on the request.
     value: [u8; 24],
 }
 
@@ -237,10 +237,10 @@ fn add_flags(name: &str, more: libc::c_int) -> io::Result<()> {
 
 /// Opens a socket for ioctls on the interfaces of the calling thread's namespace.
 fn control_socket() -> io::Result<OwnedFd> {
-    // SAFETY: no pointers; what comes back is ours alone.
+    // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
     let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
     check(fd)?;
-    // SAFETY: just made, and owned by nobody else.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 

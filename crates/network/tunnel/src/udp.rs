@@ -30,7 +30,7 @@ impl TunnelSocket {
         adopted.socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         adopted.set_buffer(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER)?;
         adopted.set_buffer(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER)?;
-        // Joined on the way in; a kernel before 5.0 gives single datagrams.
+        // Enable receive coalescing. Kernels before 5.0 deliver single datagrams.
         let _ = adopted.set_option(libc::SOL_UDP, libc::UDP_GRO, 1);
         Ok(adopted)
     }
@@ -83,7 +83,7 @@ impl TunnelSocket {
         let mut vector =
             libc::iovec { iov_base: all.as_ptr().cast_mut().cast(), iov_len: all.len() };
         let mut control = ControlMessage::segment(size);
-        // SAFETY: all zeros is a message without anything.
+        // SAFETY: all zeros is a valid empty message.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_name = (&raw mut address).cast();
         message.msg_namelen = length;
@@ -119,7 +119,7 @@ impl ControlMessage {
     fn segment(size: u16) -> Self {
         let mut value = [0; 8];
         value[..2].copy_from_slice(&size.to_ne_bytes());
-        // SAFETY: all zeros is a header without anything.
+        // SAFETY: all zeros is a valid empty header.
         let mut header: libc::cmsghdr = unsafe { std::mem::zeroed() };
         // SAFETY: a computation on a number.
         header.cmsg_len = unsafe { libc::CMSG_LEN(2) } as _;
@@ -129,7 +129,7 @@ impl ControlMessage {
     }
 
     fn empty() -> Self {
-        // SAFETY: all zeros is a header without anything.
+        // SAFETY: all zeros is a valid empty header.
         Self { header: unsafe { std::mem::zeroed() }, value: [0; 8] }
     }
 }
@@ -156,7 +156,7 @@ impl ReceiveBuffers {
 
     /// Returns how many datagrams were received, or fails with `WouldBlock`.
     pub(crate) fn receive(&mut self, socket: &TunnelSocket) -> io::Result<usize> {
-        // SAFETY: all zeros is a message without anything.
+        // SAFETY: all zeros is a valid empty message.
         let mut messages: [libc::mmsghdr; DATAGRAMS] = unsafe { std::mem::zeroed() };
         let mut vectors = [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; DATAGRAMS];
         let buffers = self.buffers.chunks_exact_mut(DATAGRAM_MAX);

@@ -47,7 +47,7 @@ impl OffloadHeader {
     /// Adjusts the offsets after bytes were added to or removed from the front of the packet.
     /// Returns `None` if an offset points into the removed part.
     pub(crate) fn shifted(self, by: i32) -> Option<Self> {
-        // What is not set stays so.
+        // Unset fields stay unset.
         let moved = |field: u16, set: bool| {
             if set { u16::try_from(i32::from(field) + by).ok() } else { Some(field) }
         };

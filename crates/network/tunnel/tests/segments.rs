@@ -154,7 +154,7 @@ fn join(offload: Offload, packets: &[Vec<u8>]) -> Vec<(OffloadHeader, Vec<u8>)> 
     };
     for packet in packets {
         let fill = |place: &mut [u8]| {
-            // The tag that stands behind a decrypted packet.
+            // The authentication tag that follows a decrypted packet.
             place[..packet.len()].copy_from_slice(packet);
             place[packet.len()..].fill(0xee);
             Some(packet.len())
@@ -217,7 +217,7 @@ proptest! {
             prop_assert_eq!(frames, vec![(header, whole)]);
             return Ok(());
         }
-        // The outside is joined as what it is, UDP.
+        // The outer packets are coalesced as plain UDP.
         let mut again = Vec::new();
         for (header, mut frame) in frames {
             prop_assert_eq!(header.gso_type & !5, 0);
@@ -227,7 +227,7 @@ proptest! {
         prop_assert_eq!(again, before);
     }
 
-    /// Two connections and a stranger in one VXLAN: each keeps its order.
+    /// Two connections and an unrelated packet in one VXLAN each keep their order.
     #[test]
     fn flows_inside_vxlan_keep_their_order(
         all in prop::collection::vec(super_packets(), 2..5),
@@ -263,7 +263,7 @@ proptest! {
         }
     }
 
-    /// Packets of some flows come interleaved: each flow's bytes leave in their order.
+    /// Packets of several flows arrive interleaved, and each flow's bytes leave in order.
     #[test]
     fn a_flow_keeps_its_order(
         all in prop::collection::vec(super_packets(), 1..6),

@@ -50,7 +50,7 @@ pub enum VolumeDirError {
     Replaced,
     #[error("its disk fails: {0}")]
     Failing(io::Error),
-    /// The check could not be made, for example because the daemon is out of file descriptors.
+    /// The check itself failed, for example because the daemon is out of file descriptors.
     #[error("its directory cannot be checked: {0}")]
     Unknown(io::Error),
 }
@@ -152,7 +152,7 @@ impl VolumeStore {
         }
     }
 
-    /// `true` if somebody has mounted a file system on the volume's directory.
+    /// `true` if a file system is mounted on the volume's directory.
     #[must_use]
     pub fn has_own_disk(&self, name: &str) -> bool {
         is_mounted(&self.path(name))

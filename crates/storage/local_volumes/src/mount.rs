@@ -127,7 +127,7 @@ fn mount_with_options(path: &Path, kind: &str, device: &str, options: &[String])
 
 pub(crate) fn is_mounted(path: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    // The kernel writes blanks in paths as octal numbers.
+    // The kernel escapes spaces in paths as octal.
     let written = path.display().to_string().replace('\\', r"\134").replace(' ', r"\040");
     let written = written.replace('\t', r"\011").replace('\n', r"\012");
     table.lines().filter_map(|line| line.split(' ').nth(4)).any(|target| target == written)

@@ -113,11 +113,11 @@ impl VolumeStore {
         let volume_dir = self.volume_dir(&volume.name)?;
         let directory = Some(DirectoryIdentity::read(staged)?);
         let volume = Volume { format: FORMAT, directory, ..volume };
-        // First what a full disk can refuse.
+        // Start with the step that can fail on a full disk.
         safefs::write_record(&staged.join(RECORD_FILE), &volume)?;
         let kept = self.retain_locked(&volume.name, reason, check_idle)?;
         if let Err(error) = self.rename_to(staged, &volume.name) {
-            // Else the next task would begin with an empty volume.
+            // Otherwise the next task would start with an empty volume.
             kept.iter().try_for_each(|kept| fs::rename(self.dir().join(kept), &volume_dir))?;
             return Err(error);
         }
@@ -142,7 +142,7 @@ impl VolumeStore {
             return Ok(None);
         }
         check_idle(name)?;
-        // Somebody may have put files there by hand.
+        // A user may have put files there manually.
         let volume = self.find(name).map_err(io::Error::other)?.unwrap_or_default();
         // A disk that a user mounted there has the data, and moves along with the rename.
         self.unmount(name);

@@ -125,7 +125,8 @@ impl VolumeStore {
         }
         let path = self.dir.join(name).join(RECORD_FILE);
         let found = read_record(&path).map_err(io_failed("read a volume's record", &path))?;
-        // The folder's name counts: a crash may come between its change and that of the record.
+        // The directory's name wins, as a crash can come between renaming it and updating the
+        // record.
         Ok(found.map(|volume: Volume| match volume.name == name {
             true => volume,
             false => volume.into_retained(name, "was replaced"),
@@ -159,7 +160,8 @@ impl VolumeStore {
         let is_empty =
             || fs::read_dir(dir.join(CONTENT_DIR)).is_ok_and(|mut all| all.next().is_none());
         if dir.join(RECORD_FILE).exists() && wanted.options.is_empty() && is_empty() {
-            // The record may have named a share, in whose place the container would get nothing.
+            // The record may have named a network share, and the container would get an empty
+            // directory.
             let problem =
                 format!("{} is damaged: delete it first", dir.join(RECORD_FILE).display());
             return Err(refused("create the volume", problem));
@@ -235,21 +237,22 @@ impl VolumeStore {
         let turn = self.turn();
         let dir = self.dir.join(name);
         if is_mounted(&self.path(name)) {
-            // Else the files of a server would be removed with it.
+            // Otherwise the files on the server would be removed with it.
             return Err(refused("remove the volume", format!("{name} is still mounted")));
         }
         let known = self.find(name).ok().flatten();
         let is_named = known.as_ref().is_some_and(|volume| !volume.anonymous);
-        // A full disk may refuse the tombstone, and must not refuse the removal.
+        // On a full disk the tombstone may fail, but the removal must still succeed.
         if let Some(mark) = known.and_then(|volume| volume.mark)
             && let Err(error) = self.add_tombstone(&mark.id)
         {
             tracing::warn!(volume = name, %error, "the removal is not recorded: a copy stays");
         }
-        // First the record: what is left after a crash counts as none.
+        // Remove the record first, so that leftovers from a crash don't count as a volume.
         let failed = io_failed("remove the volume", &dir);
         fs::remove_file(dir.join(RECORD_FILE)).map_err(&failed)?;
-        // A failover must not wait while a large folder is deleted. A full disk may refuse this.
+        // A failover must not wait while a large directory is deleted. This can fail on a full
+        // disk.
         let aside = self.dir.join(format!("{REMOVED_PREFIX}{}", random_name()));
         let turn = fs::rename(&dir, &aside).is_err().then_some(turn);
         safefs::remove(&if turn.is_some() { dir } else { aside }).map_err(failed)?;
@@ -264,7 +267,7 @@ impl VolumeStore {
 #[must_use]
 pub fn random_name() -> String {
     let mut bytes = [0; 32];
-    // The kernel's own source never fails once the machine has started.
+    // The kernel's random source never fails after boot.
     let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
     hex::encode(bytes)
 }

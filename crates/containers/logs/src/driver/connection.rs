@@ -26,7 +26,7 @@ pub(super) enum LogConnection {
 /// Who acknowledges that a message was delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AckSource {
-    /// The other end's kernel.
+    /// The peer's kernel.
     Kernel,
     /// The receiver itself, which echoes each message's ID.
     Receiver,
@@ -153,7 +153,7 @@ impl Stream {
     }
 
     async fn send(&mut self, message: &[u8]) -> io::Result<()> {
-        // Before more is written to nobody.
+        // Notice a closed connection before writing more to it.
         self.read_responses()?;
         match &mut self.tls {
             Some(tls) => {
@@ -204,7 +204,7 @@ impl Stream {
                 let state = tls.process_new_packets().map_err(io::Error::other)?;
                 let mut plain = vec![0; state.plaintext_bytes_to_read()];
                 tls.reader().read_exact(&mut plain)?;
-                // No receiver of TLS says anything that counts.
+                // Over TLS, the receiver sends nothing that matters here.
             }
         }
     }
@@ -221,7 +221,8 @@ impl Stream {
         let mut place = None;
         while let Some(first) = self.in_flight.front() {
             let is_there = match self.ack_source {
-                // The receiver's program may end before it has read what its kernel took.
+                // The receiving process may exit before it reads the data that its kernel
+                // acknowledged.
                 AckSource::Kernel => {
                     first.ends_at <= taken && first.since.elapsed() >= READ_TIMEOUT
                 }

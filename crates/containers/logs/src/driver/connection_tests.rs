@@ -48,7 +48,7 @@ async fn unread_messages_are_not_delivered() {
         connection.send(b"a line\n").await.unwrap();
         assert_eq!(connection.checkpoint(place, "").unwrap(), None, "written is not delivered");
     }
-    // With what it has not read.
+    // Closes the connection with unread data.
     drop(peer);
     assert!(next_delivery(&mut connection).await.is_err());
 
@@ -86,7 +86,7 @@ async fn tls_connects_only_to_a_trusted_receiver() {
             let connection = ServerConnection::new(server_config()).unwrap();
             let mut stream = StreamOwned::new(connection, listener.accept().unwrap().0);
             let mut received = [0; 7];
-            // Open until the other side has seen that it was read.
+            // Stays open until the sender has seen that the data was read.
             stream.read_exact(&mut received).map(|()| (received, stream))
         });
         let tls =

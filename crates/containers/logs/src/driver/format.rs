@@ -38,7 +38,7 @@ pub(super) struct LogFormatter {
     extra: Vec<(String, String)>,
     /// The number of messages so far, from which their IDs are derived.
     count: u64,
-    /// Time of the last line that all messages so far hold.
+    /// Timestamp of the last line that is completely contained in the messages so far.
     place: u64,
     /// For stdout and stderr, the long line whose end has not been read yet.
     partial_lines: [Option<LongLine>; 2],
@@ -49,7 +49,7 @@ pub(super) struct LogFormatter {
 struct LongLine {
     begun_ns: u64,
     name: String,
-    /// Pieces that were sent.
+    /// The number of fragments sent.
     count: u32,
     /// Part of the line that was not sent yet.
     text: Vec<u8>,
@@ -64,7 +64,7 @@ struct PartialMessage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
-    /// With the facility.
+    /// The number is the facility.
     Syslog(SyslogFormat, u8),
     Gelf,
     Fluentd(FluentdOptions),
@@ -177,7 +177,7 @@ impl LogFormatter {
         format!("{:016x}{:016x}", self.created.to_bits(), self.count)
     }
 
-    /// Time of the last line that all messages so far hold whole.
+    /// Timestamp of the last line that is completely contained in the messages so far.
     pub(super) fn place(&self) -> u64 {
         self.partial_lines.iter().flatten().map(|open| open.begun_ns).fold(self.place, u64::min)
     }
@@ -187,7 +187,7 @@ impl LogFormatter {
         self.place = line.at_ns;
         let is_error = line.stream == LogStream::Stderr;
         let text = line.data.strip_suffix(b"\n");
-        // What the container has not ended with its last words is a whole line too.
+        // The container's last output counts as a whole line even without a newline.
         let is_last = text.is_some() || line.data.len() + 4 <= LINE_BYTES_MAX;
         let text = text.unwrap_or(&line.data);
         let stream = usize::from(is_error);
@@ -238,7 +238,7 @@ impl LogFormatter {
                 let priority = facility * 8 + if is_error { 3 } else { 6 };
                 vec![self.syslog(form, priority, at_ns, text)]
             }
-            // A message must say something: Graylog refuses others.
+            // Graylog rejects empty messages.
             Protocol::Gelf if text.is_empty() => Vec::new(),
             Protocol::Gelf => self.gelf(is_error, at_ns, text),
             Protocol::Fluentd(how) => vec![self.fluentd(how, is_error, at_ns, text, piece)],
@@ -257,7 +257,7 @@ impl LogFormatter {
             SyslogFormat::Rfc3164 => format!("<{priority}>{} {host} {tag}[{own}]: ", old()),
             SyslogFormat::Rfc5424 => format!("<{priority}>1 {at} {host} {tag} {own} {tag} - "),
         };
-        // A line break would be another message.
+        // A line break would start another message.
         let text = text.iter().map(|byte| if *byte == b'\n' { b' ' } else { *byte });
         let mut message: Vec<u8> = head.into_bytes().into_iter().chain(text).collect();
         match (self.octet_counting, form) {
@@ -320,13 +320,13 @@ impl LogFormatter {
         let source = if is_error { "stderr" } else { "stdout" };
         let mut packed = vec![if how.request_ack { 0x94 } else { 0x93 }];
         push_msgpack_str(&mut packed, self.tag.as_bytes());
-        // The protocol's own kind of time has both parts.
+        // Fluentd's EventTime type holds seconds and nanoseconds.
         packed.extend(if how.sub_second { &[0xd7, 0x00][..] } else { &[0xce] });
         packed.extend(&(at_ns / 1_000_000_000).to_be_bytes()[4..]);
         if how.sub_second {
             packed.extend(((at_ns % 1_000_000_000) as u32).to_be_bytes());
         }
-        // As docker names it there, and nowhere else.
+        // Docker adds the leading slash for this driver only.
         let name = format!("/{}", self.name);
         let own = [
             ("container_id", self.id.as_bytes()),
@@ -439,9 +439,9 @@ fn push_msgpack_str(into: &mut Vec<u8>, text: &[u8]) {
 /// Formats `Jan  2 15:04:05` in local time, as RFC 3164 requires (4.1.2).
 fn rfc3164_timestamp(seconds: u64) -> String {
     let seconds = seconds as libc::time_t;
-    // SAFETY: all of it may be zero, and the call fills it in.
+    // SAFETY: all zeros is a valid `tm`.
     let mut at: libc::tm = unsafe { std::mem::zeroed() };
-    // SAFETY: both are ours, and nothing is kept.
+    // SAFETY: both pointers are valid, and the call does not keep them.
     unsafe { libc::localtime_r(&raw const seconds, &raw mut at) };
     let month = MONTHS.get(at.tm_mon as usize).unwrap_or(&"Jan");
     format!("{month} {:>2} {:02}:{:02}:{:02}", at.tm_mday, at.tm_hour, at.tm_min, at.tm_sec)

@@ -49,7 +49,7 @@ fn old_stamps_are_the_nodes_own_time() {
         assert_eq!(rfc3164_timestamp(1_767_225_600), "Dec 31 19:00:00");
         return;
     }
-    // The zone is read once in a process.
+    // A process reads its time zone only once.
     let own = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "driver::format::tests::old_stamps_are_the_nodes_own_time"])
         .env("TZ", "XYZ5")
@@ -73,7 +73,7 @@ fn gelf_joins_long_lines_and_skips_empty_ones() {
     assert_eq!(message["short_message"].as_str().unwrap().len(), 2 * LINE_BYTES_MAX + 3);
     assert_eq!((&message["_app.name"], &message["_HOME"]), (&json!("x"), &json!("/x")));
     assert!(message.get("_other").is_none() && message.get("_PATH").is_none(), "{message}");
-    // The last words of a container may have no end.
+    // A container's last output may lack a newline.
     assert!(text(&form.messages(&line(5, "bye"))).contains("\"bye\""));
     assert!(form.messages(&line(6, &piece)).is_empty());
     assert!(text(&form.flush()).contains(&piece));

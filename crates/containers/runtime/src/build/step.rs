@@ -31,7 +31,7 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub struct BuildStepConfig {
-    /// The source of a mount of the kind image is a key of `sources`.
+    /// The source of an image mount is a key of `sources`.
     pub container: ContainerConfig,
     pub base: LayerStack,
     pub sources: BTreeMap<String, BuildStepSource>,

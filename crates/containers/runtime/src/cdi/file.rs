@@ -15,7 +15,7 @@ pub(crate) struct CdiFile {
     pub(super) cdi_version: String,
     pub(super) kind: String,
     pub(super) devices: Vec<CdiDevice>,
-    /// For a container that gets any of them.
+    /// Applied to a container that uses any of the devices.
     #[serde(default)]
     pub(super) container_edits: ContainerEdits,
 }

@@ -20,7 +20,7 @@ use crate::spec::find_devices;
 
 /// The named devices of this node, and the errors of the files that could not be used.
 pub(crate) struct CdiDevices {
-    /// By their whole name, such as `nvidia.com/gpu=0`: the file, and the place in it.
+    /// The file and index of each device, by its qualified name, such as `nvidia.com/gpu=0`.
     known: BTreeMap<String, (Arc<CdiFile>, usize)>,
     problems: Vec<String>,
 }
@@ -121,7 +121,7 @@ fn add_device_node(node: &DeviceNode, config: &mut OciConfig) -> Result<(), Runt
         path_on_host: host.display().to_string(),
         path_in_container: node.path.display().to_string(),
         cgroup_permissions: match node.permissions.as_str() {
-            // It is there, and the container's group allows nothing with it.
+            // The device node exists, but the container's cgroup allows no access to it.
             NO_PERMISSIONS => String::new(),
             other => other.to_owned(),
         },

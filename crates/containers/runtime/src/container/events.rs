@@ -74,7 +74,7 @@ impl Container {
         let before = health();
         let is_news = report.ended_ms >= self.known_since_ms;
         self.checks.send_if_modified(|checks| {
-            // A new connection is told the last ones again.
+            // The shim repeats the latest results on each new connection.
             if checks.last().is_none_or(|last| last.began_ms < report.began_ms) {
                 checks.push(report);
             }

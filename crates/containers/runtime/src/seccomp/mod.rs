@@ -29,13 +29,13 @@ pub(crate) enum Rule {
     AnyCapability(u64),
     X86Host,
     ArmHost,
-    /// Without new namespaces, unless the container has SYS_ADMIN.
+    /// Allowed without namespace flags. With SYS_ADMIN, any flags are allowed.
     Clone,
-    /// Its flags are in memory, where a filter cannot look: ENOSYS makes libraries use clone.
+    /// Returns ENOSYS so that libraries fall back to clone: a filter can't read flags in memory.
     Clone3,
-    /// All families but AF_ALG, the kernel's ciphers, and AF_VSOCK, which reaches the hypervisor.
+    /// Allows all families except AF_ALG (kernel crypto) and AF_VSOCK (reaches the hypervisor).
     Socket,
-    /// The harmless ones and the question which it is.
+    /// Allows the harmless personalities, and querying the current one.
     Personality,
 }
 
@@ -223,7 +223,7 @@ fn leaf(abi: Abi, verdict: Verdict) -> Vec<Instruction> {
             ret(RETURN_EPERM),
             ret(RETURN_ALLOW),
         ],
-        // The kernel takes a family's lower half only, so the upper one must not hide it.
+        // The kernel uses only the low 32 bits of the family, so the filter must ignore the rest.
         Verdict::Socket => vec![
             load(argument_low(0)),
             jump(JUMP_EQUAL, AF_ALG, 1, 0),

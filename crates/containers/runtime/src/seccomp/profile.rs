@@ -24,7 +24,7 @@ struct Profile {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Rule {
-    /// Of old profiles.
+    /// Used by old profiles.
     name: String,
     names: Vec<String>,
     action: String,
@@ -100,7 +100,8 @@ pub(crate) fn compile(text: &[u8], host: CompileTarget) -> Result<Vec<Instructio
         let does = action(&rule.action, rule.errno_ret)?;
         let old = (!rule.name.is_empty()).then_some(&rule.name);
         for name in rule.names.iter().chain(old) {
-            // One that this table does not have gets the default, which must not allow more.
+            // A call that is missing from our table gets the default action, which must not allow
+            // more.
             if numbers(name).is_none() && default == RETURN_ALLOW && does != RETURN_ALLOW {
                 return Err(format!("the system call `{name}` is not known"));
             }
@@ -136,8 +137,8 @@ fn section(
         }
         decided.insert(number, code);
     }
-    // What is not named: refused or allowed. A call newer than all is not there, so that a C
-    // library falls back, unless everything is allowed.
+    // Unnamed calls get the default action. Unless that allows everything, calls newer than the
+    // table return ENOSYS, so that the C library falls back.
     for row in table::SYSCALLS {
         let number = row.numbers[abi as usize];
         if number != NO_NUMBER {
@@ -161,9 +162,9 @@ fn match_argument(argument: &Argument, then: Vec<Instruction>) -> Result<Vec<Ins
     let low = argument_low(argument.index);
     let halves = |value: u64| ((value >> 32) as u32, value as u32);
     let (high_value, low_value) = halves(argument.value);
-    // The last jump goes to the next instruction, where the comparison has failed, or over it.
-    // `greater`: whether a greater upper half holds, where that decides; `unequal`: the same of
-    // one that is another, or only less.
+    // The last jump goes to the next instruction if the comparison fails, and otherwise skips it.
+    // `greater` is the result when the upper half is greater, if that decides it. `unequal` is the
+    // result when the upper half differs, or, if `greater` is set, when it is less.
     let compare = |greater: Option<u8>, unequal: u8, code: u16, holds: (u8, u8)| {
         let mut test = vec![load(low + 4)];
         test.extend(greater.map(|greater| jump(JUMP_GREATER, high_value, 3 + greater, 0)));

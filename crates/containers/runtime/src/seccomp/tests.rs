@@ -132,7 +132,7 @@ fn docker_action(
     argument: u64,
 ) -> u32 {
     let host = if machine == Architecture::X86_64 { "amd64" } else { "arm64" };
-    // The one difference: docker's filter compares 64 bits of a family, the kernel uses 32.
+    // The only difference: Docker's filter compares 64 bits of the family, the kernel uses 32.
     let is_narrow = abi.has_32_bit_arguments() || name == "socket";
     let argument = if is_narrow { argument & 0xffff_ffff } else { argument };
     let mut errno = None;
@@ -181,7 +181,7 @@ const TARGETS: [(Architecture, Abi, u32); 5] = [
     (Architecture::Aarch64, Abi::Arm, AUDIT_ARCH_ARM),
 ];
 
-/// None, all, docker's default, and each that a rule asks for alone.
+/// None, all, Docker's default, and each capability that a rule requires.
 fn capability_sets() -> Vec<u64> {
     let mut sets = vec![0, u64::MAX, 0xa804_25fb];
     for rule in docker_profile() {

@@ -42,7 +42,7 @@ pub(super) fn substitute(source: &str, sources: &dyn MountSources) -> Vec<Substi
         Some("containers") => {
             vec![shown(view.join("containers"), "", false), shown(logs(), ".shoal", true)]
         }
-        // Volumes have docker's own layout, down to the files of each.
+        // Volumes use Docker's directory layout.
         Some(_) if below.starts_with("volumes") => vec![shown(data.join(below), "", false)],
         _ => Vec::new(),
     }

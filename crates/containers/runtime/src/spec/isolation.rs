@@ -22,7 +22,7 @@ pub(crate) struct Isolation {
     pub(crate) no_new_privileges: bool,
     /// If `false`, every system call is allowed.
     pub(crate) has_seccomp: bool,
-    /// `None`: the one that every container has.
+    /// `None` means the default profile.
     apparmor: Option<String>,
     pub(super) selinux: String,
 }
@@ -65,7 +65,7 @@ impl Isolation {
         })
     }
 
-    /// The AppArmor profile by its name; empty: none.
+    /// The name of the AppArmor profile, or an empty string for none.
     pub(super) fn apparmor(&self) -> String {
         self.apparmor.clone().unwrap_or_else(|| apparmor::default_profile().to_owned())
     }
@@ -150,8 +150,8 @@ fn namespaces(config: &ContainerConfig, unified: bool) -> Vec<Namespace> {
         Pid => host.pid_mode == "host",
         Ipc => host.ipc_mode == "host",
         Uts => host.uts_mode == "host",
-        // As docker's (moby, `daemon/daemon_unix.go`): who may do everything sees the groups of
-        // cgroup v1 as the host does. On v2 a daemon inside takes what it sees for its own root.
+        // As in Docker (moby, `daemon/daemon_unix.go`), a privileged container sees the host's v1
+        // cgroups. On v2 it doesn't, as a nested daemon would treat the host's root as its own.
         Cgroup => host.privileged && !unified,
         _ => false,
     };

@@ -41,7 +41,7 @@ impl ResourceLimits {
     /// Returns the OCI resources, without device rules.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {
-            // The kernel would take it for 2.
+            // The kernel would round it up to 2.
             return Err(refused("limit the container", "the minimum allowed cpu-shares is 2"));
         }
         let set = |number: i64| (number != 0).then_some(number);
@@ -123,7 +123,7 @@ pub(super) fn resources(config: &ContainerConfig, swap_limit: bool) -> Resources
 
 fn memory(config: &ContainerConfig, swap_limit: bool) -> Memory {
     let limit = i64::try_from(config.resources.limits.memory_bytes).unwrap_or(i64::MAX);
-    // The sum counts. Docker's default: as much swap as memory.
+    // The kernel limits memory plus swap. Docker's default is as much swap as memory.
     let swap = match config.resources.swap_bytes {
         None => limit.saturating_mul(2),
         Some(-1) => -1,

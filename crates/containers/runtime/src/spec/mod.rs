@@ -49,7 +49,7 @@ pub(crate) struct SpecContext<'a> {
     pub(crate) cgroup: &'a Path,
     /// `true` if this machine can limit swap.
     pub(crate) swap_limit: bool,
-    /// `true` if all cgroups are in one hierarchy: cgroup v2.
+    /// `true` on cgroup v2.
     pub(crate) unified: bool,
 }
 
@@ -132,7 +132,7 @@ fn command_line(config: &ContainerConfig, defaults: &ExecutionConfig) -> Vec<Str
 
 fn environment(config: &ContainerConfig, defaults: &ExecutionConfig) -> Vec<String> {
     let mut base = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={}", config.spec.hostname)];
-    // Docker's: programs look there for what a terminal can do.
+    // Docker sets this too. Programs use it to look up the terminal's capabilities.
     base.extend(config.spec.tty.then(|| "TERM=xterm".to_owned()));
     let image = defaults.env.iter().flatten().cloned();
     let own = config.env.iter().chain(&config.spec.env).cloned();

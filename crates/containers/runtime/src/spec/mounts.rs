@@ -253,16 +253,16 @@ pub(crate) fn all_mounts(
         destination: Path::new("/etc").join(name),
         kind: "bind".into(),
         source: dir.join(name).display().to_string(),
-        // As docker's, they are as read-only as the rest.
+        // As in Docker, these files are read-only if the root is.
         options: split_options(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
     };
     all.extend(images::init_layer::HOST_FILES.map(file));
     all.extend(secret_and_config_mounts(config, dir));
     all.retain(|mount| !wanted.mounts.iter().any(|own| own.destination == mount.destination));
     let mut own = wanted.mounts.clone();
-    // What lies inside another mount comes after it.
+    // A nested mount must come after its parent.
     own.sort_by_key(|mount| mount.destination.components().count());
-    // A folder of the service's above `/etc/hosts` and the like must not hide them.
+    // A directory mounted above `/etc/hosts` and similar files must not hide them.
     let (above, others): (Vec<_>, Vec<_>) = own
         .into_iter()
         .partition(|own| all.iter().any(|mount| mount.destination.starts_with(&own.destination)));
@@ -290,11 +290,11 @@ fn secret_and_config_mounts(config: &ContainerConfig, dir: &Path) -> Vec<OciMoun
     let secrets = spec.secrets.iter().map(|file| (SECRETS, file));
     let all = secrets.chain(spec.configs.iter().map(|file| ("/", file)));
     let mount = |(number, (folder, file)): (usize, (&str, &FileReference))| OciMount {
-        // A target that is a path of its own replaces the folder.
+        // An absolute target replaces the default directory.
         destination: clean_path(&Path::new(folder).join(&file.target)),
         kind: "bind".into(),
         source: secrets::path(dir, number as u32).display().to_string(),
-        // A script may be one: docker mounts them again without `noexec`
+        // It may be a script, so Docker also remounts these without `noexec`
         // (`daemon/container_operations_unix.go`, `remountSecretDir`).
         options: split_options("bind,rprivate,ro,nosuid,nodev"),
     };

@@ -60,7 +60,7 @@ pub(super) fn prepare_run(
     launch.more.run = run;
     launch.more.volatile = !own.durable;
     launch.more.shims_group = Some(inner.options.instance_cgroup().join(shim::SHIMS_CGROUP));
-    // Filled when it was made: one that was emptied since stays empty.
+    // Volumes were filled at creation. One that has been emptied since stays empty.
     launch.more.volumes.iter_mut().for_each(|volume| volume.fill = false);
     add_standalone_settings(inner, &config, &mut spec)?;
     join_namespaces(namespaces, &mut launch, &mut spec);

@@ -10,7 +10,7 @@ use shim::proto::ShimRequest;
 use crate::ContainerRuntime;
 use crate::container::{Container, Phase};
 
-/// What this daemon has told a container's shim, and what the shim has confirmed.
+/// The deadlines that this daemon has sent to a shim, and those that the shim has confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseState {
     lease: Option<VolumeLease>,

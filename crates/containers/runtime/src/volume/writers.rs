@@ -145,7 +145,7 @@ impl VolumeWriters {
         all.iter().find(is_old).map_or(Ok(()), |old| Err(busy(old, reason)))
     }
 
-    /// Of the containers that have been started.
+    /// The phases of the containers that have been started.
     fn phases(&self) -> Vec<(String, Phase)> {
         let all = self.runtime.with_any_volume(&self.frozen_volumes).into_iter();
         let all = all.map(|item| (item.record.id.clone(), item.phase()));
@@ -238,7 +238,7 @@ impl DirectoryWriters for VolumeWriters {
     }
 
     fn keep_alive(&mut self) -> io::Result<()> {
-        // After a longer silence the shims have thawed, and will say so.
+        // After a longer silence the shims have thawed their containers, and will report that.
         if self.holds.is_empty()
             || !(FREEZE_LEASE / 4..FREEZE_LEASE).contains(&self.extended_at.elapsed())
         {
@@ -258,7 +258,7 @@ impl DirectoryWriters for VolumeWriters {
         // A container that started or exited during the freeze may have written to the volume.
         let is_same = self.phases().iter().all(|item| self.phases.contains(item));
         self.holds.iter_mut().for_each(|hold| hold.send(&ShimRequest::Thaw));
-        // Each answers before its turn is given back.
+        // Wait for each shim's response before releasing its lock.
         let broken = self.holds.drain(..).map(|mut hold| hold.is_frozen()).filter(|held| !held);
         broken.count() == 0 && is_same
     }

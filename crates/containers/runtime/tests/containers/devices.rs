@@ -11,7 +11,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("a_layer_has_a_limit", || block_on(a_layer_has_a_limit())),
 ];
 
-/// As a driver's tool writes them.
+/// Written the way a vendor's tool writes them.
 const YAML: &str = r#"---
 cdiVersion: "0.5.0"
 kind: vendor.test/gpu
@@ -83,7 +83,7 @@ async fn devices_are_given_by_name() {
     for words in ["vendor.test/gpu=7: this node has vendor.test/gpu=0", "broken.json"] {
         assert!(error.contains(words), "{error}");
     }
-    // A container does not run without what its device needs.
+    // A container doesn't start if something that its device needs is missing.
     std::fs::write(dir.join("cdi/vendor.yaml"), YAML.replace("HOST", "/nowhere")).unwrap();
     assert!(host.start(&by_name("half", "true", "vendor.test/gpu=0")).await.is_err());
 }
@@ -97,7 +97,7 @@ async fn a_layer_has_a_limit() {
     });
     let (exit, output) = host.run(&config).await;
     assert_eq!((exit.code, output.as_str()), (0, "No space left on device\nsmall\n"));
-    // What it has left can still be looked at.
+    // Its files can still be inspected.
     let facts = host.runtime.stat_path("a", "/file").await.unwrap();
     assert_eq!(facts.size, 6);
     host.runtime.remove("a").await.unwrap();

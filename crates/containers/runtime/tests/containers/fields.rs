@@ -294,7 +294,7 @@ async fn mounts_of_every_kind() {
     assert_eq!(host.runtime.user_of_volume("data").as_deref(), Some("next"));
 }
 
-/// An image with a folder of an owner of its own, which it declares as a volume.
+/// An image that declares a volume at a directory with a non-root owner.
 async fn image_with_data(host: &TestHost) {
     let mut layer = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -345,7 +345,7 @@ async fn volumes_are_filled() {
     let below = Mount { volume: Some(options), ..mount(MountKind::Volume, "kept", "/srv") };
     assert_eq!(host.run(&of("below", "cat /srv/deep", vec![below.clone()])).await.1, "below\n");
 
-    // A link in the volume leads nowhere outside it.
+    // A symlink in the volume can't lead outside it.
     std::os::unix::fs::symlink("/", path.join("root")).unwrap();
     let options = VolumeOptions { subpath: "root/etc".into(), ..VolumeOptions::default() };
     let outside = Mount { volume: Some(options), ..below };
@@ -423,7 +423,7 @@ async fn secrets_are_files_in_memory() {
     });
     host.runtime.create(&config).await.unwrap();
     let large = "#".repeat(300_000);
-    // Made here, as this program is in the image.
+    // Computed at run time, because this binary is in the image.
     let password = "CORRECT HORSE".to_lowercase();
     let files =
         vec![given(0, &format!("{password}\n")), given(1, &format!("{large}\n")), given(2, "")];
@@ -437,7 +437,7 @@ async fn secrets_are_files_in_memory() {
     let want = large.len();
     assert_eq!(got, want, "a long one arrives whole");
     assert!(output.contains("#\nnothing\n"), "an empty one arrives too");
-    // Search the host's disk for what only the container may see.
+    // Search the host's disk for data that only the container may see.
     let found = found_below(host.dir.path(), password.as_bytes());
     assert_eq!(found, [host.log_of("a")], "where the program itself wrote it");
     host.runtime.set_secrets_and_configs("a", vec![given(0, "new staple\n")]).await.unwrap();
@@ -445,7 +445,7 @@ async fn secrets_are_files_in_memory() {
     assert!(host.output("a").await.ends_with("renewed\n"));
 }
 
-/// Files that hold the text.
+/// Returns the files that contain the text.
 fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
@@ -513,7 +513,7 @@ async fn lines_are_sent() {
     let got = datagram(&udp, "plain").await;
     assert!(got.starts_with("<134>1 20") && got.contains(" syslog.1 "), "{got}");
 
-    // Whoever comes late gets what was written before.
+    // A receiver that starts late still gets the earlier output.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config = with(shell("fluentd", "echo early; sleep 1000"), |c| {
         c.log_driver = driver("fluentd", &[("fluentd-address", &free.to_string())]);

@@ -69,7 +69,7 @@ async fn files_are_copied() {
     assert_eq!(copied_out(&host, "a", "/tmp/d").await, expected);
     assert_eq!(copied_out(&host, "a", "tmp/d/one").await, [("one".to_owned(), "1".to_owned())]);
     let names = |all: Vec<(String, String)>| all.into_iter().map(|(name, _)| name);
-    // Docker's clients put their own name in the place of the first part, and of a dot.
+    // Docker clients replace the first component, or a dot, with their own name.
     let found: Vec<String> = names(copied_out(&host, "a", "/tmp/d/").await).collect();
     assert_eq!(found, ["d/", "d/one", "d/two"]);
     let found: Vec<String> = names(copied_out(&host, "a", "/tmp/d/.").await).collect();
@@ -93,7 +93,7 @@ async fn files_are_copied() {
         ("/tmp", (FILE, "../x", "x"), "leads out"),
     ] {
         let mut files = archive(&[(entry.0, "placeholder", entry.2)]);
-        // The builder refuses names that lead upwards.
+        // The tar builder rejects names with `..`.
         files[..100].fill(0);
         files[..entry.1.len()].copy_from_slice(entry.1.as_bytes());
         let mut header = tar::Header::from_byte_slice(&files[..512]).clone();
@@ -122,7 +122,7 @@ async fn a_copy_stays_inside() {
     let out = copied_out(&host, "a", "/tmp/root/etc/passwd").await;
     assert!(out[0].1.starts_with("root:x:0:0:root:/root:/bin/sh\napp:"), "the container's own");
 
-    // A link of the archive itself leads no further.
+    // A symlink from the archive itself can't lead outside either.
     let files = archive(&[(tar::EntryType::Symlink, "way", &target), (FILE, "way/new", "written")]);
     let _ = host.runtime.copy_in("a", "/tmp", false, pieces(files)).await;
     assert!(!outside.join("new").exists());

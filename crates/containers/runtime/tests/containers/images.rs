@@ -69,7 +69,7 @@ async fn archives_of_every_form_are_loaded() {
     ] {
         let images = host.load(archive).await.unwrap();
         assert_eq!(images.len(), 1);
-        // Those of earlier archives are not this one's.
+        // Layers from earlier archives don't count for this one.
         let of_archive = if name == "x/oci:v1" { 1 } else { 2 };
         assert_eq!(images[0].references.len(), of_archive, "{images:?}");
         let found = host.runtime.find_image(name).await.unwrap().unwrap();
@@ -86,7 +86,7 @@ async fn archives_of_every_form_are_loaded() {
     assert_eq!(host.run(&config).await.1, "on top\n");
 }
 
-/// Bytes of its files.
+/// The total size of the layer's files.
 fn base_size(layer: &[u8]) -> u64 {
     let mut archive = tar::Archive::new(layer);
     archive.entries().unwrap().map(|entry| entry.unwrap().size()).sum()
@@ -123,7 +123,7 @@ async fn layers_are_shared_hidden_and_swept() {
     let missing = host.runtime.remove_image("x/y:1", false).await.unwrap_err();
     assert!(matches!(missing, RuntimeError::ImageMissing { .. }));
 
-    // What no record names is gone after a start.
+    // Unreferenced layers are removed at startup.
     std::fs::create_dir_all(host.data_dir().join("layers/unknown/fs")).unwrap();
     std::fs::create_dir_all(host.data_dir().join("ingest/half")).unwrap();
     host.reopen().await;
@@ -134,7 +134,7 @@ async fn layers_are_shared_hidden_and_swept() {
     assert_eq!(host.run(&shell("b", "echo still")).await.1, "still\n");
 }
 
-/// Files without their directories, one of which is a link below; the same layer again.
+/// Covers files without directory entries, a parent that is a symlink, and a repeated layer.
 async fn layers_are_applied_to_those_below() {
     let host = TestHost::new().await;
     let mut links = tar::Builder::new(Vec::new());

@@ -137,7 +137,7 @@ async fn a_lease_ends_what_nobody_prolongs() {
     host.runtime.create(&fenced("a")).await.unwrap();
     host.runtime.extend_isolation_deadline("a", Millis(now() + 60_000)).await;
     host.runtime.start("a").await.unwrap();
-    // Whether or not there is a daemon.
+    // The lease expires even without a daemon.
     let end = Millis(now() + 1_500);
     host.runtime.extend_isolation_deadline("a", end).await;
     host.reopen().await;
@@ -280,8 +280,8 @@ async fn network_namespace_is_joined() {
     assert!(error.to_string().contains("/nowhere/ns"), "{error}");
 }
 
-/// Prints what the benchmarks measure for real; only a gross regression fails here, because other
-/// work shares the machine.
+/// Prints a rough start time. Only a gross regression fails, because other work shares the machine.
+/// The benchmarks measure it properly.
 async fn a_start_is_fast() {
     let host = TestHost::new().await;
     let mut times = Vec::new();
@@ -337,7 +337,7 @@ async fn a_killed_shim_is_lost() {
     assert_eq!(state, ContainerState::Lost);
     assert!(cgroups.processes(&host.group().join("watched")).is_empty());
 
-    // The other one while no daemon looks.
+    // Kill the other shim while no daemon is running.
     let shim = shim_pid(&host, "later").await;
     kill(Pid::from_raw(shim), Signal::SIGKILL).unwrap();
     host.reopen().await;
@@ -418,7 +418,7 @@ async fn groups_go_with_the_last_container() {
     host.runtime.remove("b").await.unwrap();
     assert!(host.runtime.release_cgroups().await.unwrap());
     assert!(cgroups.dirs(&host.group()).is_empty(), "{:?}", cgroups.dirs(&host.group()));
-    // And what comes afterwards runs.
+    // New containers still run.
     let (exit, _) = host.run(&shell("c", "exit 3")).await;
     assert_eq!(exit.code, 3);
 }
@@ -483,7 +483,7 @@ async fn a_burst_of_containers_starts() {
     for n in 0..20 {
         shims.push(shim_pid(&host, &format!("c{n}")).await);
     }
-    // They give memory back right after they have told of the start.
+    // Shims release memory right after they report the start.
     eventually("shims are small", async || shims.iter().all(|pid| pss_kb(*pid) <= 3 * 1024)).await;
     println!("PSS of one of 20 shims: {} kB", pss_kb(shims[0]));
     let removals = (0..20).map(|n| {

@@ -69,7 +69,7 @@ async fn following_sees_every_line() {
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("output.log"));
     assert!(files.count() > 5, "it rotated");
 
-    // A reader that goes away leaves nothing behind that the container notices.
+    // A reader that disconnects doesn't affect the container.
     host.start(&shell("b", "while :; do echo x; sleep 0.01; done")).await.unwrap();
     let mut stream = host.runtime.logs("b", LogOptions { follow: true, ..LogOptions::default() });
     stream.next().await.unwrap().unwrap();
@@ -87,7 +87,7 @@ async fn receivers_miss_nothing() {
     });
     host.start(&config).await.unwrap();
     let received = tokio::task::spawn_blocking(move || {
-        // The first one is ended with most of it unread.
+        // Close the first connection with most of the data unread.
         let mut first = receiver.accept().unwrap().0;
         first.read_exact(&mut [0; 10]).unwrap();
         drop(first);

@@ -19,25 +19,25 @@ pub(crate) fn run(args: &[String]) -> ExitCode {
 
 /// clone with flags; prints `ok` or the error's number.
 fn clone(flags: u64) {
-    // SAFETY: without CLONE_VM the child has its own memory; it ends at once.
+    // SAFETY: without CLONE_VM the child has its own memory, and it exits at once.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags | libc::SIGCHLD as u64, 0, 0, 0, 0) };
     if pid == 0 {
-        // SAFETY: ends the child without running anything of the parent.
+        // SAFETY: exits the child without running the parent's destructors.
         unsafe { libc::_exit(0) }
     }
     print_result(pid);
 }
 
-/// Any call with zeros as arguments.
+/// Makes a system call with all arguments zero.
 fn syscall(number: i64) {
-    // SAFETY: only numbers whose effect with zeros is an error or nothing are asked for.
+    // SAFETY: the tests only request calls that fail or do nothing with zero arguments.
     print_result(unsafe { libc::syscall(number, 0, 0, 0, 0, 0, 0) });
 }
 
-/// Makes a character device and opens it.
+/// Creates a character device and opens it.
 fn device(major: u32, minor: u32) {
     let path = c"/tmp/node";
-    // SAFETY: the path is a string that ends with zero.
+    // SAFETY: the path is NUL-terminated.
     unsafe {
         libc::unlink(path.as_ptr());
         let created =
@@ -49,13 +49,13 @@ fn device(major: u32, minor: u32) {
     }
 }
 
-/// Touches so many megabytes.
+/// Touches this many megabytes.
 fn allocate(megabytes: usize) {
     let memory = vec![1u8; megabytes * 1024 * 1024];
     println!("{}", std::hint::black_box(&memory).len());
 }
 
-/// Forks children that stay; prints how many it got.
+/// Forks children that keep running, and prints how many succeeded.
 fn forks(wanted: u32) {
     let mut created = 0;
     for _ in 0..wanted {

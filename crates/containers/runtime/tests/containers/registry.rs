@@ -43,7 +43,7 @@ const PASSWORD: &str = "secret-word";
 /// bcrypt, with the fewest rounds.
 const PASSWORD_HASH: &str = "$2b$04$abcdefghijklmnopqrstuujV0zJ3tj1V5vPQQ5i8Bd/sbbeTbZTaC";
 
-/// A registry of the package `docker-registry` with its data in a directory of its own.
+/// A `docker-registry` server with a temporary data directory.
 struct Registry {
     process: Child,
     dir: tempfile::TempDir,
@@ -52,7 +52,7 @@ struct Registry {
     is_private: bool,
 }
 
-/// Where the package is not installed, as in the guest, there is nothing to pull from.
+/// Skips the test if the package is not installed, as in the test VM.
 fn with_registry<F: Future<Output = ()>>(test: fn(Registry) -> F) {
     serve(false, test);
 }
@@ -203,7 +203,7 @@ fn small_layer(text: &str) -> Vec<u8> {
     layer.into_inner().unwrap()
 }
 
-/// Does not compress, so that its size on the line is known.
+/// An incompressible layer, so that its transfer size is known.
 fn noise_layer(bytes: usize) -> Vec<u8> {
     let mut state = 7u64;
     let noise: Vec<u8> = (0..bytes)
@@ -308,7 +308,7 @@ async fn a_mirror_is_asked_first(registry: Registry) {
     assert_eq!(images[0].digests, [format!("docker.io/library/mirrored@{}", found.digest)]);
 }
 
-/// The platform of this machine is taken, also out of an index inside an index.
+/// This machine's platform is selected, even from a nested index.
 async fn an_index_chooses_for_this_machine(registry: Registry) {
     let host = TestHost::new().await;
     let other = registry.push("a/list:other", &[small_layer("wrong\n")]).await;
@@ -326,7 +326,7 @@ async fn an_index_chooses_for_this_machine(registry: Registry) {
     let mut digest = registry.push_index("a/list:0", &entries).await;
     let expected = pull(&host, &registry.name("a/list:own")).await.unwrap().id;
     assert_eq!(pull(&host, &registry.name("a/list:0")).await.unwrap().id, expected);
-    // Each holds the one before.
+    // Each index contains the previous one.
     for depth in 1..=4 {
         let entries = [entry(INDEX, &digest, &arch)];
         digest = registry.push_index(&format!("a/list:{depth}"), &entries).await;

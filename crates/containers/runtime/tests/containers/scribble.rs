@@ -46,7 +46,7 @@ struct Scribbler {
     aio: u64,
 }
 
-/// Prints each way once that the kernel has taken.
+/// Prints each write method once, when the kernel has accepted it.
 pub(crate) fn run() -> ! {
     std::env::set_current_dir("/v").unwrap();
     WRITE_METHODS.iter().for_each(|way| fs::write(way, vec![1; FILE_BYTES]).unwrap());
@@ -135,7 +135,7 @@ impl Scribbler {
     }
 }
 
-/// Writes a block through a ring of one entry, by a thread of the kernel.
+/// Writes a block from a kernel thread, through an io_uring with one entry.
 fn uring(file: i32, at: u64, address: u64) -> bool {
     let mut params = [0u32; 30];
     // SAFETY: the offsets are the kernel's own, within the first page of its ring.
@@ -168,7 +168,7 @@ fn uring(file: i32, at: u64, address: u64) -> bool {
     }
 }
 
-/// Without `flags` where the file system refuses them.
+/// Opens the file, and retries without `flags` if the file system rejects them.
 fn open(name: &str, flags: i32) -> File {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);

@@ -123,14 +123,14 @@ async fn devices_cannot_be_opened() {
         let (_, output) = host.run(&probe(id, &["device", major, minor])).await;
         assert_eq!(output, format!("mknod ok\nopen {}\n", libc::EPERM), "{id}");
     }
-    // One that is allowed works wherever it is made, as chroots inside containers need it.
+    // An allowed device works wherever it is created, which chroots inside containers need.
     let (_, output) = host.run(&probe("null", &["device", "1", "3"])).await;
     assert_eq!(output, "mknod ok\nopen ok\n");
     let (_, output) = host.run(&shell("zero", "head -c 3 /dev/zero | wc -c; : > /dev/null")).await;
     assert_eq!(output.trim(), "3");
 }
 
-/// The emulated machine of `tests/guest/run` has AppArmor, whatever machine it runs on.
+/// The VM of `tests/guest/run` always has AppArmor.
 async fn apparmor_confines() {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
@@ -145,7 +145,7 @@ async fn apparmor_confines() {
     let (_, output) = host.run(&mounts).await;
     assert!(output.starts_with("shoal-default (enforce)"), "{output}");
     assert!(output.contains("\nrefused\n"), "{output}");
-    // The shim's signals reach it, and its own ones its children.
+    // The shim can signal it, and it can signal its children.
     let script =
         "sleep 60 & kill $! && wait; trap 'exit 7' TERM; echo ready; while :; do sleep 0.1; done";
     host.start(&shell("stops", script)).await.unwrap();
@@ -235,8 +235,8 @@ async fn limits_cannot_be_raised() {
     assert_eq!(message, ["done"], "{output}");
 }
 
-/// By default the C library takes users from wherever the image's `nsswitch.conf` says, and loads
-/// the library for it: this one leaves a mark when it is loaded.
+/// By default, the C library looks up users as the image's `nsswitch.conf` says, and loads the
+/// library named there. The library in this test creates a file when it is loaded.
 async fn nothing_of_the_image_is_loaded() {
     let host = TestHost::new().await;
     let mut layer = tar::Builder::new(Vec::new());
@@ -274,7 +274,7 @@ async fn nothing_of_the_image_is_loaded() {
     }
 }
 
-/// `None` where nothing can be compiled, as in the guest; Rust programs need the same `cc`.
+/// Returns `None` if there is no C compiler, as in the test VM.
 fn marking_library() -> Option<Vec<u8>> {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("mark.c");

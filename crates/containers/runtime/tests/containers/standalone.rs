@@ -151,7 +151,7 @@ async fn clients_lose_no_output() {
     host.runtime.prepare_run(&config, 1).await.unwrap();
     let wanted = AttachOptions { stdout: true, ..AttachOptions::default() };
     let clients = host.runtime.start_attached("a", vec![wanted; 3]).await.unwrap();
-    // Nobody reads until the container is gone.
+    // The client doesn't read until the container has exited.
     host.wait("a").await;
     host.runtime.remove("a").await.unwrap();
     for (mut reader, _) in clients {

@@ -77,7 +77,7 @@ async fn starts_wait_for_a_copy() {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let late = Box::pin(futures::stream::once(async { Ok(receiver.await.unwrap()) }));
     let send = async {
-        // Another container's whole run is time enough for a start that would not wait.
+        // A start that didn't wait would finish while another container runs to completion.
         host.run_once(&host.create_standalone("b", "true", |_| ()).await, 1).await;
         assert_eq!(host.runtime.inspect("a").unwrap().state, ContainerState::Created);
         sender.send(archive(&[(FILE, "late", "here")]).into()).unwrap();
@@ -151,7 +151,7 @@ async fn commits_are_saved_and_loaded() {
     }
 }
 
-/// Answers one request on the loopback, and says its URL.
+/// Serves one request on loopback, and returns the URL.
 async fn serve(status: &'static str, body: Vec<u8>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/a.tar", listener.local_addr().unwrap());

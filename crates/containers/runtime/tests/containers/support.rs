@@ -40,7 +40,7 @@ impl TestHost {
 
     /// Opens the runtime again, as a new daemon does after the old one has gone.
     pub(crate) async fn reopen(&mut self) {
-        // Whoever has the records open has them locked, so the old one goes first.
+        // An open runtime locks its records, so close the old one first.
         let aside = self.dir.path().join("aside");
         let aside = ContainerRuntime::open(options(&aside, &format!("{}-aside", self.instance)))
             .await
@@ -78,7 +78,7 @@ impl TestHost {
         self.runtime.start(&config.id).await
     }
 
-    /// Runs to the end: how it ended and what it printed.
+    /// Runs a container to completion, and returns its exit status and output.
     pub(crate) async fn run(&self, config: &ContainerConfig) -> (ContainerExit, String) {
         self.start(config).await.unwrap();
         let exit = self.wait(&config.id).await;
@@ -120,7 +120,7 @@ impl TestHost {
         }
     }
 
-    /// The file of a container's output.
+    /// The path of a container's log file.
     pub(crate) fn log_of(&self, id: &str) -> PathBuf {
         self.data_dir().join("containers").join(id).join(shim::files::LOG)
     }
@@ -140,7 +140,7 @@ impl Drop for TestHost {
         if let Err(error) = cleaned {
             eprintln!("clean up: {error}");
         }
-        // The parent goes with the last host; until then it is not empty.
+        // Removing the parent only succeeds for the last host, when it is empty.
         for dir in cgroups.dirs(Path::new("/shoal-test")) {
             let _ = std::fs::remove_dir(dir);
         }
@@ -169,7 +169,7 @@ async fn load(
     collect_images(runtime.load_image(Box::pin(futures::stream::iter(chunks)))).await
 }
 
-/// A data directory with the test image, made once: copying is faster than loading.
+/// A data directory with the test image. It is built once, as copying is faster than loading.
 fn template() -> &'static Path {
     static TEMPLATE: OnceLock<PathBuf> = OnceLock::new();
     TEMPLATE.get_or_init(|| {
@@ -189,7 +189,7 @@ fn template() -> &'static Path {
     })
 }
 
-/// At the end of all tests.
+/// Called after all tests.
 pub(crate) fn remove_template() {
     let name = format!("shoal-template-{}", std::process::id());
     let _ = safefs::remove(&std::env::temp_dir().join(name));
@@ -248,12 +248,12 @@ pub(crate) async fn collect_images(
     Ok(images)
 }
 
-/// Everything here ends within a minute or two, also in an emulated machine.
+/// Everything here finishes within a minute or two, even in an emulated machine.
 pub(crate) async fn timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(120), future).await.expect("ends in time")
 }
 
-/// Polls until it holds.
+/// Polls until the condition is true.
 pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds().await {
@@ -262,7 +262,7 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool)
     }
 }
 
-/// Runs a test on a runtime of its own.
+/// Runs a test on its own Tokio runtime.
 pub(crate) fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -352,7 +352,7 @@ fn stripped(program: &Path) -> Vec<u8> {
     loaded
 }
 
-/// Shared libraries of this process, by the names under which programs ask for them.
+/// This process's shared libraries, under the names that programs load them by.
 fn libraries(_: &Path) -> Vec<PathBuf> {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
     let mut found: Vec<PathBuf> = maps

@@ -76,7 +76,7 @@ async fn another_layer_than_offered_is_refused() {
     let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let mut other_config = offer.clone();
     other_config.config_json.push(' ');
-    // The offer agrees with what is sent, and only the configuration does not.
+    // The offer matches the data that is sent, but the image configuration doesn't.
     let mut other_layer = offer.clone();
     other_layer.layers[1] = offer.layers[2].clone();
     let wanted = &offer.layers[1].digest;

@@ -84,7 +84,7 @@ async fn leases_kill_also_the_frozen() {
     assert!(now() >= until);
 }
 
-/// Reads all files at the end of each freeze.
+/// Records the contents of all files at the end of each freeze.
 struct CheckedWriters {
     writers: VolumeWriters,
     dir: PathBuf,
@@ -111,7 +111,7 @@ impl DirectoryWriters for CheckedWriters {
     }
 }
 
-/// A new file system in the place of the host's volumes.
+/// A new file system mounted over the host's volume directory.
 struct Disk(PathBuf);
 
 impl Disk {

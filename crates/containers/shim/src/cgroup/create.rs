@@ -37,7 +37,8 @@ impl Cgroups {
             return write_v2_limits(&self.root.join(below), resources);
         }
         if let Some(swap) = resources.memory.as_ref().and_then(|memory| memory.swap) {
-            // A sum that grows must come before the limit; one that shrinks may be refused here.
+            // A larger memory+swap limit must be set first. A smaller one may be rejected at this
+            // point.
             let file = self.root.join("memory").join(below).join("memory.memsw.limit_in_bytes");
             let _ = fs::write(file, swap.to_string());
         }
@@ -104,7 +105,7 @@ impl Cgroups {
                 CONTROLLERS.iter().filter(|name| offered.split_whitespace().any(|o| o == **name))
             {
                 if is_off(name) {
-                    // One that cannot be had is missed when a limit needs it.
+                    // An unavailable controller causes an error later, if a limit needs it.
                     let _ = fs::write(&switch, format!("+{name}"));
                 }
             }
@@ -193,7 +194,7 @@ fn v1_limits(resources: &Resources) -> Vec<(&'static str, &'static str, String)>
     add("cpuset", "cpuset.cpus", non_empty(&cpu.cpus));
     add("cpuset", "cpuset.mems", non_empty(&cpu.mems));
     let memory = resources.memory.clone().unwrap_or_default();
-    // The sum with swap may never be below the limit, which is none in a new group.
+    // Memory+swap must never be below the memory limit, which is unlimited in a new cgroup.
     add("memory", "memory.limit_in_bytes", text(memory.limit));
     add("memory", "memory.memsw.limit_in_bytes", text(memory.swap));
     add("memory", "memory.soft_limit_in_bytes", text(memory.reservation));

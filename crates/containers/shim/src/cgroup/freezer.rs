@@ -15,7 +15,7 @@ impl Cgroups {
         let (file, frozen, _) = self.freezer(path);
         let deadline = Instant::now() + limit;
         while Instant::now() < deadline {
-            // Again each time: on v1 that catches processes that were made meanwhile.
+            // Write it on every attempt: on v1 that also freezes processes created meanwhile.
             fs::write(&file, frozen)?;
             let is_done = match self.unified {
                 true => {

@@ -116,7 +116,7 @@ impl Cgroups {
         loop {
             if self.unified {
                 for dir in self.dirs(path) {
-                    // Kernels before 5.14 have no such file; the loop below does it then.
+                    // Kernels before 5.14 lack this file, so the loop below does the work there.
                     let _ = fs::write(dir.join("cgroup.kill"), "1");
                 }
             }

@@ -66,7 +66,7 @@ fn load(program: &[Insn]) -> io::Result<OwnedFd> {
         prog_flags: 0,
     };
     let fd = bpf(BPF_PROG_LOAD, &mut attr)?;
-    // SAFETY: the kernel answered with a new descriptor, which nobody else owns.
+    // SAFETY: the kernel returned a new descriptor that nothing else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -102,7 +102,7 @@ fn except(exception: &Exception, otherwise: bool) -> Vec<Insn> {
     let mut tests = vec![(JUMP_NOT_EQUAL, R2, kind)];
     tests.extend(exception.major.map(|major| (JUMP_NOT_EQUAL, R4, major as i32)));
     tests.extend(exception.minor.map(|minor| (JUMP_NOT_EQUAL, R5, minor as i32)));
-    // An exception that allows must cover all that is asked for; one that denies any of it.
+    // An allow rule must cover all of the requested access. A deny rule matches any of it.
     let (mask, unfit) = match otherwise {
         true => (exception.access, JUMP_EQUAL),
         false => (!exception.access & 7, JUMP_NOT_EQUAL),

@@ -60,7 +60,7 @@ impl SyncSocket {
 
     /// For a process that never calls exec. It must not use the channel afterwards.
     pub(super) fn close(&self) {
-        // SAFETY: the process ends without dropping this object, so nobody closes it twice.
+        // SAFETY: the process exits without dropping this object, so there is no double close.
         unsafe { libc::close(self.0.as_raw_fd()) };
     }
 
@@ -94,7 +94,7 @@ impl SyncSocket {
             }
         }
         let (bytes, descriptor) = match self.receive() {
-            // It was killed before it had read all that it was told.
+            // It was killed before it read all of our messages.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return Ok(ChildMessage::Executed);
             }
@@ -134,7 +134,7 @@ impl SyncSocket {
         let mut descriptor = None;
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(all) = control {
-                // SAFETY: the kernel has just made these descriptors for this process.
+                // SAFETY: the kernel has just created these descriptors for this process.
                 descriptor = all.first().map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) });
             }
         }

@@ -31,7 +31,7 @@ pub(super) fn run(
         Err(failure) => failure,
     };
     channel.send_failure(&failure);
-    // SAFETY: ends this copy without running destructors, which belong to the original.
+    // SAFETY: exits the child without running destructors, which belong to the parent.
     unsafe { libc::_exit(failure.code) }
 }
 

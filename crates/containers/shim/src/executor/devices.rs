@@ -28,7 +28,7 @@ pub(super) fn create_all(root: &Root, config: &OciConfig) -> Result<(), SpawnErr
     let dev = root.open_or_create_dir("/dev".as_ref()).map_err(SpawnError::at("open /dev"))?;
     let _ = unlinkat(&dev, "ptmx", UnlinkatFlags::NoRemoveDir);
     for (name, target) in LINKS {
-        // Some kernels show no memory.
+        // Some kernels have no `/proc/kcore`.
         if *name == "core" && !Path::new(target).exists() {
             continue;
         }

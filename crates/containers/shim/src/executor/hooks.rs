@@ -16,15 +16,15 @@ use crate::oci::{Hook, OciConfig};
 /// The stages at which hooks run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HookStage {
-    /// In the host's namespaces, when those of the container are there with its mounts.
+    /// Runs in the host's namespaces, once the container's namespaces and mounts exist.
     CreateRuntime,
-    /// In the container's namespaces, still with the host's root.
+    /// Runs in the container's namespaces, before the root is switched.
     CreateContainer,
-    /// Inside the container, right before its program.
+    /// Runs inside the container, just before its process starts.
     StartContainer,
-    /// On the host, when the program runs.
+    /// Runs on the host after the process has started.
     PostStart,
-    /// On the host, when the container is gone.
+    /// Runs on the host after the container has exited.
     PostStop,
 }
 
@@ -32,7 +32,7 @@ impl HookStage {
     fn hooks(self, config: &OciConfig) -> Vec<&Hook> {
         let hooks = &config.hooks;
         match self {
-            // The first name of the same moment; those come first.
+            // `prestart` is the old name of this stage, and its hooks run first.
             Self::CreateRuntime => hooks.prestart.iter().chain(&hooks.create_runtime).collect(),
             Self::CreateContainer => hooks.create_container.iter().collect(),
             Self::StartContainer => hooks.start_container.iter().collect(),
@@ -78,7 +78,7 @@ pub(crate) fn run(stage: HookStage, config: &OciConfig, pid: i32) -> Result<(), 
 
 /// Returns the container's state, which a hook reads from its stdin.
 fn state(stage: HookStage, config: &OciConfig, pid: i32) -> Vec<u8> {
-    // The container's directory is named for it.
+    // The container's directory is named after its ID.
     let bundle = config.root.path.parent().unwrap_or_else(|| "/".as_ref());
     let id = bundle.file_name().unwrap_or_default();
     let mut state = serde_json::json!({
@@ -100,7 +100,7 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), SpawnError> {
     let name = hook.path.display();
     let failed = |what: &str| SpawnError::new(NOT_STARTED, format!("hook {name}: {what}"));
     let words = |error: io::Error| failed(&os_text(&error));
-    // Files of memory: a hook that writes much, or reads nothing, holds nobody up.
+    // With in-memory files, a hook that writes a lot or reads nothing can't block us.
     let mut input = memory_file().map_err(words)?;
     input.write_all(state).and_then(|()| input.rewind()).map_err(words)?;
     let mut errors = memory_file().map_err(words)?;

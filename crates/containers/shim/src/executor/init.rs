@@ -32,7 +32,7 @@ pub(super) fn run(program: &Program, channel: &SyncSocket) -> SpawnError {
             let _ = sys::prctl(libc::PR_SET_DUMPABLE, 0);
             let _ = sys::set_name(c"shoal-init");
             let code = serve(child, &all);
-            // SAFETY: ends this copy without running destructors, which belong to the original.
+            // SAFETY: exits the child without running destructors, which belong to the parent.
             unsafe { libc::_exit(code) }
         }
     }
@@ -43,8 +43,8 @@ pub(super) fn run(program: &Program, channel: &SyncSocket) -> SpawnError {
 /// same (`isolate_child`).
 fn isolate() {
     let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
-    // No terminal is no fault. Were signals not blocked, the kernel would stop
-    // whoever asks from behind.
+    // Having no terminal is fine. Signals are blocked, or the kernel would stop a background
+    // process that makes this call.
     let _ = tcsetpgrp(std::io::stdin(), getpid());
 }
 
@@ -56,7 +56,7 @@ fn serve(program: Pid, signals: &SigSet) -> i32 {
                     return code;
                 }
             }
-            // One that has ended at this moment is reaped next.
+            // If the child has just exited, it is reaped next.
             Ok(signal) => drop(nix::sys::signal::kill(program, signal)),
             Err(Errno::EINTR | Errno::EINVAL) => {}
             Err(_) => return NOT_STARTED,

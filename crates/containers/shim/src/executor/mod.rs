@@ -102,8 +102,8 @@ pub const NOT_STARTED: i32 = 128;
 pub fn spawn(job: &SpawnRequest, cgroups: &Cgroups) -> Result<SpawnedProcess, SpawnError> {
     let group = &job.config.linux.cgroups_path;
     let (ours, theirs) = SyncSocket::pair().map_err(SpawnError::at("make a channel"))?;
-    // The child inherits it: else a container that it joins could look into it before it is the
-    // program, and reach what this process has open (CVE-2016-9962). runc's `nsexec.c` does so too.
+    // The child inherits this. Otherwise the container that it joins could inspect it before the
+    // exec, and reach our open files (CVE-2016-9962). runc's `nsexec.c` does the same.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(SpawnError::at("hide this process"))?;
     if job.join.is_none() {
         sysctl::check_all(&job.config)?;
@@ -220,12 +220,12 @@ fn clone_process(
         return Ok((pid as i32, clone_target.is_some()));
     }
     let error = io::Error::last_os_error();
-    // A filter around the daemon may not know the call.
+    // A seccomp filter on the daemon may not allow clone3.
     if error.raw_os_error() != Some(libc::ENOSYS) {
         return Err(error);
     }
     let flags = flags | libc::SIGCHLD as u64;
-    // SAFETY: as above; no memory is given.
+    // SAFETY: as above, and no pointers are passed.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
     if pid < 0 { Err(io::Error::last_os_error()) } else { Ok((pid as i32, false)) }
 }

@@ -59,7 +59,7 @@ fn bind(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | options.remount_flags();
     let at = path_of(&target);
     if let Err(error) = mount(NONE, at.as_str(), NONE, again, NONE) {
-        // What the source's own mount forbids cannot be allowed here.
+        // Restrictions on the source's mount can't be lifted here.
         let locked = flags_of(&target)?;
         mount(NONE, at.as_str(), NONE, again | locked, NONE).map_err(|_| error)?;
     }
@@ -86,7 +86,7 @@ fn mount_filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::
         Some(found.permissions().mode() & 0o7777)
     });
     let target = match kind {
-        // A link there would put the kernel's files where the image wants them.
+        // A symlink there would let the image choose where the kernel's files are mounted.
         "proc" | "sysfs" => {
             root.open_or_create_dir(&wanted.destination)?;
             root.open_no_symlinks(&wanted.destination, OFlag::O_PATH | OFlag::O_DIRECTORY)?
@@ -97,10 +97,10 @@ fn mount_filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::
     if kind == "tmpfs"
         && let Some(mode) = old_mode
     {
-        // As the directory that it hides, unless something else is asked for.
+        // Use the mode of the directory that it hides, unless the options set another.
         data = format!("mode={mode:o}{}{data}", if data.is_empty() { "" } else { "," });
     }
-    // There is still something to be made in it.
+    // Device nodes still have to be created in it.
     let is_dev = kind == "tmpfs" && wanted.destination == Path::new("/dev");
     let flags = if is_dev { options.flags - MsFlags::MS_RDONLY } else { options.flags };
     let source = Some(wanted.source.as_str()).filter(|source| !source.is_empty());

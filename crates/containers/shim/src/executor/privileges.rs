@@ -36,7 +36,7 @@ pub(super) fn restrict(
 ) -> Result<(), SpawnError> {
     reset_signals().map_err(SpawnError::at("reset signals"))?;
     join_new_session_keyring();
-    // Our allocator does without huge pages for this process, and programs would inherit that.
+    // Our allocator disables huge pages for this process, and the container would inherit that.
     prctl(libc::PR_SET_THP_DISABLE, 0).map_err(SpawnError::at("allow huge pages"))?;
     process.rlimits.iter().try_for_each(set_rlimit)?;
     if process.no_new_privileges {
@@ -50,7 +50,7 @@ pub(super) fn restrict(
     let entered = enter_workdir(&process.cwd);
     prctl(libc::PR_SET_KEEPCAPS, 1).map_err(SpawnError::at("keep capabilities"))?;
     become_user(process).map_err(SpawnError::at("become the container's user"))?;
-    // Some directories only their user may enter.
+    // Some directories can only be entered by their owner.
     let entered = entered.or_else(|_| enter_workdir(&process.cwd));
     entered.map_err(SpawnError::at(format_args!("chdir to cwd ({:?})", process.cwd)))?;
     prctl(libc::PR_SET_KEEPCAPS, 0).map_err(SpawnError::at("keep no capabilities"))?;
@@ -107,8 +107,8 @@ fn reset_signals() -> io::Result<()> {
     // The kernel's structure: handler, flags, restorer, mask; all zero is the default action.
     let default = [0u64; 4];
     for signal in 1..=64 {
-        // SAFETY: the structure is live and as large as the kernel's; refused for the two signals
-        // that cannot be changed, which is fine.
+        // SAFETY: the structure is live and as large as the kernel's. The call fails harmlessly for
+        // the two signals that can't be changed.
         unsafe {
             libc::syscall(
                 libc::SYS_rt_sigaction,
@@ -172,7 +172,7 @@ fn drop_bounding_set(keep: u64) -> io::Result<()> {
             continue;
         }
         if let Err(error) = prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability)) {
-            // The first number that this kernel does not have.
+            // This is the first capability that the kernel doesn't know.
             if error.raw_os_error() == Some(libc::EINVAL) {
                 break;
             }

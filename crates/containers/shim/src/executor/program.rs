@@ -40,8 +40,8 @@ impl Program {
         };
         let args = pointers(&self.args);
         let env = pointers(&self.env);
-        // SAFETY: program, arguments and environment are strings that end with zero, the arrays end
-        // with null, and all of them live until the call either replaced this process or failed.
+        // SAFETY: the path, arguments and environment are NUL-terminated, the arrays are
+        // null-terminated, and all of them outlive the call.
         unsafe { libc::execve(self.path.as_ptr(), args.as_ptr(), env.as_ptr()) };
         let error = io::Error::last_os_error();
         let code = if error.raw_os_error() == Some(libc::ENOENT) { 127 } else { 126 };
@@ -106,7 +106,7 @@ fn check_program(path: &str) -> Result<(), ProgramError> {
     } else if gid == metadata.gid() {
         0o010
     } else {
-        // Supplementary groups may also allow it: then execve has the last word.
+        // A supplementary group may also allow it, so leave the decision to execve.
         0o011
     };
     if mode & bits == 0 { Err(ProgramError::Permission) } else { Ok(()) }

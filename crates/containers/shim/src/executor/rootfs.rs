@@ -66,7 +66,7 @@ fn set_propagation(config: &OciConfig) -> Result<(), SpawnError> {
     for above in config.root.path.ancestors() {
         match mount(NONE, above, NONE, MsFlags::MS_PRIVATE, NONE) {
             Ok(()) => return Ok(()),
-            // It is no mount: the one that holds it is further up.
+            // It is not a mount point, so try the parent.
             Err(nix::Error::EINVAL) => {}
             Err(error) => return Err(SpawnError::at("keep the root's mount to itself")(error)),
         }
@@ -76,7 +76,7 @@ fn set_propagation(config: &OciConfig) -> Result<(), SpawnError> {
 
 /// Applies read-only paths, masked paths and a read-only root.
 pub(super) fn protect(root: &Root, config: &OciConfig) -> Result<(), SpawnError> {
-    // Delayed, as there was something to be made in it.
+    // This was delayed because files still had to be created in it.
     let dev = config.mounts.iter().find(|item| item.destination == Path::new("/dev"));
     if dev.is_some_and(|dev| MountOptions::parse(&dev.options).flags.contains(MsFlags::MS_RDONLY)) {
         remount_read_only(root, "/dev".as_ref()).map_err(SpawnError::at("protect /dev"))?;
@@ -112,7 +112,7 @@ fn make_read_only(root: &Root, path: &Path) -> io::Result<()> {
 /// Keeps the mount's other flags. `path` is opened again, because it is a new mount.
 fn remount_read_only(root: &Root, path: &Path) -> io::Result<()> {
     let target = match path == Path::new("/") {
-        // The descriptor of the root is that of its mount.
+        // The root's descriptor already refers to its mount.
         true => root.try_clone()?,
         false => root.open_at(path, OFlag::O_PATH)?,
     };
@@ -145,7 +145,7 @@ fn mask(root: &Root, path: &Path) -> io::Result<()> {
     if is_dir {
         mount(Some("tmpfs"), at.as_str(), Some("tmpfs"), MsFlags::MS_RDONLY, NONE)?;
     } else {
-        // The container's own: whoever may change the mode of what is hidden changes that of this.
+        // Use the container's own `/dev/null`, because a chmod of a masked path changes this file.
         let null = root.open_no_symlinks("/dev/null".as_ref(), OFlag::O_PATH)?;
         if fstat(&null)?.st_rdev != makedev(1, 3) {
             return Err(io::Error::other("/dev/null of the container is another device"));
@@ -159,7 +159,7 @@ fn mask(root: &Root, path: &Path) -> io::Result<()> {
 pub(super) fn pivot(config: &OciConfig) -> Result<(), SpawnError> {
     let changed = || -> nix::Result<()> {
         chdir(&config.root.path)?;
-        // The old root ends up on top of the new one, where `.` leads to it.
+        // The old root ends up mounted on top of the new one, where `.` refers to it.
         pivot_root(".", ".")?;
         mount(NONE, ".", NONE, MsFlags::MS_SLAVE | MsFlags::MS_REC, NONE)?;
         umount2(".", MntFlags::MNT_DETACH)?;

@@ -45,7 +45,7 @@ pub(super) fn allocate(
         for number in 0..3 {
             duplicate_onto(&own, number)?;
         }
-        // SAFETY: takes a number.
+        // SAFETY: the call takes no pointers.
         check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })
     };
     taken().map_err(SpawnError::at("make a terminal"))
@@ -62,10 +62,10 @@ fn open(root: &Root) -> io::Result<(OwnedFd, OwnedFd)> {
     // SAFETY: the kernel reads one number, which is live.
     check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const locked) })?;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // SAFETY: takes a number, and answers with a new descriptor.
+    // SAFETY: the call takes no pointers, and returns a new descriptor.
     let own = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) };
     check(own)?;
-    // SAFETY: just made, and nobody else knows it.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok((master, unsafe { OwnedFd::from_raw_fd(own) }))
 }
 

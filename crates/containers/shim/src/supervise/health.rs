@@ -29,7 +29,7 @@ pub(super) struct HealthChecker {
     running: Option<RunningCheck>,
     failures_in_row: u32,
     ever_succeeded: bool,
-    /// How many there have been.
+    /// The number of checks so far.
     count: u32,
 }
 
@@ -112,7 +112,7 @@ impl HealthChecker {
     pub(super) fn tick(&mut self, cgroups: &Cgroups) -> Option<HealthReport> {
         let now = Instant::now();
         if now >= self.deadline() && cgroups.is_frozen(&self.job.config.linux.cgroups_path) {
-            // A check would stand still with the paused container, and this process wait for it.
+            // A check would freeze with the paused container, and block this process.
             self.next = now + Duration::from_millis(self.plan.interval_ms);
             let deadline = now + Duration::from_millis(self.plan.timeout_ms);
             self.running.iter_mut().for_each(|check| check.deadline = deadline);
@@ -124,7 +124,8 @@ impl HealthChecker {
                 return None;
             }
             if check.timed_out {
-                // It hangs in the kernel, in a file of a server that is gone: it ends some day.
+                // It is stuck in the kernel, for example on a dead file server, and will exit
+                // eventually.
                 return self.running.take().map(|check| self.finish(check, 0));
             }
             check.timed_out = true;
@@ -188,7 +189,8 @@ impl HealthChecker {
     }
 
     fn record_result(&mut self, began: CheckStart, code: i32, output: String) -> HealthReport {
-        // Docker goes by the begin, too (`handleProbeResult` of moby's `daemon/health.go`).
+        // Docker also uses the check's start time (`handleProbeResult` in moby's
+        // `daemon/health.go`).
         let in_start = began.after_start < Duration::from_millis(self.plan.start_period_ms);
         let early = began.after_start < Duration::from_millis(self.plan.interval_ms);
         self.count += 1;
@@ -216,7 +218,7 @@ impl RunningCheck {
         while let Some(file) = &mut self.output {
             match file.read(&mut buffer) {
                 Ok(0) => self.output = None,
-                // The rest is read, so that the check is not held up, and forgotten.
+                // Excess output is read and discarded, so that the check doesn't block.
                 Ok(count) => {
                     let room = OUTPUT_BYTES_MAX - self.text.len();
                     self.text.extend(&buffer[..count.min(room)]);

@@ -47,7 +47,7 @@ impl Lease {
         if !self.has_expired() {
             return None;
         }
-        // Should it live on, it is killed again after the same time.
+        // If it survives, it is killed again after another grace period.
         self.until = now() + self.plan.grace_ms.max(GRACE_MIN_MS);
         Some(if std::mem::replace(&mut self.is_signalled, true) {
             libc::SIGKILL

@@ -71,7 +71,7 @@ struct Shim {
     /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
     write_limit: WriteLimit,
-    /// Readers that are still to attach before the output is read, and until when they may.
+    /// How many clients must still attach before output is read, and their deadline.
     expected_readers: u32,
     readers_deadline: Instant,
     /// When the shim leaves the daemon's cgroup, if it has not done so yet.
@@ -221,8 +221,8 @@ impl Shim {
     }
 
     fn supervise(mut self, running: RunningProcess, log: Option<LogWriter>) -> i32 {
-        // First the news, which somebody waits for: the record only helps a later daemon, and one
-        // that does not find it asks.
+        // Report the start first, because the daemon is waiting for it. The record is only for a
+        // later daemon, which asks the shim if it is missing.
         let started = InitProcess::observe(running.pid);
         self.broadcast(started.report());
         self.record_start(&started);
@@ -245,9 +245,9 @@ impl Shim {
         };
         self.move_at = None;
         self.write_limit.end();
-        // Descendants may hold the pipes open for ever; what they print later is not waited for.
+        // Descendants may keep the pipes open forever, so don't wait for their later output.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        // A reader that is slow gets the rest later: it must not keep a container from ending.
+        // A slow reader gets the rest later. It must not delay the container's exit.
         let joins = self.launch.more.join.is_some();
         while !streams.is_closed()
             && (Instant::now() < deadline
@@ -315,7 +315,7 @@ impl Shim {
             safefs::write_volatile_record(&self.launch.run_dir.join(files::STATE), &record)
         });
         if let Err(error) = written {
-            // A program that has ended at once cannot be observed; its exit record will say more.
+            // A process that exited immediately can't be observed. Its exit record has the details.
             eprintln!("shoal shim: state record: {error}");
         }
     }
@@ -356,7 +356,7 @@ impl Shim {
         fds.extend(self.clients.iter().map(|c| PollFd::new(c.as_fd(), c.events(takes_input))));
         let output = checks.as_ref().and_then(|checks| checks.output());
         fds.extend(output.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
-        // A check waits for the end of a hold, and loses no turn as in a pause.
+        // A freeze delays a health check. Unlike a pause, it doesn't skip it.
         let check = self.freeze_deadline().or(checks.as_ref().map(|checks| checks.deadline()));
         let reader = self.awaits_reader().then_some(self.readers_deadline);
         let due = [check, reader, self.move_at, self.lease.as_ref().map(Lease::deadline)]
@@ -367,7 +367,7 @@ impl Shim {
             .min();
         let timeout = due.map_or(timeout, |due| {
             let left = due.saturating_duration_since(Instant::now());
-            // Whole milliseconds, rounded up: not a turn too early.
+            // Round up to whole milliseconds, to avoid waking too early.
             PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
         });
         match poll(&mut fds, timeout) {
@@ -519,7 +519,7 @@ fn listen(run_dir: &Path) -> io::Result<UnixListener> {
 /// A shim exits with its container. Stopping the daemon's service must not stop it.
 fn ignore_stop_requests() {
     for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGPIPE] {
-        // SAFETY: sets an action that runs no code of ours.
+        // SAFETY: the action runs none of our code.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
 }

@@ -101,14 +101,14 @@ impl Shim {
         } else {
             return;
         }
-        // A paused container must end, too.
+        // A paused container has to be thawed to exit.
         let _ = self.cgroups.thaw(&self.launch.cgroup);
     }
 
     fn kill_all(&mut self) {
         self.signal(libc::SIGKILL);
-        // The kernel kills the rest of the pid namespace with its first process; this is
-        // for a process that was moved out of it.
+        // The kernel kills the rest of the PID namespace with its init. This catches processes that
+        // were moved out of the namespace.
         if self.launch.more.join.is_none() {
             for pid in self.cgroups.processes(&self.launch.cgroup) {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);

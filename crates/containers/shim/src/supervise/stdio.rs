@@ -83,7 +83,7 @@ impl Stdio {
                 }
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                // A terminal says so when its last user has closed it.
+                // A terminal returns an error once its last user has closed it.
                 Err(_) => *source = None,
             }
         }
@@ -94,8 +94,8 @@ impl Stdio {
         read
     }
 
-    /// Reads the output that is in the pipes now. The number of reads is bounded, since a program
-    /// may go on writing.
+    /// Reads the output that is in the pipes now. The number of reads is limited, because a process
+    /// may keep writing.
     pub(super) fn drain(&mut self, mut reported: impl FnMut(bool, &[u8])) {
         for _ in 0..DRAIN_READS_MAX {
             if !self.read_some(&mut reported) {
@@ -118,7 +118,7 @@ impl Stdio {
     }
 
     pub(super) fn close_input(&mut self) {
-        // A terminal has no end of its own: the program reads ^D, which whoever types sends.
+        // A terminal's input can't be closed. The client sends ^D instead.
         self.closing = !self.terminal;
         self.flush_input();
     }
@@ -137,7 +137,7 @@ impl Stdio {
                 Ok(count) => drop(self.pending_input.drain(..count)),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                // Nobody reads any more.
+                // The process has closed its input.
                 Err(_) => {
                     self.pending_input.clear();
                     self.stdin = None;

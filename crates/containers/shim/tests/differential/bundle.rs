@@ -44,7 +44,7 @@ fn top() -> PathBuf {
     std::env::temp_dir().join(format!("shoal-differential-{}", std::process::id()))
 }
 
-/// Returns the directory of the host that is there for bind mounts.
+/// Returns the host directory that is used for bind mounts.
 pub(crate) fn shared() -> PathBuf {
     top().join("shared")
 }
@@ -162,7 +162,7 @@ impl Bundle {
             drop(command);
             let reader = std::thread::spawn(move || {
                 let mut all = Vec::new();
-                // Ends with an error when the last copy of the other end is closed.
+                // The read fails once the last descriptor of the other end is closed.
                 let _ = fs::File::from(master).read_to_end(&mut all);
                 String::from_utf8_lossy(&all).replace('\r', "")
             });
@@ -211,7 +211,7 @@ impl Bundle {
         result
     }
 
-    /// The container's first process, seen from here.
+    /// The host PID of the container's init process.
     fn init(&self) -> i32 {
         let cgroups = Cgroups::detect().unwrap();
         cgroups.processes(&self.config.linux.cgroups_path)[0]
@@ -230,7 +230,7 @@ impl Drop for Bundle {
 }
 
 fn terminal() -> (OwnedFd, OwnedFd) {
-    // What the configuration says too: runc takes it from here.
+    // The configuration has the same size, but runc reads it from the terminal.
     let size = nix::pty::Winsize { ws_row: 33, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 };
     let pair = nix::pty::openpty(Some(&size), None).unwrap();
     (pair.master, pair.slave)
@@ -250,10 +250,10 @@ pub(crate) fn run_ours(dir: &Path) -> ExitCode {
 
 pub(crate) fn join_ours(args: &[String]) -> ExitCode {
     let pid: i32 = args[0].parse().unwrap();
-    // SAFETY: takes numbers and answers with a new descriptor.
+    // SAFETY: the call takes no pointers, and returns a new descriptor.
     let process = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) } as i32;
     assert!(process >= 0, "{}", std::io::Error::last_os_error());
-    // SAFETY: just made, and nobody else knows it.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     let process = unsafe { OwnedFd::from_raw_fd(process) };
     let config: OciConfig = serde_json::from_slice(&fs::read(&args[1]).unwrap()).unwrap();
     finish_ours(config, Some(process), &Cgroups::detect().unwrap())
@@ -261,7 +261,7 @@ pub(crate) fn join_ours(args: &[String]) -> ExitCode {
 
 fn finish_ours(config: OciConfig, join: Option<OwnedFd>, cgroups: &Cgroups) -> ExitCode {
     let stream = |path: &CStr| -> OwnedFd {
-        // SAFETY: the path is a string that ends with zero; the result is a new descriptor.
+        // SAFETY: the path is NUL-terminated, and the result is a new descriptor.
         unsafe { OwnedFd::from_raw_fd(libc::open(path.as_ptr(), libc::O_RDWR | libc::O_CLOEXEC)) }
     };
     let own = |number| {

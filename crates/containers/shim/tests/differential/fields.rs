@@ -187,7 +187,7 @@ fn rule(allow: bool, kind: &str, major: i64, minor: i64, access: &str) -> Device
     }
 }
 
-/// A shell of the host that leaves what it sees in the container's root; the probe shows it.
+/// A host shell script that writes what it sees into the container's root, for the probe.
 fn hook(script: &str) -> Vec<Hook> {
     let see = "root=$(sed 's/.*\"bundle\": *\"\\([^\"]*\\)\".*/\\1/')/rootfs;";
     vec![Hook {

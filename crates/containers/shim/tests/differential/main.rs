@@ -120,7 +120,7 @@ fn generated() {
                 compare(&format!("seed {seed}: {}", names.join(", ")), &config).err()
             };
             let mut failure = differs(&picked)?;
-            // What is left when nothing more can be taken away says most.
+            // Shrink the configuration to the smallest one that still fails.
             let mut at = 0;
             while at < picked.len() {
                 let mut fewer = picked.clone();

@@ -89,7 +89,7 @@ fn namespaces() {
     }
 }
 
-/// Point, flags, kind of propagation, file system and its options.
+/// Prints each mount's path, flags, propagation, file system and options.
 fn mounts() {
     for line in read("/proc/self/mountinfo").lines() {
         let Some((mount, filesystem)) = line.split_once(" - ") else { continue };
@@ -124,7 +124,7 @@ fn files() {
             let number = entry.file_name().to_string_lossy().parse().ok()?;
             let target = fs::read_link(entry.path()).ok()?.display().to_string();
             let kind = target.split(':').next().unwrap_or_default();
-            // The one that reads them.
+            // Skip the descriptor that is used for this listing.
             (!kind.starts_with("/proc/")).then(|| (number, kind.to_owned()))
         })
         .collect();
@@ -198,7 +198,7 @@ fn attempts() {
     for (major, minor) in [(1, 1), (1, 3), (1, 11), (5, 1), (5, 2), (10, 200), (10, 229), (10, 237)]
     {
         let path = c"/tmp/node";
-        // SAFETY: the path is a string that ends with zero.
+        // SAFETY: the path is NUL-terminated.
         unsafe {
             libc::unlink(path.as_ptr());
             let created =
@@ -217,6 +217,6 @@ fn attempts() {
             let _ = fs::remove_file(path);
         }
     }
-    // SAFETY: only this process, which ends now, is changed.
+    // SAFETY: this only affects the current process, which is about to exit.
     answer("unshare", unsafe { libc::unshare(libc::CLONE_NEWNS) }.into());
 }

@@ -34,8 +34,8 @@ fn main() -> ExitCode {
     run_tests(&args, TESTS, support::prepare, support::remove)
 }
 
-/// Hooks look at the process that is to become the program: first when it is in the container and
-/// may still do everything, then from inside, when it may do no more than others there.
+/// Hooks inspect the container's process before its exec: first while it is still privileged, then
+/// from inside the container after it has dropped privileges.
 fn the_host_cannot_be_seen() {
     let hook = |script: String| {
         let args = ["sh".into(), "-c".into(), script].to_vec();
@@ -84,7 +84,7 @@ fn late_checks_end_whole() {
     eventually("nothing of the check is left", || left() == 0);
 }
 
-/// Only cgroup v2 refuses a process in a group that passes its controllers on.
+/// Only cgroup v2 rejects a process in a cgroup that delegates its controllers.
 fn groups_are_joined() {
     let make = "cd /sys/fs/cgroup; mkdir inner && echo 1 > inner/cgroup.procs && \
                 echo +memory > cgroup.subtree_control; cd /; sleep 1000";

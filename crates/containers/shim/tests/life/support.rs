@@ -72,7 +72,7 @@ pub(crate) struct ShimInput {
 }
 
 impl ShimInput {
-    /// A container that runs a shell's text.
+    /// A container that runs a shell script.
     pub(crate) fn new(text: &str) -> Self {
         let mounted = |target: &str, kind: &str, options: &str| Mount {
             destination: target.into(),
@@ -128,7 +128,7 @@ pub(crate) struct Container {
 }
 
 impl Container {
-    /// With a connection that is attached to its streams if somebody is to type.
+    /// If the test needs to type, the connection is attached to the container's streams.
     pub(crate) fn start(mut given: ShimInput) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let id = format!("c{}", NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -232,7 +232,7 @@ impl Container {
 impl Drop for Container {
     fn drop(&mut self) {
         let _ = self.stream.write_all(&ShimRequest::KillAll.encode());
-        // It ends when its container has, and has removed the groups by then.
+        // The shim exits after its container, and has removed the cgroups by then.
         let _ = self.shim.wait();
     }
 }

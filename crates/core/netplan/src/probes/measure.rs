@@ -34,7 +34,7 @@ impl PathResult {
 
     /// Returns how often each size is probed, so that random loss hardly ever hits all attempts.
     fn tries(&self) -> u32 {
-        // Of a few questions all may have come through by luck, so one more counts as lost.
+        // A few probes can all succeed by luck, so count one extra as lost.
         let loss = f64::from(self.sent - self.answered + 1) / f64::from(self.sent + 2);
         let enough = |tries: &u32| loss.powf(f64::from(*tries)) <= ALL_LOST_MAX;
         (TRIES_MIN..TRIES_MAX).find(enough).unwrap_or(TRIES_MAX)
@@ -118,7 +118,7 @@ impl PathMeasurement {
             path.step = (high - low).div_ceil(SIZES).max(1);
             let between = (1..SIZES).map(|n| low + n * path.step).filter(|size| *size < high);
             let tries = (path.tries() as usize).min(tries_max);
-            // The upper end, too: it may have been lost by chance before.
+            // Retry the upper bound too, as its probe may have been lost by chance.
             for size in between.chain([high]) {
                 self.queue.extend(std::iter::repeat_n((*number, size), tries));
             }

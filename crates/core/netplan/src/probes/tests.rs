@@ -66,7 +66,7 @@ fn each_peer_is_watched_on_one_network_once_a_second() {
         assert!((9..=11).contains(&scopes.len()), "{number}: {}", scopes.len());
         assert!(scopes.iter().all(|item| *item == scope));
     }
-    // The others are looked at within their period.
+    // The other paths are probed within their period.
     let requested = run(&mut watch, 10_000, 75_000, |_| true);
     let full: BTreeSet<PathKey> =
         requested.iter().filter(|p| p.size == 1450).map(|p| (p.scope, p.number)).collect();
@@ -87,7 +87,7 @@ fn a_thousand_peers_on_many_networks_cost_a_bounded_number_of_probes() {
     let watched: BTreeSet<u32> =
         requested.iter().filter(|p| p.scope == NamespaceId::Mesh).map(|p| p.number).collect();
     assert_eq!(watched.len(), 1_000);
-    // When nobody answers, it is no more than that, either.
+    // The rate is the same when no peer replies.
     let requested = run(&mut watch, 60_000, 120_000, |_| false);
     assert!(requested.len() <= 60 * 350, "{}", requested.len());
     watch.set_alert(true);

@@ -131,14 +131,14 @@ fn a_suspected_node_gets_no_new_connections_and_no_service_is_emptied() {
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 3);
     let (changes, update) = planner.set_suspected(BTreeSet::from([2]));
     assert!(changes.contains_key(&overlay) && changes.contains_key(&NamespaceId::Mesh));
-    // One of the first service is left, and the one of the second, though it is suspected.
+    // One backend of the first service remains. The second keeps its only one, though suspected.
     assert_eq!(backends(&planner, overlay, set::BACKEND4), 2);
     assert_eq!(backends(&planner, NamespaceId::Mesh, set::TARGET4), 1);
     let reported: Vec<_> =
         update.endpoints.iter().map(|e| (e.network, e.task, e.serving)).collect();
     assert_eq!(reported, [(id(1), id(10), false), (id(9), id(10), false)]);
     assert_eq!(planner.take_removed_backends().len(), 2);
-    // What is said meanwhile counts, too.
+    // Updates that arrive meanwhile apply too.
     let more = NetworkMapUpdate {
         endpoints: vec![endpoint(1, 13, 2, 3), endpoint(1, 14, 1, 2)],
         ..NetworkMapUpdate::default()

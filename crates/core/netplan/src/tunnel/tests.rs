@@ -118,7 +118,7 @@ fn an_encrypted_network_uses_the_tunnel_and_the_host_drops_its_plaintext() {
         .filter_map(|to| to.link.map(|link| link.to_string()))
         .collect();
     assert_eq!(links, ["wg1", "wg0"]);
-    // A node that leaves is not led to any more, at once.
+    // The route to a node that leaves is removed at once.
     let gone =
         NetworkMapUpdate { removed_peers: vec![(id(2), id(103))], ..NetworkMapUpdate::default() };
     let changes = planner.update(&gone);
@@ -161,9 +161,9 @@ fn containers_cannot_reach_the_tunnels_ports() {
 /// A change to one of three networks, one of them the ingress network, or to one of three peers.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A network is there, encrypted or not, or not there.
+    /// A network exists, encrypted or not, or is removed.
     Network(u8, Option<bool>),
-    /// A peer is on it, at an address, or is not.
+    /// A peer joins the network at an address, or leaves it.
     Peer(u8, u32, Option<u8>),
     Endpoint(u8, u32, bool),
     Own(u32),

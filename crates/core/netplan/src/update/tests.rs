@@ -159,7 +159,7 @@ fn early_routes_plus_the_rest_give_the_desired_state() {
 fn addresses_can_move_and_disappear_in_one_update() {
     let mut planner = planner();
     planner.update(&update(&NETWORKS, 10_000));
-    // All on other nodes, every address a task further, and the last ones go.
+    // Move all tasks to other nodes, shift each address by one task, and remove the last ones.
     let mut second = update(&NETWORKS, 9_000);
     for part in &mut second.endpoints {
         part.number = part.number % 4 + 1;
@@ -205,7 +205,7 @@ fn one_service_can_take_over_from_another_in_one_update() {
     for (number, ports) in [(0, [80, 81]), (99, [90, 91])] {
         first.services[edge(number)..][..3].iter_mut().for_each(|item| published(item, &ports));
     }
-    // Each has what the other one had, whichever is taken first.
+    // Swap them, which must work in either order.
     let mut second = first.clone();
     let item = edge(0);
     let other = edge(99);
@@ -217,7 +217,7 @@ fn one_service_can_take_over_from_another_in_one_update() {
         second.services[other + at].v4 = v4;
         second.services[other + at].ports = ports;
     }
-    // One goes, and its place is taken.
+    // Remove one, and let another take its place.
     let mut third = second.clone();
     third.services.drain(other..);
     for at in 0..NETWORKS.len() {
@@ -278,7 +278,7 @@ fn a_service_gets_a_contested_port_once_the_container_has_left() {
         elements.map_or(0, BTreeMap::len)
     };
     assert_eq!((targets(&planner), planner.contested().len()), (1, 0));
-    // The node chose the port, and nobody else knew when a service was given the same.
+    // The node chose the port, so the managers didn't know when they gave it to a service.
     all.services[2].network = id(9);
     published(&mut all.services[2], &[40_000]);
     planner.update(&all);

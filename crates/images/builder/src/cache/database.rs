@@ -73,7 +73,7 @@ const ROWS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("rows");
 mod tests {
     use super::*;
 
-    /// Rows of format level 3. Never change them: a later form gets its own.
+    /// Rows of format level 3. Never change them; add new ones for a later format.
     const RECORDED: &str = include_str!("recorded-rows.json");
 
     #[test]

@@ -16,18 +16,18 @@ use crate::tree::{Digests, Tree, set_mode};
 
 pub(super) struct CacheDir {
     pub(super) label: Label,
-    /// Each user, and each who waits, has a clone.
+    /// Each user and each waiter holds a clone.
     lock: Arc<RwLock<()>>,
     digests: Digests,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Label {
-    /// Several folders have one key when it was wanted twice at once. Empty: nobody finds it again.
+    /// Directories share a key if it was needed twice at once. Empty means it can't be reused.
     pub(super) key: String,
     /// `None` for a context.
     pub(super) mount_id: Option<String>,
-    /// `None`: used since it was measured.
+    /// `None` if it has been used since it was measured.
     pub(super) bytes: Option<u64>,
     pub(super) usage: Usage,
 }
@@ -43,7 +43,7 @@ impl CacheDir {
 }
 
 impl BuildCache {
-    /// The copy of a client's directory, for one build alone.
+    /// Returns a copy of a client's directory, locked for one build.
     pub(crate) fn context(&self, key: &str, name: &str) -> Result<Tree> {
         let usage = Usage::new(&format!("local source for {name}"));
         let (path, lock, digests) = self.take(
@@ -69,7 +69,7 @@ impl BuildCache {
         })
     }
 
-    /// The next step with this mount begins with an empty one.
+    /// The next step that uses this cache mount starts with an empty directory.
     pub(crate) fn forget_mount(&self, id: &str) {
         let index = &mut *self.index.lock();
         for (name, dir) in

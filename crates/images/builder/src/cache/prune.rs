@@ -101,7 +101,7 @@ impl BuildCache {
         entries
     }
 
-    /// In the order of removal.
+    /// Returns the entries in the order of removal.
     fn entries(&self, index: &CacheIndex) -> Vec<UsageRecord> {
         let mut layers: BTreeMap<&str, (&BuildLayer, usize, Usage)> = BTreeMap::new();
         for record in index.records.values() {
@@ -125,7 +125,7 @@ impl BuildCache {
         for (id, (layer, height, usage)) in layers {
             let in_use = busy_ns.is_some_and(|since| usage.used_ns >= since);
             let shared = of_images.contains(&layer.name);
-            // A base image is no part of the cache while it is an image.
+            // A base image doesn't count as cache while it is still in the image store.
             if !shared || !usage.description.is_empty() {
                 let entry = usage.entry(id, "regular", self.runtime.images().layer_bytes(layer));
                 entries.push((height, UsageRecord { in_use, shared, ..entry }));
@@ -163,7 +163,7 @@ fn id_of(layer: &BuildLayer) -> &str {
     &layer.name[layer.name.len().saturating_sub(ID_CHARS)..]
 }
 
-/// `None`: no size was asked for, and all that is chosen goes.
+/// `None` means that no size was requested, so all selected entries are removed.
 fn bytes_to_keep(choice: &PruneRequest, used: i64, free: i64) -> Option<i64> {
     let given = |bytes: i64| (bytes > 0).then_some(bytes);
     let for_room = given(choice.min_free_space).map(|wanted| used - (wanted - free).max(0));
@@ -215,7 +215,7 @@ fn parse_term(text: &str) -> Result<Filter> {
 }
 
 const ID_CHARS: usize = 25;
-/// Records and the digests of contexts are in memory, a few kB and up to 60 MB each.
+/// Records and context digests are kept in memory, at a few kB and up to 60 MB each.
 const RECORDS_MAX: usize = 10_000;
 const CONTEXTS_MAX: usize = 32;
 

@@ -136,7 +136,7 @@ async fn read_start(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<String> 
 }
 
 const SETTINGS: [&str; 3] = ["core.logAllRefUpdates=false", "gc.auto=0", "maintenance.auto=false"];
-/// A host's key is checked if `/etc/ssh/ssh_known_hosts` has one.
+/// Host keys are checked against `/etc/ssh/ssh_known_hosts` if it has an entry.
 const ENV: [(&str, &str); 5] = [
     ("HOME", "/dev/null"),
     ("GIT_CONFIG_NOSYSTEM", "1"),

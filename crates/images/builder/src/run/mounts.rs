@@ -136,7 +136,7 @@ impl<'a> Mounts<'a> {
         blocking(move || duplicate(&copy, CONTENT, &tree, &source, room_bytes).map(|()| copy)).await
     }
 
-    /// Gives a new cache mount its first content, whole or not at all.
+    /// Fills a new cache mount with its initial content, atomically.
     async fn fill_cache(
         &self,
         dir: &Tree,
@@ -165,7 +165,7 @@ impl<'a> Mounts<'a> {
 
     /// Returns `false` if the client offers no such agent.
     async fn agent(&mut self, mount: &Mount, id: &str, ownership: Ownership) -> Result<bool> {
-        // The first one counts, unless the image has the variable.
+        // The first agent sets the variable, unless the image already does.
         self.config.container.spec.env.insert(0, format!("SSH_AUTH_SOCK={}", mount.target));
         let socket = AgentSocket::open(self.solver.build, id, ownership).await?;
         Ok(socket.map(|socket| self.push_path(mount, &socket.path(), socket)).is_some())
@@ -194,7 +194,7 @@ impl<'a> Mounts<'a> {
     }
 }
 
-/// Name of the mounted file or directory inside a copy, and inside the folder of a cache mount.
+/// The name of the mounted file or directory inside a copy, or inside a cache mount's directory.
 const CONTENT: &str = "content";
 /// BuildKit's limit.
 const SECRET_BYTES_MAX: usize = 500 * 1024;

@@ -24,7 +24,7 @@ pub(crate) struct NamespacePool {
 pub(super) struct Namespace {
     pub(super) setup: NetworkSandbox,
     network: String,
-    /// With its id, until it is being removed.
+    /// The attacher and the network's ID, until removal starts.
     owner: Option<(Arc<NetworkAttacher>, String)>,
 }
 
@@ -51,7 +51,7 @@ impl NamespacePool {
             id,
             ..StandaloneNetwork::default()
         };
-        // A task of its own, so that a build that is cancelled leaves no half of it.
+        // Runs in its own task, so that a cancelled build leaves no half-created network.
         let created = tokio::spawn(async move {
             let setup = attacher.attach_standalone(&wanted).await.map_err(BuildError::new)?;
             Ok(Namespace { setup, network, owner: Some((attacher, wanted.id)) })
@@ -63,7 +63,7 @@ impl NamespacePool {
         self.free.lock().push(namespace);
     }
 
-    /// Returns when the free ones are gone.
+    /// Returns once the idle networks have been removed.
     pub(crate) async fn release(&self) {
         let removals =
             Vec::from_iter(self.free.lock().drain(..).filter_map(|mut free| free.remove()));

@@ -39,7 +39,7 @@ pub(crate) struct Destination {
     pub(crate) progress: Option<(Vertex, String)>,
 }
 
-/// Takes whole lists of requests, so that asking never waits for a sender that waits for us.
+/// Carries whole lists of requests, so that queueing never waits for a sender that waits for us.
 pub(crate) type RequestQueue = mpsc::Sender<BoxStream<'static, Packet>>;
 
 pub(crate) fn request_queue() -> (RequestQueue, BoxStream<'static, Packet>) {
@@ -70,7 +70,7 @@ struct Receiver<P> {
     kinds: BTreeMap<Bytes, u32>,
     /// Files whose content is needed, by their numbers.
     missing: BTreeMap<u32, Stat>,
-    /// Directories and hard links, which are finished when all files are there.
+    /// Directories and hard links, which are finished after all files have arrived.
     last: Vec<Stat>,
 }
 
@@ -151,7 +151,7 @@ impl<P: Packets> Receiver<P> {
             Some(old) if old.is_dir() && kind(&stat) == S_IFDIR => {}
             Some(old) if self.destination.is_mirror && is_current(&old, &stat) => return Ok(()),
             Some(_) if self.destination.is_mirror => safefs::remove_at(&parent, name)?,
-            // A user's directory is not given up for a file.
+            // Never replace a user's directory with a file.
             Some(_) => unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?,
             None => {}
         }
@@ -220,7 +220,7 @@ fn kind(stat: &Stat) -> u32 {
     stat.unix_mode() & S_IFMT
 }
 
-/// A file with a second name is fetched again: the two may be separate files by now.
+/// A hard-linked file is fetched again, as its names may be separate files by now.
 fn is_current(old: &fs::Metadata, stat: &Stat) -> bool {
     old.is_file()
         && old.nlink() == 1
@@ -229,7 +229,7 @@ fn is_current(old: &fs::Metadata, stat: &Stat) -> bool {
             == (stat.unix_mode(), stat.size, stat.modified_ns)
 }
 
-/// The owner stays the receiver: root for a context, the user for an output.
+/// The receiver stays the owner: root for a context, the user for an output.
 fn finish(fd: impl AsFd, stat: &Stat) -> io::Result<()> {
     let is_portable = |key: &str| {
         key == "security.capability"

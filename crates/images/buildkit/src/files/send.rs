@@ -22,7 +22,7 @@ use crate::proto::{Packet, PacketKind, Stat};
 
 type Entry = (PathBuf, fs::Metadata);
 
-/// Returns the peer's packets, of which only the end is left.
+/// Returns the peer's packet stream, in which only the end is left.
 pub(crate) async fn send<P: Packets>(
     dir: impl AsRef<Path> + Clone + Send + 'static,
     filter: FileFilter,

@@ -19,7 +19,7 @@ fn mirror(dir: &Path) -> Destination {
     }
 }
 
-/// Returns the bytes of content that travelled.
+/// Returns the number of content bytes transferred.
 async fn transfer(from: &Path, to: &Path, filter: FileFilter) -> Result<usize, Status> {
     let (queue, requests) = request_queue();
     let (packets, incoming) = tokio::sync::mpsc::channel(1);

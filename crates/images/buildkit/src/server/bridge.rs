@@ -94,7 +94,7 @@ impl BuildkitServer {
     ) -> Result<Arc<dyn Artifact>, BuildError> {
         match frontend {
             "dockerfile.v0" => {}
-            // The parser decides whether it stands in for this one.
+            // The parser decides whether it can replace this frontend.
             "gateway.v0" => drop(
                 job.attrs.insert("build-arg:BUILDKIT_SYNTAX".into(), job.attr("source").to_owned()),
             ),
@@ -181,7 +181,7 @@ fn read_dir(path: &Path, pattern: &str) -> io::Result<Vec<Stat>> {
     Ok(all)
 }
 
-/// The one source of a definition, with `true` if an operation unpacks it, as buildx does with a
+/// Returns a definition's only source, and `true` if an operation unpacks it, as buildx does with a
 /// context. The last operation only points at the result.
 fn only_source(definition: &Definition) -> Result<(SourceOp, bool), BuildError> {
     let ops: Result<Vec<Op>, _> = definition.ops.iter().cloned().map(Op::decode).collect();
@@ -202,7 +202,7 @@ fn definition_of(id: &str) -> Definition {
     let first = Op { source: Some(source), ..Op::default() }.encode_to_vec();
     let last = Op { inputs: vec![proto::OpInput { digest: digest(&first) }], ..Op::default() }
         .encode_to_vec();
-    // Buildx takes a definition without metadata for none.
+    // Buildx treats a definition without metadata as missing.
     let metadata = [&first, &last].map(|op| (digest(op), Empty {})).into();
     Definition { ops: vec![first.into(), last.into()], metadata }
 }

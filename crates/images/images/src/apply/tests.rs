@@ -92,7 +92,7 @@ fn text(layers: &[Vec<Line>]) -> String {
     layers.iter().map(layer).collect()
 }
 
-/// More with `SHOAL_CASES`.
+/// Set `SHOAL_CASES` to run more cases.
 #[test]
 fn generated_images_match_the_model() {
     let count = std::env::var("SHOAL_CASES").ok().and_then(|count| count.parse().ok());
@@ -100,7 +100,7 @@ fn generated_images_match_the_model() {
     for seeds in seeds.chunks(100) {
         let dir = tempfile::tempdir().unwrap();
         std::thread::scope(|scope| {
-            // All mounts end at once with the thread's namespace: one by one they take long.
+            // Unmounting one by one is slow, so let all mounts go with the thread's namespace.
             let checked = scope.spawn(|| {
                 unshare(CloneFlags::CLONE_NEWNS).unwrap();
                 let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
@@ -122,7 +122,7 @@ fn check(seed: u64, dir: &Path) {
     let seen = mounted(&below, &dir);
     let wrong = differences(&modelled(&layers), &seen);
     assert!(wrong.is_empty(), "seed {seed}\n{}{}", text(&layers), wrong.join("\n"));
-    // Saved and loaded again it is the same.
+    // Saving and loading it again gives the same result.
     let saved = |files: &PathBuf| {
         let mut archive = Vec::new();
         write_layer(files, &mut archive).map(|()| archive)
@@ -134,7 +134,7 @@ fn check(seed: u64, dir: &Path) {
     assert!(wrong.is_empty(), "saved, seed {seed}\n{}{}", text(&layers), wrong.join("\n"));
 }
 
-/// With `SHOAL_RECORD_UMOCI=FILE`, and umoci of the package of that name, they are recorded anew.
+/// To record the results again, install `umoci` and set `SHOAL_RECORD_UMOCI=FILE`.
 #[test]
 fn the_model_agrees_with_umoci() {
     if let Ok(path) = std::env::var("SHOAL_RECORD_UMOCI") {
@@ -168,7 +168,7 @@ fn record() -> String {
     for (listing, layers) in recorded.take(RECORDED) {
         all.push_str(&format!("case\n{}result\n", text(&layers)));
         for (path, seen) in listing {
-            // What no entry described has the time of now.
+            // A directory without an entry of its own has the current time.
             let time = seen.time.filter(|time| *time < 1_100_000_000);
             let time = time.map_or_else(|| "-".to_owned(), |time| time.to_string());
             all.push_str(&format!("{} {time} {}\n", path.display(), seen.what));

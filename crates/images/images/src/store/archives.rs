@@ -17,14 +17,14 @@ use crate::pack::write_layer;
 pub(crate) struct LayerArchive {
     pub(crate) digest: String,
     pub(crate) bytes: u64,
-    /// The one that was unpacked; else it is packed from the files.
+    /// `true` if the original archive is reproduced. Otherwise it is packed from the files.
     is_replayed: bool,
 }
 
 /// A layer as one repository stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemoteBlob {
-    /// With the registry: `docker.io/library/debian`.
+    /// Includes the registry, as in `docker.io/library/debian`.
     pub(crate) repository: String,
     pub(crate) media_type: String,
     pub(crate) digest: String,

@@ -28,8 +28,8 @@ use crate::unpack::{LowerDependencies, unpack_with_outline};
 pub(crate) struct LayerPosition {
     /// The digest of its uncompressed archive.
     pub(crate) diff_id: String,
-    /// Its name when it needs nothing. None where the image has the same layer further down:
-    /// overlayfs takes no directory twice.
+    /// Its name if it doesn't depend on lower layers. `None` if the image has the same layer
+    /// further down, because overlayfs rejects a repeated directory.
     shared_name: Option<String>,
     /// Its name if it depends on the layers below it.
     chained_name: String,
@@ -265,7 +265,7 @@ impl DiskStore {
         let target = self.layer_dir(name);
         let step = io_failed("keep a layer", &target);
         self.create_link(name).map_err(&step)?;
-        // Somebody else may have been faster.
+        // Another thread may have stored it first.
         if let Err(error) = fs::rename(&staged.ingest, &target)
             && !target.exists()
         {

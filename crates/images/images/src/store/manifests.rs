@@ -44,7 +44,7 @@ impl DiskStore {
             images.flat_map(|image| &image.digests).filter_map(|name| digest_in(name)).collect();
         for entry in entries.flatten() {
             if entry.file_name().to_str().is_none_or(|name| !live.contains(name)) {
-                // A file that stays is tried again by the next sweep.
+                // If this fails, the next GC tries again.
                 let _ = fs::remove_file(entry.path());
             }
         }

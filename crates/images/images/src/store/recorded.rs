@@ -69,12 +69,12 @@ fn a_recorded_store_of_format_1_is_opened() {
     for text in ["shoal/recorded:1", &expected.id, &expected.digests[0], "111111111111"] {
         assert_eq!(store.find(text).unwrap().as_ref(), Some(&expected), "{text}");
     }
-    // The layer was not swept as a leftover, and the short link leads to it.
+    // GC did not remove the layer as a leftover, and the short link leads to it.
     assert_eq!(store.known().layers.get(&expected.layers[0]), Some(&9));
     let link = store.layer_links(&expected.layers).unwrap().remove(0);
     let file = dir.path().join(LAYERS_DIR).join(link).join("recorded");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "format 1\n");
-    // Loaded again, the image gets layers that are settled; the old ones serve their containers.
+    // Loading the image again gives it layers in the current form. Containers keep the old ones.
     let again = store_layer(&store);
     let image = store.add_image(StoredImage { layers: vec![again.clone()], ..expected.clone() });
     assert_eq!(image.unwrap().layers, [again]);
@@ -105,7 +105,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// As after a sweep whose end could not be written down.
+/// Simulates a GC run whose result could not be recorded.
 #[test]
 fn a_layer_that_is_gone_is_fetched_again() {
     let dir = tempfile::tempdir().unwrap();

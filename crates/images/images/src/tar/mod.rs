@@ -111,7 +111,7 @@ impl<R: TarSource> TarReader<R> {
                 }
                 b'L' => long_path = Some(header::until_zero(&self.read_extension()?).to_vec()),
                 b'K' => long_target = Some(header::until_zero(&self.read_extension()?).to_vec()),
-                // The name of the whole archive.
+                // The volume label of the archive.
                 b'V' => continue,
                 _ => {
                     let records = records.with_defaults(&self.global);
@@ -158,7 +158,7 @@ impl<R: TarSource> TarReader<R> {
     ) -> io::Result<TarEntry> {
         let path = records.text(b"path").or(long_path).unwrap_or_else(|| header.path());
         let kind = match header.type_flag() {
-            // Before directories had a type of their own.
+            // Old archives mark directories only with a trailing slash.
             0 if path.ends_with(b"/") => EntryKind::Directory,
             0 | b'0' | b'7' | b'S' => EntryKind::File,
             b'1' => EntryKind::HardLink,
@@ -171,7 +171,7 @@ impl<R: TarSource> TarReader<R> {
         };
         let size = match kind {
             EntryKind::File => records.number(b"size")?.map_or_else(|| header.size(), Ok)?,
-            // Whatever their size says, nothing follows them.
+            // These types have no data, whatever their size field says.
             _ => 0,
         };
         self.expect_content(size);

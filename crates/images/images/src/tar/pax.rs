@@ -12,7 +12,7 @@ use super::{EXTENSION_BYTES_MAX, Time, invalid_data};
 #[derive(Clone, Debug, Default)]
 pub(super) struct PaxRecords {
     values: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Offsets and lengths: in the oldest form these keys stand there again and again.
+    /// Offsets and lengths. The oldest sparse format repeats these keys.
     sparse_numbers: Vec<u64>,
     bytes: u64,
 }

@@ -32,7 +32,7 @@ impl SparseMap {
                 Some(next) if segment.offset >= end && next <= self.length => end = next,
                 _ => return Err(invalid_data("a sparse file whose pieces overlap")),
             }
-            // No overflow: they lie side by side within the file.
+            // This can't overflow, as the segments don't overlap and are within the file.
             sum += segment.length;
         }
         if sum != stored {

@@ -64,7 +64,7 @@ fn sparse_files_stay_sparse_in_every_format() {
     let dir = tempfile::tempdir().unwrap();
     let file = File::create(dir.path().join("sparse")).unwrap();
     file.set_len(30_000_000).unwrap();
-    // More pieces than a header holds, than one more block, and than one block of text.
+    // More segments than fit in a header, in an extension block, or in one block of text.
     for piece in 0..60u64 {
         file.write_all_at(format!("piece {piece}").as_bytes(), piece * 400_000).unwrap();
     }

@@ -308,15 +308,15 @@ async fn a_refusal_is_answered_with_what_it_asks_for() {
         requested.iter().map(|text| words(text).map_or_else(String::new, line)).collect()
     };
     for (answers, is_taken, shown) in [
-        // The door is open, the repository is not.
+        // The `/v2/` endpoint is open, but the repository is not.
         (vec![open, rejection(), token("a"), good], true, vec!["", "", "", "Bearer a"]),
-        // Taken back before its end.
+        // The token is revoked before it expires.
         (
             vec![rejection(), token("a"), rejection(), token("b"), http("200 OK", "", "{}")],
             true,
             vec!["", "", "Bearer a", "", "Bearer b"],
         ),
-        // Never taken.
+        // The token is never accepted.
         (
             vec![rejection(), token("a"), rejection(), token("b"), rejection()],
             false,

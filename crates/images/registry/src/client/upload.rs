@@ -74,7 +74,8 @@ impl RegistrySession {
                 match self.send(&self.url(&path).await?, RequestPurpose::Shortcut, head).await {
                     // The storage behind the registry cannot be asked safely, so upload the blob.
                     Err(RequestError::Transport(SendError::Downgrade(_))) => Ok(false),
-                    // Some deny a repository that the first upload will make.
+                    // Some registries deny access to a repository that the first upload will
+                    // create.
                     Err(error) if error.is_missing() || error.is_denied() => Ok(false),
                     response => response.map(|_| true),
                 }
@@ -95,7 +96,7 @@ impl RegistrySession {
             if response.status() == StatusCode::CREATED {
                 return true;
             }
-            // It has begun an upload instead.
+            // The registry has started an upload instead.
             if let Some(url) =
                 location(&response).filter(|url| url.origin() == response.url().origin())
             {

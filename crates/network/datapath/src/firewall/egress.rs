@@ -36,7 +36,7 @@ pub(crate) fn ensure(space: &mut NamespaceHandle, device: u32) -> io::Result<()>
     let filters = Message::new(libc::RTM_GETTFILTER, 0, &header(device, 0, EGRESS, 0));
     match space.route.0.dump(filters) {
         Ok(filters) if !filters.is_empty() => return Ok(()),
-        // Nothing to hang it on yet.
+        // There is no device to attach it to yet.
         Ok(_) | Err(_) => {}
     }
     let program = load()?;
@@ -130,7 +130,7 @@ fn load() -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is new and nobody else's.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }
 

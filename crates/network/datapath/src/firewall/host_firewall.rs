@@ -33,7 +33,7 @@ struct RequiredTraffic {
 enum Allowance {
     From(String),
     To(String),
-    /// Frames that the kernel shows to the filters of routers (`br_netfilter`).
+    /// Bridged frames that the kernel passes through the forward chains (`br_netfilter`).
     Within(String),
     Port(u16),
 }

@@ -35,7 +35,7 @@ struct Layout {
     in_link: usize,
     out_link: usize,
     protocol: usize,
-    /// Of all that is asked without a match.
+    /// The size of the fields that are matched without a match extension.
     selector: usize,
     target: usize,
     /// The offset of the rule's match extensions.
@@ -49,7 +49,7 @@ impl LegacyTable {
             Family::V4 => "/proc/thread-self/net/ip_tables_names",
             Family::V6 => "/proc/thread-self/net/ip6_tables_names",
         };
-        // A kernel that does not have them at all has no such file.
+        // The file doesn't exist if the kernel lacks legacy iptables.
         let names = fs::read_to_string(file).unwrap_or_default();
         if !names.lines().any(|name| name == "filter") {
             return Ok(None);
@@ -215,7 +215,7 @@ fn raw_socket(family: Family) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is new and nobody else's.
+    // SAFETY: the descriptor is new, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -320,7 +320,7 @@ mod tests {
                 let socket = raw_socket(family).unwrap();
                 let mut info = [0; INFO_BYTES];
                 info[..FILTER.len()].copy_from_slice(FILTER);
-                // Asking for one makes it.
+                // Requesting the table creates it.
                 if let Err(error) = get_option(&socket, family, GET_INFO, &mut info) {
                     testkit::skip(format!(
                         "this kernel has no legacy tables of {family:?}: {error}"

@@ -62,7 +62,7 @@ fn set(name: &'static str, parts: &[(u32, u32)], kind: SetKind) -> Set {
 fn joined(parts: &[(u32, u32)]) -> (u32, u32) {
     let kinds: Vec<u32> = parts.iter().map(|(kind, _)| *kind).collect();
     let bytes = match parts {
-        // A part alone is as long as it is.
+        // A single part needs no padding.
         [(_, bytes)] => *bytes,
         parts => parts.iter().map(|(_, bytes)| bytes.next_multiple_of(4)).sum(),
     };

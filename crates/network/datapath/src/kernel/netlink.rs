@@ -137,21 +137,22 @@ impl NetlinkSocket {
     /// `protocol` is NETLINK_ROUTE or NETLINK_NETFILTER.
     pub(crate) fn open(protocol: libc::c_int) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
-        // SAFETY: three numbers; the result is a new descriptor that we own.
+        // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
         let fd = unsafe { libc::socket(libc::AF_NETLINK, kind, protocol) };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: just made, known to nobody else.
+        // SAFETY: the descriptor is new, and nothing else owns it.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let limit = libc::timeval { tv_sec: RESPONSE_TIMEOUT_SECONDS, tv_usec: 0 };
         set_option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &limit)?;
-        // Strict: dumps may be filtered. Kernels before 4.20 do not know it, and do without.
+        // Strict checking enables filtered dumps. Kernels before 4.20 lack it, and work without it.
         let item: libc::c_int = 1;
         for name in [NETLINK_GET_STRICT_CHK, NETLINK_CAP_ACK, NETLINK_EXT_ACK] {
             let _ = set_option(&fd, libc::SOL_NETLINK, name, &item);
         }
-        // A whole load is one packet; without the right to force it, the limit of the host stands.
+        // A whole load is one message. Without permission to force the size, the host's limit
+        // applies.
         for name in [libc::SO_SNDBUFFORCE, libc::SO_RCVBUFFORCE] {
             let _ = set_option(&fd, libc::SOL_SOCKET, name, &BUFFER_BYTES);
         }
@@ -161,9 +162,9 @@ impl NetlinkSocket {
     /// Opens a socket that receives the notifications of these multicast groups.
     pub(crate) fn listen(protocol: libc::c_int, groups: &[libc::c_int]) -> io::Result<Self> {
         let socket = Self::open(protocol)?;
-        // That anything was said is enough; what is not taken would stand in the kernel's memory.
+        // We only need to know that something changed, and unread messages use kernel memory.
         set_option(&socket.fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &NOTIFICATION_BUFFER_BYTES)?;
-        // SAFETY: all zeroes are a valid address: any number, no group.
+        // SAFETY: all zeros is a valid address, with any port ID and no group.
         let mut address: libc::sockaddr_nl = unsafe { std::mem::zeroed() };
         address.nl_family = libc::AF_NETLINK as libc::sa_family_t;
         // SAFETY: the address is live and its size is given.
@@ -307,14 +308,14 @@ impl NetlinkSocket {
     }
 
     fn send(&self, packet: &[u8]) -> io::Result<()> {
-        // SAFETY: the buffer is live and as long as said.
+        // SAFETY: the buffer is live and has the given length.
         let sent =
             unsafe { libc::send(self.fd.as_raw_fd(), packet.as_ptr().cast(), packet.len(), 0) };
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 
     fn receive(&mut self, flags: libc::c_int) -> io::Result<usize> {
-        // SAFETY: the buffer is live and as long as said.
+        // SAFETY: the buffer is live and has the given length.
         let count = unsafe {
             let buffer = self.buffer.as_mut_ptr().cast();
             libc::recv(self.fd.as_raw_fd(), buffer, self.buffer.len(), flags)
@@ -366,7 +367,7 @@ impl NetlinkSocket {
 
 /// Adds the kernel's extended error message, to help with debugging.
 fn with_kernel_message(code: i32, payload: &[u8]) -> io::Error {
-    // The number, and the header of the request.
+    // Skip the error number and the request's header.
     let words = payload.get(20..).and_then(|rest| attribute(rest, ERROR_MESSAGE));
     if let Some(words) = words {
         let words = String::from_utf8_lossy(words);

@@ -44,7 +44,7 @@ impl NextHops {
                 Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                     find(socket, id)? == Some((link, via))
                 }
-                // Before Linux 5.3 there are none.
+                // Nexthop objects need Linux 5.3.
                 Err(_) => false,
             };
             if created {

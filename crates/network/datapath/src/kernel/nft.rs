@@ -34,7 +34,7 @@ pub(crate) mod priority {
     pub(crate) const SOURCE: i32 = 100;
 }
 
-/// Types as nft names them, for those who list a table.
+/// Data types as `nft` names them, so that it can list our tables.
 pub(crate) mod kind {
     pub(crate) const V4: u32 = 7;
     pub(crate) const V6: u32 = 8;

@@ -29,8 +29,8 @@ pub(crate) struct Link {
     /// For example `veth` or `bridge`. It is empty for a physical device.
     pub(crate) kind: String,
     pub(crate) vxlan: Option<Vxlan>,
-    /// The namespace that its packets come from and go to, by the number that the kernel has for
-    /// it in the namespace of the link; `None`: the link's own.
+    /// The namespace that carries its packets, as a namespace ID relative to the link's namespace.
+    /// `None` means the link's own.
     pub(crate) underlay: Option<i32>,
     /// The length of its transmit queue.
     pub(crate) queue: u32,
@@ -125,7 +125,7 @@ impl RouteSocket {
     pub(crate) fn forwarding(&mut self, link: u32) -> io::Result<Vec<(MacAddress, IpAddr)>> {
         let header = neighbour_header(libc::AF_BRIDGE as u8, 0, 0, 0);
         let answers = match self.0.dump(Message::new(libc::RTM_GETNEIGH, 0, &header)) {
-            // A kernel without bridges answers so where there is nothing.
+            // A kernel without bridge support returns this instead of an empty list.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Vec::new(),
             answers => answers?,
         };
@@ -314,7 +314,7 @@ fn address_message(kind: u16, flags: u16, link: u32, net: IpNet, alone: bool) ->
 /// The target of a route, as it appears in a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RouteTo {
-    /// `None`: unreachable.
+    /// `None` for an `unreachable` route.
     pub(crate) link: Option<u32>,
     pub(crate) via: Option<IpAddr>,
     /// The nexthop object that stands for the link and the gateway.

@@ -30,7 +30,7 @@ impl Entry {
         match self.state {
             LISTEN => false,
             FIN_WAIT_2 => self.owned,
-            // Programs that forget to close keep such ones for ever.
+            // A process that forgets to close keeps such a socket forever.
             CLOSE_WAIT => self.unsent > 0 || self.idle_ms < CLOSE_WAIT_MILLIS,
             _ => true,
         }
@@ -81,7 +81,7 @@ fn parse(response: &[u8]) -> Option<Entry> {
     };
     Some(Entry {
         state,
-        // One of IPv6 takes connections of IPv4 too.
+        // An IPv6 socket also accepts IPv4 connections.
         local: parse_ip(address)?.to_canonical(),
         port,
         owned: number(68)? != 0,
@@ -158,7 +158,7 @@ mod tests {
             let _both = server.accept()?;
             assert_eq!(open_to(&loopback("127.0.0.1"))?, 1);
             assert_eq!(open_to(&loopback("::1"))?, 1);
-            // Only one side has ended it: the answer may still come.
+            // Only one side has closed, so the response may still come.
             over_v4.write_all(b"question")?;
             over_v4.shutdown(Shutdown::Write)?;
             assert_eq!(open_to(&loopback("127.0.0.1"))?, 1);

@@ -22,7 +22,7 @@ pub(crate) struct SourceRule {
 /// When a rule is consulted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RulePriority {
-    /// Instead of the main table.
+    /// Looked up before the main table.
     Before = 10_000,
     /// Only for destinations that the main table has no route for.
     After = 40_000,

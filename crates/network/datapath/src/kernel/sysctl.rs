@@ -136,10 +136,10 @@ const ROUTER: &[(&str, &str)] = &[
     ("net/ipv6/conf/default/accept_ra", "0"),
     ("net/ipv4/conf/all/send_redirects", "0"),
     ("net/ipv4/conf/default/send_redirects", "0"),
-    // Answers go back by the connection, not by the route to their destination.
+    // Replies follow the connection, not the route to their destination.
     ("net/ipv4/conf/all/rp_filter", "0"),
     ("net/ipv4/conf/default/rp_filter", "0"),
-    // Errors carry the address of the link that the packet came by: it is known at the other end.
+    // Send ICMP errors from the inbound link's address, which the other end knows.
     ("net/ipv4/icmp_errors_use_inbound_ifaddr", "1"),
     ("net/ipv4/icmp_ratelimit", "0"),
     ("net/ipv6/icmp/ratelimit", "0"),

@@ -32,7 +32,8 @@ impl DataPathState {
         wanted: &ContainerNetwork,
         started: impl FnOnce(&LocalContainer),
     ) -> io::Result<NetworkSandbox> {
-        // Before a namespace is taken for it, which would be lost with each attempt.
+        // Check this before taking a namespace from the pool, or each failed attempt would waste
+        // one.
         for item in wanted.attachments.iter().chain(&wanted.connected) {
             if !self.is_local(item.network) {
                 self.known_network(item.network)?;
@@ -44,7 +45,7 @@ impl DataPathState {
         let mut gone = Vec::new();
         if let Some(known) = known.filter(|known| *known != container) {
             match extends(&known, &container) {
-                // What stays is not touched.
+                // Links that stay are not touched.
                 true => gone = missing_links(&known, &container),
                 false => self.disconnect(&wanted.id)?,
             }
@@ -52,7 +53,7 @@ impl DataPathState {
         self.records.write(&wanted.id, &container)?;
         self.ensure_namespace(wanted, created.as_ref())?;
         started(&container);
-        // The links first: what leads to a container needs them.
+        // Create the links first, because the routes to the container need them.
         let changes = self.planner.attach(&wanted.id, container.clone());
         let connected = self.connect(&wanted.id, RouteRestore::Elsewhere, created);
         self.apply_changes(changes, &BTreeSet::new())?;
@@ -326,7 +327,7 @@ impl DataPathState {
         };
         let known = self.interfaces(&container);
         let alias = self.names.alias_of(id);
-        // First, for one's name may be another link's.
+        // Do this first, because one link's new name may be another's old one.
         let claimed = self.claim(prepared, &known, &alias, &mut inside)?;
         let mut laid = claimed.clone();
         for (end, interface) in &known {
@@ -342,7 +343,7 @@ impl DataPathState {
             if claimed.contains(end) {
                 continue;
             }
-            // One that is left of an earlier namespace is found when it is in the way.
+            // A link left from an earlier namespace is detected when its name conflicts.
             let near = if new { None } else { space.index_of(&end.link)? };
             if near.is_some() && far.is_some_and(|link| link.up) {
                 continue;
@@ -416,7 +417,7 @@ impl DataPathState {
         if state == NamespaceState::Empty {
             return inside.apply(&container::additions(&wanted)).map(|()| 0);
         }
-        // What a container added itself is its own affair.
+        // Leave alone whatever the container added itself.
         inside.repair(&wanted, netplan::SurplusPolicy::Keep)
     }
 
@@ -429,7 +430,7 @@ impl DataPathState {
         for id in &all {
             if self.containers.is_mounted(id) && !self.is_connected(id)? {
                 count += 1;
-                // One that cannot be mended must not keep the others from it.
+                // A container that can't be repaired must not block the others.
                 let mended = self.connect(id, RouteRestore::Here, None).map(drop);
                 result = result.and(mended);
             }

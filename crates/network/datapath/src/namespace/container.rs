@@ -226,7 +226,7 @@ pub(crate) fn host_lines(
         Some(first) => {
             first.v4.map(IpAddr::V4).into_iter().chain(first.v6.map(IpAddr::V6)).collect()
         }
-        // On the host's network, or on none: what answers there is the loopback.
+        // With the `host` or `none` network, the container's address is loopback.
         None => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
     };
     if !wanted.hostname.is_empty() {
@@ -299,7 +299,7 @@ impl ConnectResult {
         let Some(mut inside) = self.inside else { return Ok(()) };
         let mut looks = 0..ADDRESS_POLLS;
         for address in container.links.iter().filter_map(|end| end.v6) {
-            // The kernel's thread has its turn where this one runs.
+            // Let the kernel's worker thread run on this CPU.
             std::thread::yield_now();
             while !inside.route.is_local(address.into())?
                 && let Some(look) = looks.next()

@@ -24,7 +24,7 @@ pub(crate) struct NamespaceHandle {
     pub(crate) route: RouteSocket,
     kind: Ownership,
     links: BTreeMap<String, u32>,
-    /// A link of the changes that are carried out is not there; the list is a fresh one.
+    /// A link that the changes refer to is missing, even after listing the links again.
     missed: bool,
     filter: Option<Filter>,
     /// A change failed halfway, or something is not as it was left.
@@ -34,9 +34,9 @@ pub(crate) struct NamespaceHandle {
 /// How much of a namespace Shoal manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ownership {
-    /// All of it.
+    /// We own everything in the namespace.
     Own,
-    /// One link and one table.
+    /// We own only one link and one table.
     Host { link: String },
     /// A container's namespace, in which addresses get no route to their prefix.
     Container,
@@ -96,7 +96,7 @@ impl Filter {
                 {
                     installed.fingerprint = Some(print);
                 }
-                // An earlier build's may be full of what we have not heard of yet.
+                // An earlier build's table may be full of elements that we don't know about yet.
                 TableState::Different if surplus == SurplusPolicy::Keep => {}
                 TableState::Matching(_) | TableState::Different | TableState::Missing => {
                     let elements = if number == 0 { all_elements(desired) } else { Vec::new() };
@@ -181,7 +181,7 @@ impl NamespaceHandle {
         Ok(self.links.get(name).copied())
     }
 
-    /// The links that were there at the last look, with their indexes.
+    /// The links from the last listing, with their indexes.
     pub(crate) fn links(&self) -> &BTreeMap<String, u32> {
         &self.links
     }
@@ -402,7 +402,7 @@ impl NamespaceHandle {
     fn try_repair(&mut self, desired: &DesiredState, surplus: SurplusPolicy) -> io::Result<usize> {
         let mut certain = self.filter.is_none();
         if let Some(filter) = &mut self.filter {
-            // What happens from here on is heard by the next look.
+            // Changes from here on are seen by the next check.
             filter.changes.has_notifications();
             let generation = filter.socket.generation()?;
             certain = filter.is_verified && generation == filter.generation;
@@ -422,7 +422,7 @@ impl NamespaceHandle {
             };
             installed = created.count;
             if created.elements {
-                // They were made with the table.
+                // They were created with the table.
                 desired.route_changes_from(&observed, surplus)
             } else {
                 observed.elements = self.observe_elements()?;

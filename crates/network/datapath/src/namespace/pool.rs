@@ -104,10 +104,10 @@ impl NamespacePool {
         let place = host.try_clone()?;
         let serve = move || {
             let _ = enter(&place, || {
-                // It ends with the one who asks.
+                // The thread exits when the requester is dropped.
                 while let Ok(Order { number, links }) = asks.recv() {
                     let mut spare = PooledNamespace::create(resolver_port);
-                    // Our ends' namespaces are held no longer: they must be able to end.
+                    // Don't keep the namespaces of our ends open, or they could never be freed.
                     for (planned, place) in links {
                         if let Ok(spare) = &mut spare {
                             spare.connect(planned, &place);
@@ -231,7 +231,7 @@ impl NamespacePool {
             links: near,
             spare: None,
         };
-        // More than it has room for are on their way only after many were given up.
+        // The queue is only full after many orders have been abandoned.
         let requested = self.orders.try_send(Order { number: self.number, links }).is_ok();
         if requested {
             self.all.push(waiting);
@@ -244,7 +244,7 @@ impl DataPathState {
     /// Refills the pool after a container on these networks. This must not run while a container is
     /// waiting, because the kernel has a single lock for the links of all namespaces.
     pub(crate) fn refill_pool(&mut self, networks: Vec<NetworkId>) {
-        // What cannot be made is asked for again after the next container only.
+        // If creation fails, it is retried only after the next container.
         self.pool.record_use(networks);
         while let Some(networks) = self.pool.missing() {
             let links = self.plan_links(&networks);
@@ -458,7 +458,7 @@ mod tests {
         let mut pool = start(&host);
         order(&mut pool, &[network(1)], &[(Some(network(1)), &sandbox), (None, &mesh)]);
         assert_eq!(pool.links().collect::<Vec<_>>(), ["t10", "t11"]);
-        // Not to another network's, nor to one that is on none.
+        // A namespace isn't given to a container on another network, or on none.
         assert_eq!(near(&pool.take(&[network(2)]).unwrap(), None), None);
         assert_eq!(near(&pool.take(&[]).unwrap(), None), None);
         let mut spare = pool.take(&[network(1)]).unwrap();
@@ -470,10 +470,10 @@ mod tests {
             let end = links.iter().find(|link| link.index == item.far).unwrap();
             assert_eq!((end.kind.as_str(), end.mtu, end.up), ("veth", 1400, true));
             assert_eq!((&end.name, end.mac), (&format!("eth{at}"), item.mac));
-            // Locally administered, and nobody else's.
+            // The MAC address is locally administered and unicast.
             assert_eq!(item.mac[0] & 3, 2, "{:?}", item.mac);
         }
-        // Without one that waits, one is made.
+        // If none is waiting, one is created.
         assert_eq!(near(&pool.take(&[network(1)]).unwrap(), None), None);
         drop(spare);
         eventually(|| !has_link(&mesh, "t11") && !has_link(&sandbox, "t10"));
@@ -523,7 +523,7 @@ mod tests {
         let two = vec![network(2)];
         assert_eq!(after(&[1]), [&any, &any, &any, &any].map(Vec::clone));
         assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
-        // That one was taken, and what is for any is left alone.
+        // That one was taken, and the general-purpose ones are left alone.
         assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
         assert_eq!(after(&[2]), [&any, &any, &any, &any].map(Vec::clone));
         assert_eq!(after(&[2]), [&any, &any, &any, &two].map(Vec::clone));

@@ -98,7 +98,7 @@ fn encode(container: &LocalContainer) -> String {
         text += &format!("port {protocol} {} {} {host}\n", port.published, port.target);
     }
     text += "end\n";
-    // A released daemon reads no further: what it does not know stands here.
+    // Released daemons stop reading here, so newer fields go after this point.
     for domain in &container.search {
         text += &format!("search {domain}\n");
     }

@@ -91,7 +91,7 @@ impl DataPathState {
         }
         let has_hook = self.kernel.egress_hook;
         let Some(handle) = self.handles.get_mut(&NamespaceId::Mesh) else { return Ok(()) };
-        // The hook is the device's: it goes with it.
+        // The hook belongs to the device, and is removed with it.
         let device = handle.index(link::VXLAN)?;
         let hooked = device.filter(|_| has_hook);
         handle.set_tables(format!("{gateways:?} {port:?} {hooked:?}"), || {
@@ -99,7 +99,7 @@ impl DataPathState {
             all.extend(hooked.map(|_| tables::mesh::return_table()));
             all
         });
-        // Without it all else goes on; that it is missing was said at start.
+        // Everything else works without it, and its absence was logged at startup.
         if let Some(device) = device.filter(|_| !has_hook)
             && let Err(error) = egress::ensure(handle, device)
         {
@@ -214,7 +214,7 @@ impl DataPathState {
         };
         loop {
             match underlay.route.request(make()) {
-                // A removed namespace takes its device along some time later.
+                // The device of a removed namespace disappears some time later.
                 Err(error)
                     if error.raw_os_error() == Some(libc::EEXIST) && Instant::now() < limit =>
                 {
@@ -239,7 +239,7 @@ impl DataPathState {
         {
             return Ok(());
         }
-        // An end alone leads nowhere.
+        // Without its peer, the link is useless.
         if let Some(near) = near {
             self.host.route.batch(vec![route::delete_link(near)], route::ABSENT)?;
         } else if let Some(far) = far {

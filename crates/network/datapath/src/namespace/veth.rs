@@ -47,7 +47,7 @@ impl VethPair<'_> {
             mtu: interface.mtu,
             namespace: Some(namespace),
         };
-        // Nobody on a network sends with another's address; the mesh has a rule for both families.
+        // Containers must not spoof addresses on a network. The mesh has a rule for both families.
         let strict = end.network.is_some();
         let all = vec![
             add_pair(&near, &far),
@@ -86,7 +86,7 @@ pub(crate) fn prepare(
     let far = inside.refresh_links()?.into_iter().find(|link| link.name == *name);
     let far = far.ok_or(io::ErrorKind::NotFound)?;
     inside.route.request(route::set_up(far.index))?;
-    // The kernel sees the other end's carrier when it is asked.
+    // Querying the link makes the kernel notice the other end's carrier.
     outside.index_of(near)?;
     Ok((far.index, far.mac))
 }

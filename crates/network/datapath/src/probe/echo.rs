@@ -42,13 +42,13 @@ impl ProbeSocket {
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the descriptor is new and nobody else's.
+        // SAFETY: the descriptor is new, and nothing else owns it.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
-        // Packets leave as they are: neither cut nor held back for what was learned of sizes.
+        // Send packets as they are, without fragmenting them or applying the cached path MTU.
         set_option(&fd, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, &PMTUDISC_PROBE)?;
         set_option(&fd, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, &1i32)?;
         set_option(&fd, libc::SOL_SOCKET, libc::SO_RCVBUF, &RECEIVE_BYTES)?;
-        // A bit that is set keeps that kind out.
+        // A set bit blocks that ICMP type.
         let mut filter = [0xff_u8; 32];
         let byte = usize::from(ECHO_REPLY) / 32 * 4;
         let bit = u32::from(ECHO_REPLY) % 32;
@@ -154,7 +154,7 @@ impl AsFd for ProbeSocket {
 
 impl AsyncProbeSocket {
     pub(crate) fn new(socket: ProbeSocket) -> io::Result<Self> {
-        // SAFETY: the socket owns its descriptor, and always answers the same one while it lives.
+        // SAFETY: the socket owns its descriptor, and returns the same one for as long as it lives.
         let fd = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE)? };
         Ok(Self(fd))
     }

@@ -25,7 +25,7 @@ use crate::{DataPath, failed};
 /// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SilentPeers {
-    /// Their numbers.
+    /// Their node numbers.
     pub silent: BTreeSet<u32>,
     /// How many peers are watched.
     pub watched: usize,
@@ -164,7 +164,7 @@ impl DataPath {
             let answers = async {
                 match &asker {
                     Some(asker) => asker.replies().await,
-                    // Without a device everybody is silent.
+                    // Without a device, no peer replies.
                     None => std::future::pending().await,
                 }
             };
@@ -184,7 +184,7 @@ impl DataPath {
                     let now = Millis::from_duration(started.elapsed());
                     let Some(all) = measure.next(now) else { return Ok(measure.results()) };
                     for (number, size) in all {
-                        // What cannot be sent is not answered, which says enough.
+                        // A probe that can't be sent gets no reply, which is handled anyway.
                         let _ = asker.as_ref().map(|asker| asker.send(number, size));
                     }
                 }
@@ -225,7 +225,7 @@ impl MonitorTask {
         let mut failing = BTreeSet::new();
         for probe in probes {
             if !failing.contains(&probe.scope) && !self.send_probe(&probe).await {
-                // Its device may be another one by now.
+                // Its device may have been replaced.
                 failing.insert(probe.scope);
                 if let Some((_, reader)) = self.sockets.remove(&probe.scope) {
                     reader.abort();
@@ -241,9 +241,9 @@ impl MonitorTask {
         }
         let Some((socket, _)) = self.sockets.get(&probe.scope) else { return false };
         match socket.send(probe.number, probe.size) {
-            // Larger than the device takes just now: it will not be answered.
+            // It exceeds the device's current MTU, so it counts as unanswered.
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => true,
-            // A full queue is no reason to begin anew.
+            // A full queue is no reason to reopen the socket.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => true,
             sent => sent.is_ok(),
         }

@@ -40,7 +40,7 @@ impl DataPathState {
         let mut all: Vec<HostPortPlan> = Vec::new();
         for request in requests {
             let PortRequest { protocol, target, first, last, .. } = *request;
-            // IPv6 cannot leave the loopback: netd carries ::1 to the same port of 127.0.0.1.
+            // IPv6 can't leave loopback, so netd forwards ::1 to the same port on 127.0.0.1.
             let is_carried = request.host == Some(Ipv6Addr::LOCALHOST.into());
             let address = match is_carried {
                 true => Some(Ipv4Addr::LOCALHOST.into()),
@@ -106,7 +106,7 @@ impl DataPathState {
         let bound = enter(&self.namespace, || match protocol {
             PortProtocol::Tcp => TcpListener::bind(at).map(drop),
             PortProtocol::Udp => UdpSocket::bind(at).map(drop),
-            // Only the address is tried; the reservation finds a holder of the port.
+            // This only tests the address. The reservation detects whether the port is in use.
             PortProtocol::Sctp => UdpSocket::bind((at.ip(), 0)).map(drop),
         });
         bound.map_err(|error| {

@@ -61,7 +61,7 @@ fn connections_are_tracked_from_the_first_virtual_address_on() {
             early.push(connection);
         }
         assert!(!tracks(lab, 0) && !tracks(lab, 1));
-        // The service has names only: nothing is balanced for it.
+        // The service uses DNS only, so it has no load balancing.
         let service = lab.add_service(1, 1, &[]);
         lab.network_map.services[0].mode = EndpointMode::Dnsrr;
         for host in &lab.hosts {
@@ -79,7 +79,7 @@ fn connections_are_tracked_from_the_first_virtual_address_on() {
         }
         for address in [v4(1, 201), v6(1, 201)] {
             assert!(request(client, (address, 80)).unwrap().starts_with("server "));
-            // A task comes to itself, though it was there before.
+            // A task can reach itself, even though it existed before the service.
             assert!(request(server, (address, 80)).unwrap().starts_with("server "));
         }
         early.iter_mut().for_each(assert_still_open);
@@ -111,7 +111,7 @@ fn a_new_daemon_keeps_connections_whose_virtual_address_is_gone() {
     });
 }
 
-/// The kernel itself would say so a few times a second only.
+/// The kernel's own ICMP errors are limited to a few per second.
 #[test]
 fn a_task_that_is_gone_refuses_every_connection_on_a_network_that_tracks_nothing() {
     in_lab(2, async |lab| {

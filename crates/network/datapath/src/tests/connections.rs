@@ -61,7 +61,7 @@ fn open_connections_are_remembered_for_a_day_in_every_table() {
             assert_eq!(all.len(), 1, "{address}");
             assert!(all[0].is_open() && all[0].seconds > 24 * 3_600, "{address}: {all:?}");
         }
-        // Nothing of the mesh is tracked by the host of the task.
+        // The task's host tracks no mesh connections.
         assert_eq!(tracked(&lab.hosts[1].namespace, v4(INGRESS, 20)), []);
     });
 }
@@ -167,7 +167,7 @@ fn datagrams_of_an_open_socket_leave_a_backend_that_left() {
             part.serving = false;
             update.endpoints.push(part);
             lab.hosts[0].path.update(update).await.unwrap();
-            // The flow is forgotten soon after, apart from the update.
+            // The flow is removed soon afterwards, independently of the update.
             let started = Instant::now();
             while who(socket) == before[index] {
                 assert!(started.elapsed() < Duration::from_secs(5), "it still goes there");

@@ -176,7 +176,7 @@ fn unencrypted_packets_are_dropped_and_reported() {
         assert_eq!((status.clear_in, status.clear_out, status.strange), (5, 0, 0));
         let check = path.diagnose(network(1)).await.unwrap();
         assert_eq!(check.unknown_senders, [IpAddr::from([192, 0, 2, 100])]);
-        // Those of the plain one are taken from the peer.
+        // Packets of the unencrypted network are accepted from the peer.
         let plain_end = lab.attach(1, &wanted("plain", &[2], 13)).await;
         let plain = Sources::start(&plain_end.netns, 9);
         send(&lab.hosts[0].namespace, &forged(2), (lab.hosts[1].address, 4789));
@@ -211,7 +211,7 @@ fn a_device_that_bypasses_the_tunnel_is_captured_and_recreated() {
         let pair = pair(lab, &mut runners).await;
         assert!(pair.passes());
         assert_silence(&capture, 1);
-        // The protection is off: in the wrong namespace, and without the belt.
+        // Disable the protection: use the wrong namespace, and remove the firewall safeguard.
         for host in 0..2 {
             create_device_manually(lab, host, lab.hosts[host].address);
             flush(&lab.hosts[host].namespace);
@@ -240,7 +240,7 @@ fn a_device_that_bypasses_the_tunnel_is_captured_and_recreated() {
             received.clear.contains_key(&vni(1)) && received.contains(WORD),
             "the ear hears it"
         );
-        // With the belt alone nothing leaves, and nothing of it is taken.
+        // With only the firewall safeguard, nothing leaves and nothing is accepted.
         let before = received.clear[&vni(1)];
         for host in &lab.hosts {
             host.path
@@ -251,7 +251,7 @@ fn a_device_that_bypasses_the_tunnel_is_captured_and_recreated() {
         assert!(pair.nothing_passes());
         assert!(counts(&lab.hosts[0].path).await[CLEAR_OUT] > 0);
         assert_eq!(capture.heard().clear[&vni(1)], before);
-        // The devices are found out, though nothing but their namespace is wrong.
+        // The devices are detected, although only their namespace is wrong.
         create_device_manually(lab, 0, netplan::tunnel_v4(lab.hosts[0].number).into());
         for host in &lab.hosts {
             assert!(host.path.repair().await.unwrap() > 0);
@@ -300,7 +300,7 @@ fn a_member_of_one_network_does_not_reach_another_through_the_tunnel() {
         eventually("its own network's arrives", || !received.sources().is_empty()).await;
         assert_eq!(received.sources(), [IpAddr::from([10, 0, 1, 77])].into());
         assert_eq!(counts(&lab.hosts[0].path).await[STRANGE], 5);
-        // Nor does anything else of the tunnel's.
+        // Nothing else in the tunnel's namespace does either.
         run_in(&tunnel, "ip addr show");
         send(&tunnel, b"hello", (netplan::tunnel_v4(to).into(), 9));
         let path = lab.hosts[0].path.clone();
@@ -525,7 +525,7 @@ fn tunnel_problems_are_reported() {
         }
         settle(lab, &mut runners).await;
         assert_eq!(problem().await, "");
-        // The way takes less than it should, and says nothing. A bridge lets joined packets pass.
+        // The path silently drops large packets. A bridge lets coalesced packets through.
         for host in &lab.hosts {
             run_in(&host.namespace, "ip link set eth0 gso_max_segs 1");
         }
@@ -534,7 +534,7 @@ fn tunnel_problems_are_reported() {
         let output = problem().await;
         assert!(output.contains("packets of 1370 bytes do not pass"), "{output}");
         lab.shrink(1, 1500);
-        // Its key is another one than it says.
+        // Its key differs from the one that it published.
         runners[1].generate_key(1);
         let mut wrong = update_for(lab, &runners, 0);
         for peer in &mut wrong.peers {
@@ -576,7 +576,7 @@ fn the_status_lists_current_peers_and_their_handshakes_age() {
             second.tunnels[0].peers[0].observation.handshake_age > peer.observation.handshake_age
         );
 
-        // Of a peer that is gone nothing is said, though the engine may still know of it.
+        // A removed peer is not reported, although the engine may still know it.
         let mut update = update_for(lab, &runners, 0);
         update.peers.clear();
         path.update(update).await.unwrap();

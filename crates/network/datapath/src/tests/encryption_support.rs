@@ -106,7 +106,7 @@ impl TunnelRunner {
         let seen =
             self.engines.iter().map(|(generation, (engine, _))| observation(*generation, engine));
         host.path.report_tunnels(seen.collect()).await.unwrap();
-        // Where the kernel encrypts it is looked at by itself.
+        // Kernel encryption has its own tests.
         host.path
             .with_node("look", |node: &mut DataPathState| node.poll_tunnel(true))
             .await
@@ -208,7 +208,7 @@ pub(super) async fn connect_all(lab: &Lab, runners: &mut [TunnelRunner]) {
     loop {
         let mut connected = true;
         for (host, runner) in lab.hosts.iter().zip(runners.iter_mut()) {
-            // Twice: it may be told of its device by the first.
+            // Run twice, because the first pass may only tell it about its device.
             runner.serve(host).await;
             runner.serve(host).await;
             let tunnels = host.path.observe_encryption().tunnels;
@@ -220,8 +220,8 @@ pub(super) async fn connect_all(lab: &Lab, runners: &mut [TunnelRunner]) {
         if connected {
             return;
         }
-        // Who answered a handshake counts it with the first packet that follows. When that one is
-        // lost, the next says it, as those do by which nodes look at their paths.
+        // The responder counts a handshake only with the first packet after it. If that is lost,
+        // another packet has to confirm it, as path probes do in a real cluster.
         if limit.saturating_duration_since(Instant::now()) < Duration::from_secs(15) {
             for host in &lab.hosts {
                 let _ = host.path.diagnose(network(1)).await;
@@ -295,12 +295,12 @@ impl Capture {
         let socket = enter(namespace, || {
             let all = (libc::ETH_P_ALL as u16).to_be();
             let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
-            // SAFETY: three numbers; the result is a new descriptor that we own.
+            // SAFETY: the call takes no pointers, and returns a new descriptor that we own.
             let fd = unsafe { libc::socket(libc::AF_PACKET, kind, i32::from(all)) };
             if fd < 0 {
                 return Err(std::io::Error::last_os_error());
             }
-            // SAFETY: just made, known to nobody else.
+            // SAFETY: the descriptor is new, and nothing else owns it.
             let socket = unsafe { OwnedFd::from_raw_fd(fd) };
             let limit = libc::timeval { tv_sec: 0, tv_usec: 20_000 };
             crate::kernel::netlink::set_option(
@@ -326,7 +326,7 @@ impl Capture {
         let thread = std::thread::spawn(move || {
             let mut buffer = vec![0; 70_000];
             while !stopped.load(Ordering::Relaxed) {
-                // SAFETY: the buffer is live and as long as said.
+                // SAFETY: the buffer is live and has the given length.
                 let count = unsafe {
                     let place = buffer.as_mut_ptr().cast();
                     libc::recv(socket.as_raw_fd(), place, buffer.len(), 0)
@@ -339,7 +339,7 @@ impl Capture {
         Self { stop, heard: received, thread: Some(thread) }
     }
 
-    /// Returns the capture so far; waits for frames that are under way.
+    /// Returns the capture so far, after waiting for frames in flight.
     pub(super) fn heard(&self) -> CapturedTraffic {
         let frames = || self.heard.lock().frames;
         let mut before = frames();
@@ -489,7 +489,7 @@ pub(super) async fn rotate(lab: &Lab, runners: &mut [TunnelRunner], skew: Durati
     for index in 0..runners.len() {
         runners[index].generate_key(2);
         lab.hosts[index].path.set_keys(runners[index].keys()).await.unwrap();
-        // It is published before anybody has it.
+        // The key is published before any peer has it.
         for host in 0..runners.len() {
             lab.hosts[host].path.update(update_for(lab, runners, host)).await.unwrap();
         }

@@ -49,7 +49,7 @@ fn a_final_drop_is_passed_and_an_explicit_one_is_obeyed() {
         assert_eq!(comments(&host.namespace), ["shoal-h1", "shoal-h1", ""]);
         assert_eq!(host.path.repair().await.unwrap(), 0);
 
-        // The administrator's word is before ours, also when it comes later.
+        // The administrator's rule takes precedence over ours, even if it is added later.
         let target = Rule::new().protocol(6).load(PayloadBase::Transport, 2, 2, 0);
         let denied = target.equals(0, &8081u16.to_be_bytes()).drop();
         let denied = denied.clone();
@@ -65,7 +65,7 @@ fn a_final_drop_is_passed_and_an_explicit_one_is_obeyed() {
         assert_eq!(comments(&host.namespace), ["", "shoal-h1", "shoal-h1", ""]);
         assert!(request(&lab.client, to(8080)).is_ok());
 
-        // A reload that forgets ours is mended; a firewall without a final drop needs none.
+        // Our rules are restored after a reload. A firewall without a final drop needs none.
         firewall(&host.namespace, vec![Rule::new().reject()]);
         host.path.repair().await.unwrap();
         assert!(request(&lab.client, to(8080)).is_ok());
@@ -142,7 +142,7 @@ fn what_the_administrators_own_chain_drops_is_dropped() {
     });
 }
 
-/// nft lists nothing at all where one table says something that it cannot read.
+/// `nft` lists nothing at all if any table contains something that it can't parse.
 #[test]
 fn nft_lists_our_tables_with_their_comments() {
     in_lab(1, async |lab| {
@@ -173,7 +173,7 @@ fn an_edit_after_a_concurrent_change_succeeds_and_reports_it() {
         others.remove(INET, "nobodys")?;
         assert_eq!(ours.edit(&table, &put(2), after)?, UNKNOWN);
         assert_eq!(ours.elements_of(&table, set::VIP4)?.len(), 2);
-        // From then on it is not asked for.
+        // From then on it is not requested.
         assert_eq!(ours.edit(&table, &put(3), UNKNOWN)?, UNKNOWN);
         Ok(())
     })

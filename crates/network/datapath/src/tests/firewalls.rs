@@ -14,7 +14,7 @@ use crate::state::DataPathState;
 
 /// firewalld 1.3.3, of Debian 12, with its default zone.
 const FIREWALLD: &str = include_str!("firewalls/firewalld-1.3");
-/// firewalld 2.3.1, of Debian 13: its table is its own.
+/// firewalld 2.3.1 from Debian 13, which marks its table as owned.
 const FIREWALLD_OWNED: &str = include_str!("firewalls/firewalld-2.3");
 /// ufw 0.36.2 with `allow 22/tcp`, by iptables-nft 1.8.9.
 const UFW: &str = include_str!("firewalls/ufw-0.36");
@@ -198,7 +198,7 @@ fn an_owned_table_stops_nothing_and_is_reported_with_the_fix() {
             host.path.with_node("look", |node| Ok(node.names.gateway.clone())).await.unwrap();
         assert!(output.contains(&format!("--zone=trusted --add-interface={gateway}`")), "{output}");
 
-        // A daemon begins beside it, too.
+        // A daemon also starts alongside it.
         let dir = tempfile::tempdir().unwrap();
         let other = open_in(&host.namespace, host_options(dir.path(), "other", None)).await;
         other.remove_all().await.unwrap();
@@ -211,7 +211,7 @@ fn an_owned_table_stops_nothing_and_is_reported_with_the_fix() {
 
 #[test]
 fn iptables_reads_back_the_port_that_is_let_in() {
-    // Recorded of `iptables -A INPUT -p udp -m udp --dport 4789 -j ACCEPT`, version 1.8.7.
+    // Recorded from `iptables -A INPUT -p udp -m udp --dport 4789 -j ACCEPT`, version 1.8.7.
     const PORT: &str = "24000100090001006d657461000000001400020008000200000000100800010000000001\
         2c00010008000100636d700020000200080001000000000108000200000000000c000300\
         0500010011000000380001000a0001006d61746368000000280002000800010075647000\

@@ -28,7 +28,7 @@ use super::encryption_support::*;
 use super::lab::*;
 use crate::namespace::persistent::enter;
 
-/// A socket that behaves as one of TCP does.
+/// A one-to-one socket, which behaves like TCP.
 fn sctp_socket(family: AddressFamily) -> nix::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC;
     socket::socket(family, SockType::Stream, flags, SockProtocol::Sctp)
@@ -173,7 +173,7 @@ fn sctp_comes_to_a_tasks_own_port_and_to_a_virtual_address() {
         assert_eq!(ask_sctp(&lab.client, (here6, 9000)).unwrap(), "own fd12::100");
         assert!(ask_sctp(&lab.client, (here6, 9001)).is_err());
 
-        // Of a server with several interfaces SCTP chooses the address: it has to bind to one.
+        // SCTP picks the address of a server with several interfaces, so it has to bind to one.
         let web = lab.attach(1, &wanted("web", &[1], 11)).await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let client = namespace_of(&client.netns);
@@ -294,7 +294,7 @@ fn kernel_wireguard_works_and_manual_changes_are_repaired() {
             path.repair().await.unwrap();
             assert_eq!(path.repair().await.unwrap(), 0, "{wrong}");
         }
-        // A device that is gone, with what was to be encrypted.
+        // Delete the device that carries the traffic to be encrypted.
         run_in(&tunnel, "ip link del wg1");
         assert!(pair.nothing_passes());
         let received = ear.heard();

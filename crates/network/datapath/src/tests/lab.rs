@@ -38,7 +38,7 @@ pub(super) struct Lab {
     wire: OwnedFd,
     pub(super) client: OwnedFd,
     pub(super) hosts: Vec<Host>,
-    /// Directory that every host is told, but for its own part and its peers.
+    /// The network map for every host, without the host's own part and its peers.
     pub(super) network_map: NetworkMapUpdate,
     /// The nodes' data path has IPv6 addresses, and the hosts have no others.
     over_v6: bool,
@@ -52,7 +52,7 @@ pub(super) struct Host {
     pub(super) address: IpAddr,
 }
 
-/// Unmounts the namespaces that a failed test left: a mount would hold its namespace for ever.
+/// Unmounts the namespaces that a failed test left, which would otherwise live forever.
 impl Drop for Host {
     fn drop(&mut self) {
         for dir in ["netns", "sandboxes"].map(|name| self.dir.path().join(name)) {
@@ -319,8 +319,8 @@ fn plugged(wire: &OwnedFd, number: u32) -> OwnedFd {
     run_in(&namespace, &format!("ip addr add 192.0.2.{number}/24 dev eth0"));
     run_in(&namespace, &format!("ip addr add fd12::{number}/64 dev eth0 nodad"));
     run_in(&namespace, "ip link set eth0 up");
-    // The kernel's own address comes with the carrier, which is seen when the link is asked for, or
-    // up to a second later. It would be a change of the host in the middle of a test.
+    // The link-local address appears with the carrier, which the kernel notices when the link is
+    // queried or up to a second later. It would look like a host change in the middle of a test.
     for _ in 0..500 {
         run_in(&namespace, "ip link show dev eth0");
         if !run_in(&namespace, "ip -6 addr show dev eth0 scope link").is_empty() {
@@ -355,7 +355,7 @@ fn ipv6(address: IpAddr) -> Option<std::net::Ipv6Addr> {
     }
 }
 
-/// A container on networks, by number, with the address that ends so.
+/// A container on the numbered networks, with the given last byte of its address.
 pub(super) fn wanted(name: &str, networks: &[u8], number: u8) -> ContainerNetwork {
     let attachment = |network: u8| Attachment {
         network: id(1000 + u128::from(network)),

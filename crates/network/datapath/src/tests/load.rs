@@ -113,7 +113,7 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
             space.elements_of(set::VIP4).unwrap().len()
         };
         assert_eq!(spread, SERVICES as usize + 1);
-        // It works as any other.
+        // It works like any other network.
         lab.hosts[1].path.update(lab.update_for(1)).await.unwrap();
         let near = lab.attach(0, &wanted("near", &[1], 10)).await;
         let far = lab.attach(1, &wanted("far", &[1], 12)).await;
@@ -122,7 +122,7 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
         for to in [v4(1, 12), v6(1, 12), v4(1, 201), v6(1, 201)] {
             assert!(request(&from, (to, 80)).unwrap().starts_with("far "), "{to}");
         }
-        // The same again changes nothing, and without the crowd it goes.
+        // Repeating the update changes nothing, and removing the endpoints removes their routes.
         path.update(reported).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0);
         path.update(NetworkMapUpdate { full: true, ..small }).await.unwrap();
@@ -132,7 +132,7 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
     });
 }
 
-/// Whatever happens to a network while it is loaded, the load leaves it whole or a repair does.
+/// If a network is disturbed while it is loaded, either the load or a repair makes it complete.
 #[test]
 fn a_disturbed_load_reaches_the_same_state() {
     in_lab(2, async |lab| {

@@ -102,7 +102,7 @@ fn containers_on_a_bridge_reach_each_other_and_the_world_with_the_hosts_address(
         // It has its own network and nothing else: no link to the mesh, nothing published.
         let links = run_in(&namespace_of(&second.netns), "ip -o link");
         assert_eq!(links.lines().count(), 2, "{links}");
-        // From outside nobody comes in that was not asked.
+        // Unsolicited traffic from outside is blocked.
         run_in(&lab.client, "ip route add 172.17.0.0/16 via 192.0.2.11");
         assert!(request(&lab.client, (item, 80)).is_err());
         host.path.detach("first").await.unwrap();
@@ -132,7 +132,7 @@ fn bridges_are_kept_apart_and_an_internal_one_has_no_way_out() {
         assert!(ask_in(&other, (CLIENT.into(), 80)).is_err());
         assert!(ask_in(&other, (to_open, 80)).is_err());
         assert!(ask_in(&open, (to_inner, 80)).is_err());
-        // Not even with a route of its own making.
+        // Even with a route that the container added itself.
         run_in(&namespace_of(&other.netns), "ip route add default via 10.77.0.1");
         assert!(ask_in(&other, (CLIENT.into(), 80)).is_err());
         assert!(ask_in(&other, (to_open, 80)).is_err());
@@ -140,7 +140,7 @@ fn bridges_are_kept_apart_and_an_internal_one_has_no_way_out() {
     });
 }
 
-/// `br_netfilter` shows frames between ports of one bridge to the filters of routers.
+/// `br_netfilter` passes frames between ports of one bridge through the forward chains.
 #[test]
 fn containers_on_an_internal_bridge_reach_each_other_beside_docker() {
     in_lab(1, async |lab| {
@@ -239,7 +239,7 @@ fn a_new_daemon_finds_networks_and_connections_as_they_were() {
         let _task = Server::start(&task.netns, "task", 80);
         let at: IpAddr = [10, 77, 0, 9].into();
         assert_eq!(request(&lab.hosts[0].namespace, (at, 80)).unwrap(), "task 10.77.0.1");
-        // A service's own networks are mended without touching what was connected.
+        // Repairing a service's networks doesn't touch those that were connected later.
         assert_eq!(lab.attach(0, &wanted("task", &[1], 20)).await, task);
         assert_eq!(lab.hosts[0].path.containers(), before);
     });
@@ -271,7 +271,7 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
         let at = address(&path, "task", own.id);
         assert!(ask_in(&other, (at, 80)).unwrap().starts_with("task 10.77.0."));
         assert!(alive(), "what was open goes on");
-        // eth0 is the overlay's, eth1 the mesh's; the way out stays where it was.
+        // eth0 is on the overlay and eth1 on the mesh. The default route stays unchanged.
         let inside = namespace_of(&task.netns);
         assert!(run_in(&inside, "ip -o addr show dev eth2").contains(&at.to_string()));
         assert!(run_in(&inside, "ip route").starts_with("default via 172.30.240.5 dev eth1"));
@@ -308,7 +308,7 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
         assert!(!run_in(&inside, "ip -o link").contains("eth2"));
         assert_eq!(run_in(&inside, "ip rule").lines().count(), 3, "no rule is left");
         assert!(alive());
-        // With the last container gone, so may the network be.
+        // Once the last container is gone, the network can be removed.
         path.detach("other").await.unwrap();
         path.remove_local(own.id).await.unwrap();
         assert_eq!(own_links(lab), ["gw"]);
@@ -363,7 +363,7 @@ fn a_published_port_leads_to_a_container_on_a_bridge() {
         assert_eq!(request(&lab.client, node).unwrap(), "web 192.0.2.100", "the client is seen");
         let seen = ask_in(&other, node).unwrap();
         assert_eq!(seen, format!("web {}", address(&path, "other", own.id)));
-        // It goes out by its bridge.
+        // Outbound traffic uses its bridge.
         assert_eq!(ask_in(&web, (CLIENT.into(), 80)).unwrap(), "beyond 192.0.2.11");
         let routes = run_in(&namespace_of(&web.netns), "ip route");
         assert!(routes.starts_with("default via 172.17.0.1 dev eth0"), "{routes}");
@@ -483,7 +483,7 @@ fn clients_beyond_a_router_are_answered_by_macvlan() {
         let task = lab.attach(0, &on("task", &[])).await;
         path.connect_container("task", joining(lan.id, Some("192.0.2.50"), &[])).await.unwrap();
         let _task = Server::start(&task.netns, "task", 80);
-        // By the router's far side, as a client beyond it would come.
+        // Connect from the router's far side, like a client behind it.
         run_in(&lab.client, "ip route add 192.0.2.50/32 dev eth0 src 198.51.100.1");
         let to = ([192, 0, 2, 50].into(), 80);
         assert_eq!(request(&lab.client, to).unwrap(), "task 198.51.100.1");

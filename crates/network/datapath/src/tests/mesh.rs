@@ -61,7 +61,7 @@ fn the_clients_address_is_seen_over_both_families_and_protocols() {
     in_lab(2, async |lab| {
         let _web = published(lab).await;
         check_clients_address(lab);
-        // Many bytes come whole, through a node without tasks.
+        // A large transfer arrives intact through a node without tasks.
         let (mut stream, _) = connect(&lab.client, (host_v4(11), 8080)).unwrap();
         io::Write::write_all(&mut stream, &[b'x'; 40]).unwrap();
         io::Write::write_all(&mut stream, b"\n").unwrap();
@@ -92,7 +92,7 @@ fn the_node_itself_and_containers_reach_published_ports() {
             let nobody = request(&from, (Ipv4Addr::LOCALHOST.into(), 8080));
             assert_eq!(nobody.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         }
-        // The only backend comes to itself.
+        // The only backend can reach itself.
         for number in [11, 12] {
             for to in [host_v4(number), host_v6(number)] {
                 let answer = request(&namespace_of(&own), (to, 8080)).unwrap();
@@ -120,7 +120,7 @@ fn what_is_not_published_stays_closed() {
         let three = lab.attach(1, &wanted("three", &[2], 32)).await;
         let _servers =
             [Server::start(&two.netns, "two", 80), Server::start(&three.netns, "three", 80)];
-        // A task's mesh address is nobody's business, on the same node and across nodes.
+        // A task's mesh address is unreachable, from the same node and from others.
         for from in [&near, &far] {
             for (port, to) in [(80, v4(INGRESS, 20)), (81, v4(INGRESS, 20)), (81, v6(INGRESS, 20))]
             {
@@ -128,7 +128,7 @@ fn what_is_not_published_stays_closed() {
                 assert!(answer.is_err(), "{to}:{port} answered {answer:?}");
             }
         }
-        // Nor is another network.
+        // So is another network.
         for to in [v4(2, 31), v6(2, 31), v4(2, 32), v6(2, 32)] {
             let answer = request(&namespace_of(&item.netns), (to, 80));
             assert!(answer.is_err(), "{to} answered {answer:?}");
@@ -163,7 +163,7 @@ fn a_forged_source_and_a_forged_node_are_dropped() {
         let frame = frame(1, 2, Ipv4Addr::new(10, 0, 1, 10), Ipv4Addr::new(10, 0, 1, 12));
         let packet = vxlan(4097, &frame);
         let to = lab.hosts[1].address;
-        // From a node of the network it arrives, so the packet is a good one.
+        // The packet arrives when a member node sends it, which shows that it is valid.
         eventually("a member's packet arrives", || {
             send_udp(&lab.hosts[0].namespace, &packet, (to, 4789));
             hears()
@@ -180,10 +180,10 @@ fn a_forged_source_and_a_forged_node_are_dropped() {
         send_udp(&lab.hosts[0].namespace, &packet, (to, 4789));
         assert!(!hears(), "a packet of a node that is not on this network");
         lab.hosts[1].path.update(lab.update_for(1)).await.unwrap();
-        // No container pretends to be a node.
+        // A container can't impersonate a node.
         send_udp(&namespace_of(&item.netns), &packet, (to, 4789));
         assert!(!hears(), "a container's packet");
-        // Nor another container: the answer would go there.
+        // It can't impersonate another container either, which would get the reply.
         run_in(&namespace_of(&item.netns), "ip addr add 10.0.1.77/32 dev eth0");
         let begin = Instant::now();
         enter(&namespace_of(&item.netns), || {
@@ -209,7 +209,7 @@ fn containers_cannot_reach_the_clusters_ports() {
             })
             .collect();
         let client = lab.attach(0, &plain("client")).await;
-        // One listens at an address that is no data path's.
+        // A manager listens on an address that is not a data path address.
         let manager = SocketAddr::from((host_v4(100), 2377));
         let _other = Server::start_in(&lab.client, "manager", 2377);
         lab.hosts[0].path.set_managers([manager].into()).await.unwrap();
@@ -294,7 +294,7 @@ fn host_ports_lead_to_their_container_and_bound_ones_from_one_address() {
         assert!(answer(&lab.client, host_v4(11), 9002).is_err());
         let here = &lab.hosts[0].namespace;
         assert!(answer(here, Ipv4Addr::LOCALHOST.into(), 9002).is_ok());
-        // Another container cannot have the same.
+        // Another container can't use the same port.
         let again = ContainerNetwork { host_ports: vec![port(9000, "")], ..plain("other") };
         let rejected = path.attach(&again).await.unwrap_err().to_string();
         assert!(rejected.contains("9000/tcp"), "{rejected}");
@@ -336,7 +336,7 @@ fn a_port_that_a_node_chose_for_a_container_stays_the_containers() {
         let item = path.attach(&item).await.unwrap();
         let _one = Server::start(&item.netns, "one", 80);
         let port = item.host_ports[0].published;
-        // Nobody else knows of it, and a service is given the same.
+        // The managers don't know about the port, and give it to a service.
         let web = lab.add_service(INGRESS, 1, &[(port, 80)]);
         lab.add_task(INGRESS, 0, 20, Some(web));
         lab.update_all().await;
@@ -363,7 +363,7 @@ fn host_v4(number: u16) -> IpAddr {
     [192, 0, 2, number as u8].into()
 }
 
-/// Written as the decimal number is, as the lab does it.
+/// The decimal digits are used as hex digits, as elsewhere in the lab.
 fn host_v6(number: u16) -> IpAddr {
     format!("fd12::{number}").parse().unwrap()
 }
@@ -432,7 +432,7 @@ fn two_containers_have_the_same_port_on_different_addresses_of_a_node() {
         }
         assert_eq!(request(&lab.client, (host_v4(50), 9000)).unwrap(), "second 192.0.2.100");
         assert!(request(&lab.client, (host_v4(12), 9000)).is_err());
-        // Nobody can have all addresses beside them, nor one of them.
+        // Neither the wildcard address nor one of the same addresses can be bound as well.
         for address in ["", "192.0.2.50"] {
             let third = ContainerNetwork { host_ports: ports(address).into(), ..plain("third") };
             let rejected = path.attach(&third).await.unwrap_err().to_string();

@@ -60,7 +60,7 @@ fn tasks_reach_the_world_with_the_hosts_address_and_not_each_other() {
         assert_eq!(attached.hosts[0], (own.into(), "task1".to_owned()));
         assert!(attached.hosts[1].0.is_ipv6() && attached.hosts.len() == 2);
 
-        // Tasks of one node have no business with each other's mesh addresses.
+        // Tasks on one node can't reach each other's mesh addresses.
         let other = path.attach(&plain("task2")).await.unwrap();
         assert_eq!(addresses_of(path).len(), 2);
         let _server = Server::start(&other.netns, "task2", 8080);
@@ -94,7 +94,7 @@ fn a_new_daemon_keeps_and_repairs() {
         assert_eq!(path.list_attached().await.unwrap(), ["gone", "kept"]);
         assert_eq!(addresses_of(&path), before);
         reaches_the_world(lab, &kept.netns);
-        // A hand removes the table, the forwarding and a link.
+        // Manually remove the table, the forwarding setting and a link.
         let table = path.inner.node().names.table.clone();
         enter(&lab.hosts[0].namespace, move || {
             NftSocket::open()?.remove(crate::kernel::nft::INET, &table)?;
@@ -110,8 +110,8 @@ fn a_new_daemon_keeps_and_repairs() {
     });
 }
 
-/// A container has the links to these networks, in their order, reaches `far` there with its own
-/// addresses, and the world besides.
+/// Checks that a container has links to these networks in order, reaches `far` on them from its own
+/// addresses, and has outbound access.
 fn is_connected(lab: &Lab, netns: &std::path::Path, networks: &[u8], number: u8) {
     let inside = namespace_of(netns);
     for network in networks {
@@ -130,7 +130,7 @@ fn is_connected(lab: &Lab, netns: &std::path::Path, networks: &[u8], number: u8)
     assert_eq!(seen, expected.collect::<Vec<_>>());
 }
 
-/// Of those that follow others on the same networks the links were made before.
+/// Containers that follow others on the same networks get links that were created in advance.
 #[test]
 fn containers_that_follow_each_other_are_connected_alike() {
     in_lab(2, async |lab| {
@@ -155,16 +155,16 @@ fn containers_that_follow_each_other_are_connected_alike() {
                 let item = lab.attach(0, &wanted(&name, networks, number)).await;
                 is_connected(lab, &item.netns, networks, number);
                 assert_eq!(path.repair().await.unwrap(), 0, "after {name}");
-                // Asked for again it keeps its links, whoever chose what they are like.
+                // Attaching it again keeps its links, whether or not they came from the pool.
                 let plan = || path.inner.node().planner.containers()[&name].clone();
                 let before = plan();
                 lab.attach(0, &wanted(&name, networks, number)).await;
                 assert_eq!(plan(), before);
-                // The next one finds what is made meanwhile.
+                // The next container gets the namespace that is prepared meanwhile.
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
         }
-        // A network goes, with what was made for it, and comes back.
+        // A network is removed with its prepared namespaces, and is created again.
         let gone =
             NetworkMapUpdate { removed_networks: vec![id(1001)], ..NetworkMapUpdate::default() };
         path.update(gone).await.unwrap();

@@ -39,13 +39,13 @@ fn tasks_of_two_hosts_talk_and_a_virtual_address_is_spread() {
         assert_eq!(request(&client, (v6(1, 11), 80)).unwrap(), "near fd99:0:0:1::a");
         assert_eq!(request_udp(&client, (v6(1, 12), 80)).unwrap(), "far fd99:0:0:1::a");
         assert!(request(&client, (v6(1, 201), 80)).unwrap().ends_with(" fd99:0:0:1::a"));
-        // What is not there is said at once.
+        // A missing backend is rejected at once.
         let rejection = request(&client, (v4(1, 77), 80)).unwrap_err();
         assert_ne!(rejection.kind(), io::ErrorKind::TimedOut, "{rejection}");
     });
 }
 
-/// Whoever tries again and again until there is a task must not wait for a retransmission.
+/// A client that retries until a task exists must not wait for a retransmission.
 #[test]
 fn a_service_without_tasks_refuses_every_connection_at_once() {
     in_lab(2, async |lab| {
@@ -252,7 +252,7 @@ fn a_task_on_two_networks_has_both_in_order_and_the_mesh_last() {
         assert!(text("ip -4 -o addr show dev eth1").contains("10.0.1.11/24"));
         assert!(text("ip route show default").contains("dev eth2"));
         assert!(text("ip route get 10.0.1.99").contains("via 10.0.1.1 dev eth1"));
-        // The node has no way out for IPv6, so the container has none either.
+        // The node has no outbound IPv6, so the container has none either.
         assert_eq!(text("ip -6 route show default"), "");
         let (gateway, _) = attached.hosts[3];
         assert_eq!(attached.hosts[0], (v4(2, 12), "both".to_owned()));
@@ -275,7 +275,7 @@ fn more_backends_than_a_class_of_its_own_are_all_reached() {
         }
         lab.update_all().await;
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
-        // One container with all the addresses stands for eighty.
+        // One container with all the addresses simulates eighty.
         let all = lab.attach(0, &wanted("all", &[1], 20)).await;
         let sandbox =
             lab.hosts[0].dir.path().join("sandboxes").join(id::<NetworkId>(1001).to_string());
@@ -350,7 +350,7 @@ fn many_endpoints_of_a_node_share_a_next_hop_and_a_route_is_as_any_other() {
             assert!(run_in(&sandbox, shown).contains("nhid"), "{shown}");
         }
         assert_eq!(path.repair().await.unwrap(), 0);
-        // Another object has the number: the routes that it takes along come back without.
+        // Another object has taken the nexthop ID, so its routes are restored without one.
         run_in(&sandbox, "ip nexthop flush");
         assert!(path.repair().await.unwrap() >= 320);
         run_in(&sandbox, "ip nexthop flush");
@@ -360,7 +360,7 @@ fn many_endpoints_of_a_node_share_a_next_hop_and_a_route_is_as_any_other() {
         assert!(path.repair().await.unwrap() >= 320);
         assert_eq!(path.repair().await.unwrap(), 0);
         run_in(&from, "ping -c 1 -W 2 10.0.1.20");
-        // One of them goes, and one gets another size.
+        // One of them is removed, and one gets a different MTU.
         let all = lab.update_for(0).endpoints;
         let part = all.iter().find(|item| item.v4 == "10.0.1.21".parse().ok()).unwrap();
         let update = NetworkMapUpdate {
@@ -395,7 +395,7 @@ fn a_dead_task_is_refused_at_once_across_hosts_and_a_peers_mtu_is_respected() {
             let rejection = request(&from, (to, 80)).unwrap_err();
             assert_ne!(rejection.kind(), io::ErrorKind::TimedOut, "{to}: {rejection}");
         }
-        // A peer that takes less has its own size on its routes.
+        // A peer with a smaller MTU gets that MTU on its routes.
         let mut update = NetworkMapUpdate::default();
         let mut peer = lab.update_for(0).peers[0].clone();
         peer.mtu = 1300;
@@ -457,7 +457,7 @@ fn a_network_that_goes_leaves_nothing_of_it() {
         assert_eq!(host.path.repair().await.unwrap(), 0);
         let mesh = namespace_of(&sandboxes.join("mesh"));
         assert!(!run_in(&mesh, "ip route show table all").contains("10.0.9."));
-        // And it comes again.
+        // Then it is added again.
         host.path.update(full).await.unwrap();
         assert_eq!(request(&lab.client, (host.address, 8080)).unwrap(), "web 192.0.2.100");
     });
@@ -508,25 +508,25 @@ fn update_time_grows_linearly_with_services() {
             path.update(update).await.unwrap();
             times.push(begin.elapsed());
         }
-        // The shortest: most have to wait while others keep the cores busy.
+        // Compare the fastest runs, as most are delayed while other tests keep the CPUs busy.
         let shortest = |part: &[Duration]| part.iter().min().copied().unwrap();
         let first = shortest(&times[..100]);
         let last = shortest(&times[400..]);
         println!("a service among the first 100: {first:?}, among the last 100: {last:?}");
         assert!(last < first * 4, "{first:?} {last:?}");
         assert_eq!(path.repair().await.unwrap(), 0);
-        // A new daemon that is told the same finds nothing to do but what it cannot know.
+        // A new daemon that gets the same map only redoes what it can't verify.
         add(0, 500, &mut reported);
         path.update(reported).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0);
-        // All of it at once, and routes beside it, where there is no table any more.
+        // Everything is loaded at once, with the routes, after the table has been deleted.
         let name = id::<NetworkId>(1001).to_string();
         let sandbox = namespace_of(&lab.hosts[0].dir.path().join("sandboxes").join(name));
         flush(&sandbox);
         run_in(&sandbox, "ip link del vx");
         assert!(path.repair().await.unwrap() > 2_000);
         assert_eq!(path.repair().await.unwrap(), 0);
-        // And it still hears of what others do.
+        // It still notices changes by others.
         run_in(&sandbox, "ip link del vx");
         assert!(path.inner.node().repair(false).unwrap() > 2_000);
     });

@@ -59,12 +59,12 @@ fn a_link_that_takes_only_smaller_packets_is_measured_to_the_byte() {
     in_lab(3, async |lab| {
         let network = three_hosts(lab);
         lab.update_all().await;
-        // The wire drops what is larger, and says nothing.
+        // The wire silently drops larger packets.
         lab.shrink(1, 1400);
         let check = lab.hosts[0].path.diagnose(network).await.unwrap();
         let found: Vec<_> =
             check.paths.iter().map(|p| (p.loss_percent(), p.measured_mtu)).collect();
-        // 50 bytes are VXLAN's; a bridge lets pass four more than it should, for a VLAN's tag.
+        // VXLAN takes 50 bytes, and a bridge allows four extra for a VLAN tag.
         assert_eq!(found, [(0, 1354), (0, 1450)]);
         let _watching = Watching::start(&lab.hosts[0].path);
         let bad = lab.hosts[0].path.bad_paths();
@@ -142,7 +142,7 @@ fn a_peer_behind_another_address_is_an_unknown_sender() {
     in_lab(2, async |lab| {
         let network = three_hosts(lab);
         lab.update_all().await;
-        // What the second sends comes from where nobody expects it, as behind a translation.
+        // The second host sends from an unexpected address, as if it were behind NAT.
         run_in(&lab.hosts[1].namespace, "ip addr add 192.0.2.77/24 dev eth0");
         let elsewhere: IpAddr = [192, 0, 2, 77].into();
         lab.hosts[1].path.set_address(Some(elsewhere)).await.unwrap();
@@ -187,7 +187,7 @@ fn hosts_with_ipv6_addresses_only_carry_networks_of_both_families() {
         assert!(
             check.paths.iter().all(|path| (path.loss_percent(), path.measured_mtu) == (0, 1430))
         );
-        // Packets of the network from elsewhere are dropped, and seen.
+        // Packets for the network from other senders are dropped and counted.
         let stranger = &lab.client;
         run_in(
             stranger,
@@ -237,7 +237,7 @@ fn a_container_sends_with_its_own_addresses_only() {
                 }
                 run_in(&liar, &format!("ip addr del {other}/{prefix} dev eth0"));
             }
-            // What is its own comes through, after all the others.
+            // Its own packet gets through, after all the others.
             for to in to {
                 send_from(&liar, own, (to, 81));
                 assert!(request(&liar, (to, 80)).is_ok());

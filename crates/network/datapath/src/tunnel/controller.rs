@@ -120,7 +120,7 @@ impl DataPathState {
             return Ok(());
         }
         self.encryption.record_observation(seen);
-        // A device that has just been made has no routes yet.
+        // A newly created device has no routes yet.
         if let Some(space) = self.handles.get_mut(&netplan::NamespaceId::Tunnel)
             && space.may_have_changed()
         {
@@ -206,7 +206,7 @@ impl DataPathState {
     pub(crate) fn sync_tunnel(&mut self, anew: bool) -> io::Result<()> {
         if self.planner.is_tunnelled() {
             if anew {
-                // What leads to a peer already goes on to do so.
+                // Existing routes to peers keep working.
                 self.decide_keys()?;
                 self.repair_scope(netplan::NamespaceId::Tunnel)?;
             } else {

@@ -28,10 +28,10 @@ pub enum EncryptionMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserSpaceTunnel {
     pub generation: u32,
-    /// Where the device is to be; the datagrams come and go in the daemon's own namespace.
+    /// The namespace for the device. The UDP socket stays in the daemon's namespace.
     pub netns: PathBuf,
-    /// The number of the file that was there: another one is another namespace at the same path,
-    /// without the device.
+    /// The namespace's inode. A different one means a new namespace at the same path, without the
+    /// device.
     pub netns_inode: u64,
     pub device: String,
     /// Its UDP port.
@@ -93,8 +93,8 @@ pub struct EncryptionStatus {
     /// The newest generation that is used towards every peer; zero: there is no key.
     pub sends_with: u32,
     pub tunnels: Vec<TunnelStatus>,
-    /// Packets of encrypted networks that came to this host unencrypted, or would have left it so,
-    /// since the rules of this host were made.
+    /// Unencrypted packets of encrypted networks that reached this host or would have left it,
+    /// counted since the host's rules were created.
     pub clear_in: u64,
     pub clear_out: u64,
     /// Packets that came through the tunnel for a network that their sender is not on.
@@ -106,7 +106,7 @@ pub struct EncryptionStatus {
 pub struct TunnelStatus {
     pub generation: u32,
     pub peers: Vec<PeerStatus>,
-    /// Of all packets, also those that belong to no peer, by cause.
+    /// Dropped packets by cause, including those that belong to no peer.
     pub drops: BTreeMap<String, u64>,
     pub works: bool,
 }

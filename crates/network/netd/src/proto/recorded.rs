@@ -412,7 +412,7 @@ fn invalid_frames_are_rejected() {
     assert_eq!(decoder.next_frame().unwrap_err(), FrameError::Length { length: 5 });
     let rejected = |hex: &str| Request::decode(&one_frame(&bytes(hex))).unwrap_err();
     for (hex, kind, source) in [
-        // A text that ends early, one that is none, a scope, and a protocol.
+        // A truncated string, invalid UTF-8, an unknown scope and an unknown protocol.
         ("0b000000 01 03 01020304 02000000 63", 3, CodecError::Short),
         ("0c000000 01 03 01020304 02000000 ffff", 3, CodecError::Text),
         ("07000000 01 01 01020304 05", 1, CodecError::Value("a scope")),
@@ -420,7 +420,7 @@ fn invalid_frames_are_rejected() {
     ] {
         assert_eq!(rejected(hex), FrameError::Payload { kind, source }, "{hex}");
     }
-    // As many as that cannot be in so few bytes, and nothing is set aside for them.
+    // The count can't fit in so few bytes, and no memory is allocated for it.
     let many = "0b000000 01 04 01020304 00 ffffffff";
     assert_eq!(rejected(many), FrameError::Payload { kind: 4, source: CodecError::Short });
 }

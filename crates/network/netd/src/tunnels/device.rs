@@ -57,7 +57,7 @@ pub(crate) enum TunnelSetupError {
         #[source]
         source: io::Error,
     },
-    /// Peers that cannot be told apart, or no more threads.
+    /// Two peers are indistinguishable, or a thread could not be started.
     #[error("the tunnel does not begin")]
     Engine(#[source] TunnelError),
     /// A helper thread has died.
@@ -88,7 +88,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelSetupError> {
             count => length += count,
         }
     }
-    // What is no text is no key either.
+    // A file that is not UTF-8 is not a valid key either.
     let text = std::str::from_utf8(&bytes[..length]).unwrap_or_default();
     PrivateKey::from_text(text)
         .map_err(|source| TunnelSetupError::KeyText { path: path.to_owned(), source })
@@ -111,7 +111,7 @@ pub(crate) fn open_socket(port: u16) -> Result<TunnelSocket, TunnelSetupError> {
 fn bound(family: AddressFamily, address: SocketAddr) -> nix::Result<std::net::UdpSocket> {
     let fd = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     if family == AddressFamily::Inet6 {
-        // Whatever the host's default is.
+        // Don't depend on the host's default.
         setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
     }
     bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;

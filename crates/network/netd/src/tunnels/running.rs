@@ -43,7 +43,7 @@ impl RunningTunnel {
         let key_file = tunnel.key_file.clone();
         let key = run_blocking(move || read_key(&key_file)).await??;
         let socket = open_socket(tunnel.port)?;
-        // Should the path lead elsewhere now, that is seen as any later change.
+        // If the path now leads to another namespace, that is handled like any later change.
         let namespace = namespace_id(&tunnel.netns).map_err(|source| TunnelSetupError::Device {
             device: tunnel.device.clone(),
             netns: tunnel.netns.clone(),
@@ -112,10 +112,10 @@ impl RunningTunnel {
     /// Stops the tunnel. A `Temporary` device is deleted.
     pub(super) async fn stop(self, device: DeviceLifetime) {
         if device == DeviceLifetime::Temporary {
-            // Whoever removes its namespace has removed it.
+            // If its namespace was removed, the device is already gone.
             let _ = self.engine.tun().set_lifetime(DeviceLifetime::Temporary);
         }
-        // Its threads may be in the middle of something.
+        // Joining its threads can block.
         let _ = run_blocking(move || drop(self.engine)).await;
     }
 

@@ -85,7 +85,7 @@ impl TunnelSet {
             let is_this = |taken: &Option<Rc<TunnelConfig>>| {
                 taken.as_ref().is_some_and(|taken| Rc::ptr_eq(taken, &tunnel))
             };
-            // One that takes longer makes very many new peers, and is not waited for.
+            // It only takes longer if it is adding very many peers, so don't wait for that.
             let _ = timeout(STOP_TIMEOUT, taken.wait_for(is_this)).await;
         }
     }
@@ -148,7 +148,7 @@ async fn stop_all(hosted: Vec<TunnelHandle>, device: DeviceLifetime) {
     }
     for mut item in hosted {
         if timeout(STOP_TIMEOUT, &mut item.task).await.is_err() {
-            // What it waited for ends by itself.
+            // Any blocking work that it was waiting for finishes on its own.
             item.task.abort();
         }
     }
@@ -191,7 +191,7 @@ impl TunnelSupervisor {
         loop {
             let order = self.orders.borrow_and_update().clone();
             let TunnelCommand::Serve(tunnel) = order else { return };
-            // As long as it has not begun, it serves nobody.
+            // Until it has started, it serves no peers.
             self.applied.send_replace(Some(Rc::clone(&tunnel)));
             let started = Instant::now();
             let failure = match RunningTunnel::start(&self.shared.namespaces, tunnel).await {
@@ -208,7 +208,7 @@ impl TunnelSupervisor {
             if started.elapsed() >= STABLE_AFTER {
                 pause = BACKOFF_MIN;
             }
-            // Asked for otherwise, it is tried otherwise at once.
+            // If the configuration changes, retry at once.
             match timeout(pause, self.orders.changed()).await {
                 Ok(Ok(())) => pause = BACKOFF_MIN,
                 Ok(Err(_)) => return,
@@ -254,7 +254,7 @@ impl TunnelSupervisor {
         };
         let order = self.orders.borrow_and_update().clone();
         let tunnel = match order {
-            // Whoever gave orders is gone.
+            // The sender has been dropped.
             _ if ordered.is_err() => {
                 return Some((StopReason::Requested, DeviceLifetime::Persistent));
             }

@@ -134,7 +134,7 @@ fn neighbours() {
     });
     let forward = servers(&[(address, QueryOrigin::Host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
-    // The second is answered with what is kept of the first.
+    // The second query is answered from the cache.
     for cookie in [b"12345678", b"87654321"] {
         let mut question = question("www.example.", RecordType::A);
         with_cookie(&mut question, cookie);
@@ -145,7 +145,7 @@ fn neighbours() {
         assert_eq!((edns.max_payload(), edns.options().as_ref().len()), (1_232, 0));
     }
     assert_eq!(hears.recv().unwrap(), Some((1_232, 0)));
-    // Who does not speak so is not spoken to so.
+    // A client that doesn't use EDNS gets no EDNS in the response.
     assert!(space.query(port, "www.example.", RecordType::A).edns.is_none());
     assert_eq!(hears.recv().unwrap(), None);
     assert!(hears.try_recv().is_err());
@@ -222,7 +222,7 @@ fn in_turn() {
     let forward = servers(&[(silent, host), (failing, host), (good, host)]);
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     assert_eq!(space.addresses(port, "www.example."), ["192.0.2.3"]);
-    // In any spelling, and with the number of the second question.
+    // The cache ignores case, and the response has the second query's ID.
     assert_eq!(space.addresses(port, "WWW.example."), ["192.0.2.3"]);
     assert_eq!((failures.load(Ordering::SeqCst), requested.load(Ordering::SeqCst)), (1, 1));
     assert_eq!(lab.wait(client.status()).unwrap().counters.cached, 1);
@@ -237,7 +237,7 @@ fn cut() {
     let port = lab.wait(client.serve(container("a", &space, &[1], forward))).unwrap();
     assert!(space.query(port, "large.example.", RecordType::A).metadata.truncation);
     assert_eq!(space.query_by_tcp(port, "large.example.", RecordType::A).answers.len(), 100);
-    // Now it is known, and still too much for a datagram.
+    // Now it is cached, and still too large for a datagram.
     assert!(space.query(port, "large.example.", RecordType::A).metadata.truncation);
 }
 
@@ -258,7 +258,7 @@ fn bounded() {
             socket.send(&question.to_vec().unwrap()).unwrap();
         }
     };
-    // No more at a time than the kernel's queue takes.
+    // Send no more at once than the kernel's queue holds.
     send(0..200);
     until("they are taken", || lab.wait(client.status()).unwrap().counters.questions == 200);
     send(200..300);
@@ -314,7 +314,7 @@ fn hostile() {
             let bytes: Vec<u8> = (0..length).map(|at| (at * length % 251) as u8).collect();
             socket.send(&bytes).unwrap();
             if length % 25 == 0 && length < 2_000 {
-                // No more at a time than the kernel's queue takes.
+                // Send no more at once than the kernel's queue holds.
                 let taken = || lab.wait(client.status()).unwrap().counters.questions;
                 until("they are taken", || taken() > length as u64);
             }
@@ -325,7 +325,7 @@ fn hostile() {
         socket.send(&looped).unwrap();
     }
     let held: Vec<TcpStream> = space.run(|| {
-        // Each says that much is to come.
+        // Each announces a long message.
         (0..1_000)
             .map(|_| {
                 let mut stream = TcpStream::connect(("127.0.0.11", port)).unwrap();

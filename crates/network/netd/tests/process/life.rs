@@ -28,7 +28,7 @@ fn killed() {
     let client = lab.start();
     lab.serve(&client, "a", &space, &[1]);
     lab.wait(client.update(&network_map())).unwrap();
-    // Even if it remembers nothing.
+    // It also recovers without its state file.
     let before = client.ports().borrow().epoch;
     std::fs::remove_file(lab.dir.path().join("netd.state")).unwrap();
     kill_hard(lab.pid(&client));
@@ -68,7 +68,7 @@ fn without_daemon() {
     let status = lab.wait(client.status()).unwrap();
     assert_eq!((status.pid, status.index), (pid, 7));
     assert_eq!(status.containers, [("a".to_owned(), port)]);
-    // Asked for again it stays what it is.
+    // Repeating the request changes nothing.
     assert_eq!(lab.serve(&client, "a", &space, &[1]), port);
     assert_eq!(client.ports().borrow().by_container["a"], port);
 }
@@ -115,7 +115,7 @@ fn replaced() {
     options.build = "two".into();
     options.handover = DEADLINE;
     let client = lab.wait(NetdClient::connect_or_start(options.clone())).unwrap();
-    // Where it listens is known before anybody asks for the container again.
+    // The port is known before the container is requested again.
     let mut ports = client.ports();
     let port = lab.wait(async {
         let ports = ports.wait_for(|ports| !ports.by_container.is_empty()).await.unwrap();
@@ -123,7 +123,7 @@ fn replaced() {
     });
     assert_eq!(lab.serve(&client, "a", &space, &[1]), port);
     assert_ne!(lab.pid(&client), old);
-    // What was known is known, and both answer until containers ask the new one.
+    // The records survive, and both processes respond until containers switch to the new one.
     for port in [old_port, port] {
         assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
     }
@@ -131,13 +131,13 @@ fn replaced() {
     let epoch = client.ports().borrow().epoch;
     lab.wait(client.settled(epoch)).unwrap();
     lab.wait(async {
-        // The one task of the client needs turns.
+        // Let the client's task run.
         while runs(old) {
             client.status().await.unwrap();
         }
     });
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
-    // Unless asked to, the old one goes after the time given.
+    // Without a request to stop, the old process exits after the timeout.
     let second = lab.pid(&client);
     drop(client);
     options.build = "three".into();
@@ -160,7 +160,7 @@ fn hanging() {
     let pid = lab.pid(&client);
     let target = nix::unistd::Pid::from_raw(pid.try_into().unwrap());
     nix::sys::signal::kill(target, nix::sys::signal::Signal::SIGSTOP).unwrap();
-    // The call waits until another one is there.
+    // The call waits until a new process is running.
     assert_ne!(lab.pid(&client), pid);
     let port = client.ports().borrow().by_container["a"];
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
@@ -195,7 +195,7 @@ fn garbage() {
     let say = |bytes: &[u8]| {
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        // Closed in the middle of it, when it makes no sense.
+        // netd may close the connection partway through invalid input.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
         let _ = std::io::copy(&mut stream, &mut std::io::sink());
@@ -209,20 +209,20 @@ fn garbage() {
         (random % bound as u64) as usize
     };
     for _ in 0..2_000 {
-        // Not the one that asks it to stop.
+        // Avoid the stop request.
         let mut bytes = seeds[0].clone();
         for _ in 0..4 {
-            // Kinds stay, for the same reason.
+            // Keep the frame type, for the same reason.
             let at = 10 + below(bytes.len() - 10);
             bytes[at] = below(256) as u8;
         }
         bytes.truncate(bytes.len() - below(2) * below(bytes.len() / 2));
         say(&bytes);
     }
-    // A frame without an end, and one that is longer than any.
+    // An incomplete frame, and one that exceeds the size limit.
     say(&[&[0xff, 0xff, 15, 0, 1, 1, 0, 0, 0, 0], &[7_u8; 1_000_000][..]].concat());
     say(&[0xff; 4_096]);
-    // Those that say nothing are bounded.
+    // The number of idle connections is limited.
     let mut silent: Vec<UnixStream> =
         (0..200).map(|_| UnixStream::connect(&socket).unwrap()).collect();
     let rejected = silent.iter_mut().filter_map(|stream| {

@@ -21,6 +21,6 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let tests: Vec<Test> =
         [names::TESTS, life::TESTS, ports::TESTS, forwarding::TESTS, tunnels::TESTS].concat();
-    // Ports of a host of its own: nothing else runs there.
+    // Each test has its own network namespace, so all ports are free.
     run_tests(&args, &tests, support::enter_new_namespace, || ())
 }

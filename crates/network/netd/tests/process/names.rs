@@ -36,7 +36,7 @@ fn own_networks() {
     assert_eq!(rejected.metadata.response_code, ResponseCode::NXDomain);
     assert_eq!(both.addresses(both_port, "db."), ["10.0.2.1"]);
     assert_eq!(both.addresses(both_port, "web."), ["10.0.1.100"]);
-    // The name is there, the type is not.
+    // The name exists, but has no record of this type.
     let none = front.query(front_port, "web.", RecordType::AAAA);
     assert_eq!(addresses(&none), Vec::<String>::new());
 
@@ -68,7 +68,7 @@ fn changes() {
     let gone = space.query(port, "web.1.abc.", RecordType::A);
     assert_eq!(gone.metadata.response_code, ResponseCode::NXDomain);
 
-    // The port stays when only the networks change, and another namespace is another port.
+    // The port stays if only the networks change. A new namespace gets a new port.
     assert_eq!(lab.serve(&client, "a", &space, &[2]), port);
     assert_eq!(space.addresses(port, "db."), ["10.0.2.1"]);
     let other = Namespace::new();
@@ -146,7 +146,7 @@ fn many_services() {
     assert_eq!(space.addresses(port, "service-9999."), ["10.9.39.15"]);
     assert_eq!(space.addresses(port, "tasks.service-9999.").len(), 10);
 
-    // One that leaves is not given out any more at once, among so many too.
+    // A removed endpoint disappears from responses at once, even among so many.
     let leaves = NetworkMapUpdate {
         removed_endpoints: vec![(network_id(1), task_id(99_999))],
         ..NetworkMapUpdate::default()
@@ -178,7 +178,7 @@ fn many_containers() {
     assert_eq!(all.containers.len(), 1_000);
     let each = (rss_kib(all.pid) - idle) / 1_000;
     assert!(each < 32, "{each} KiB a container");
-    // They are all back after the worst.
+    // They all come back after a SIGKILL.
     let before = client.ports().borrow().epoch;
     kill_hard(all.pid);
     let mut watched = client.ports();

@@ -36,13 +36,13 @@ fn reserved() {
     for address in ["127.0.0.1:4002", "[::1]:4002"] {
         assert_eq!(UdpSocket::bind(address).unwrap_err().kind(), ErrorKind::AddrInUse, "{address}");
     }
-    // Nobody listens.
+    // The port is reserved, but not listening.
     for address in ["127.0.0.1:4001", "[::1]:4001"] {
         let rejected = TcpStream::connect(address).unwrap_err();
         assert_eq!(rejected.kind(), ErrorKind::ConnectionRefused);
     }
     assert!(TcpListener::bind("127.0.0.1:4003").is_ok());
-    // After the worst they are back, and those no more wanted are free.
+    // After a SIGKILL they are reserved again, and unwanted ones are free.
     let pid = lab.pid(&client);
     kill_hard(pid);
     assert_ne!(lab.pid(&client), pid);
@@ -58,7 +58,7 @@ fn taken() {
     let other = TcpListener::bind("[::1]:4010").unwrap();
     let wanted = [binding(TCP, 4_010), binding(TCP, 4_011)];
     assert_eq!(lab.wait(client.reserve(&wanted)).unwrap(), wanted[..1]);
-    // Half of a binding is none.
+    // A binding that partly fails reserves nothing.
     assert!(TcpListener::bind("127.0.0.1:4010").is_ok());
     drop(other);
     until("the port is reserved", || TcpListener::bind("[::1]:4010").is_err());
@@ -80,7 +80,7 @@ fn carried() {
     let mut output = [0; 5];
     far.read_exact(&mut output).unwrap();
     assert_eq!(&output, b"there");
-    // Half closed is closed by half.
+    // A half-close is forwarded.
     near.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(far.read(&mut output).unwrap(), 0);
     far.write_all(b"again").unwrap();
@@ -111,7 +111,7 @@ fn carried_reserved() {
         assert!(status.success(), "{args}");
     };
     run("address add 2001:db8::5/128 dev lo nodad");
-    // The kernel takes it for its own a little later, after it has a route to it.
+    // The address becomes local a little later, once the kernel has a route to it.
     let answers = || {
         let probe = TcpListener::bind("[2001:db8::5]:0")?;
         TcpStream::connect(probe.local_addr()?)
@@ -119,13 +119,13 @@ fn carried_reserved() {
     until("the address answers", || answers().is_ok());
     lab.wait(client.reserve(&[binding(TCP, 4_030), binding(UDP, 4_030)])).unwrap();
     lab.wait(client.forward_loopback6(&[(TCP, 4_030), (UDP, 4_030)])).unwrap();
-    // Nobody is behind 127.0.0.1: no rules lead on, so it ends in a reset, which may come before
-    // this side has seen that it was connected.
+    // No rules forward 127.0.0.1 here, so the connection is reset, possibly before this side has
+    // seen it connect.
     for address in ["[::1]:4030", "[2001:db8::5]:4030"] {
         let ended = TcpStream::connect(address).and_then(|mut near| near.read(&mut [0]));
         assert_eq!(ended.unwrap_err().kind(), ErrorKind::ConnectionReset, "{address}");
     }
-    // It stays reserved when it is forwarded no more.
+    // It stays reserved after forwarding stops.
     lab.wait(client.forward_loopback6(&[])).unwrap();
     let rejected = TcpStream::connect("[::1]:4030").unwrap_err();
     assert_eq!(rejected.kind(), ErrorKind::ConnectionRefused);

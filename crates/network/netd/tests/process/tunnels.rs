@@ -32,7 +32,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("without_tunnels_no_thread_of_them_runs", idle),
 ];
 
-/// A namespace at a path, as the daemon makes them.
+/// A namespace mounted at a path, as the daemon creates them.
 struct MountedNamespace {
     path: PathBuf,
     space: Namespace,
@@ -58,7 +58,7 @@ impl Drop for MountedNamespace {
 struct Host {
     number: u8,
     space: Namespace,
-    /// Mounted in the lab's folder, so it goes first.
+    /// It is mounted in the lab's directory, so it must be dropped first.
     inside: Option<MountedNamespace>,
     lab: Lab,
     keys: Vec<NetworkKey>,
@@ -178,7 +178,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // The lab's own end starts one if there is none, and must do so here.
+        // Dropping the lab starts a netd if none is running, which must happen in this namespace.
         let options = self.lab.options();
         self.wait(async {
             if let Ok(client) = NetdClient::connect_or_start(options).await {
@@ -261,7 +261,7 @@ fn write_key(path: &Path, key: &PrivateKey, mode: u32) {
 
 fn threads(pid: u32) -> Vec<String> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    // One may end meanwhile.
+    // A thread may exit meanwhile.
     let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).ok();
     tasks.filter_map(|task| name(task.unwrap())).collect()
 }
@@ -286,10 +286,10 @@ fn pass() {
     assert_eq!((peer.key, peer.endpoint), (hosts[1].keys[0], hosts[1].peer(1).endpoint));
     assert!(peer.has_session && peer.handshake_age.is_some_and(|age| age < DEADLINE));
     assert!(peer.traffic.sent_bytes >= 1_228 && peer.traffic.received_packets >= 1);
-    // The same again changes nothing.
+    // Repeating the request changes nothing.
     hosts[0].serve(&clients[0], &hosts[1]);
     assert_eq!(hosts[0].first(&clients[0]).starts, 1);
-    // Another MTU is taken over without a new beginning.
+    // A new MTU applies without a restart.
     let mut tunnel = hosts[0].tunnel(1, vec![hosts[1].peer(1)]);
     tunnel.mtu = 1_400;
     hosts[0].set(&clients[0], vec![tunnel]);
@@ -309,7 +309,7 @@ fn killed() {
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());
         let started = Instant::now();
         kill_hard(pid);
-        // Whoever keeps it sees that it is gone, and starts another one.
+        // The supervisor notices that it is gone, and starts another.
         let keeping = || hosts[0].wait(clients[0].status()).unwrap().pid;
         let answer = std::thread::scope(|scope| {
             let kept = scope.spawn(keeping);
@@ -331,7 +331,7 @@ fn without_daemon() {
     drop(near);
     with_echo(&hosts[1], || {
         assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some());
-        // Nor without netd, once somebody starts another: it knows what it was told.
+        // A new netd restores the tunnels from its state file.
         kill_hard(pid);
         until("netd ends", || !runs(pid));
         let near = hosts[0].start();
@@ -361,7 +361,7 @@ fn handed_over() {
         let near = hosts[0].start_as(options.clone());
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());
         eprintln!("packets pass {:?} after another build was started", started.elapsed());
-        // The old one still answers names, without a thread of tunnels.
+        // The old process still serves DNS, but has no tunnel threads.
         assert!(runs(old) && !threads(old).iter().any(|name| name.starts_with("tunnel")));
         assert_eq!(hosts[0].first(&near).failure, None);
         hosts[0].wait(near.stop()).unwrap();
@@ -448,13 +448,13 @@ fn generations() {
         seen.get(g).is_some_and(|seen| seen.peers.iter().any(|peer| peer.has_session))
     };
     until("sessions of both", || (0..4).all(|n| session(n / 2, n % 2)));
-    // From one key to the next nothing is begun anew.
+    // Switching keys restarts nothing.
     hosts[0].route(&hosts[1], "wg0");
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
     hosts[1].route(&hosts[0], "wg0");
     for (at, other) in [(0, 1), (1, 0)] {
         hosts[at].set(&clients[at], vec![hosts[at].tunnel(2, vec![hosts[other].peer(2)])]);
-        // With the key goes the device.
+        // Removing the key removes the device.
         hosts[at].inside(|| assert!(!try_ip("link show wg1") && try_ip("link show wg0")));
     }
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
@@ -467,7 +467,7 @@ fn removed() {
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());
         hosts[0].set(&clients[0], vec![hosts[0].tunnel(1, Vec::new())]);
         assert_eq!(ping(&hosts[1], &hosts[0], Duration::from_millis(300)), None);
-        // Two that cannot be told apart: the first is served, and whoever it is not is named.
+        // Of two indistinguishable peers, the first is served and the other is named in the error.
         let twice = vec![hosts[1].peer(1), TunnelPeer { number: 77, ..hosts[1].peer(1) }];
         hosts[0].set(&clients[0], vec![hosts[0].tunnel(1, twice)]);
         assert!(ping(&hosts[1], &hosts[0], DEADLINE).is_some());

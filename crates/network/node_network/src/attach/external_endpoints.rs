@@ -40,7 +40,7 @@ impl NetworkAttacher {
                 })
         };
         if !wanted.iter().all(is_held) {
-            // The networks that it leaves are given back when it has left them.
+            // Release its networks only after it has left them.
             held.retain(|item| plan.link(Some(item.attachment.network)).is_none());
             wanted.append(&mut held);
             let admitted = timeout(CONNECT_TIMEOUT, async {
@@ -95,7 +95,7 @@ impl NetworkAttacher {
         let id = endpoint.to_string();
         let Ok(_turn) = self.locks.get(&id).try_lock_owned() else { return };
         let Err(fault) = self.try_report(&id).await else { return };
-        // The network was removed, or the address given away, while this node was out of reach.
+        // The network was removed, or the address reassigned, while this node was unreachable.
         if matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {
             tracing::warn!(container.id = id, %fault, "a container loses a network of the cluster");
             let kept = self.network.recorded_networks(endpoint);

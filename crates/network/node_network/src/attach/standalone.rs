@@ -114,7 +114,7 @@ impl NetworkAttacher {
 
     async fn find_target(&self, text: &str) -> Result<TargetNetwork, Fault> {
         let here = self.network.find_target(text);
-        // A name in the cluster goes before the beginning of an id here.
+        // A cluster network's name takes precedence over a local ID prefix.
         let is_exact = |item: &TargetNetwork| {
             item.name.eq_ignore_ascii_case(text) || item.id.to_string() == text
         };

@@ -60,7 +60,7 @@ impl NetworkAttacher {
                 return self.network.connect_local(&id, &network, options).await;
             }
             Ok(KnownNetwork::Cluster(part)) => part.id.to_string(),
-            // The cluster may have one that this node has not heard of.
+            // The cluster may have a network that this node doesn't know yet.
             Err(fault) if fault.code == ErrorCode::NotFound => {
                 if self.managers.info().await.node.is_none() {
                     return Err(fault);
@@ -89,11 +89,11 @@ impl NetworkAttacher {
         let request = self.managers.connect_task(task, &network, wanted, options.aliases);
         let attachment = match timeout_at(deadline, request).await {
             Ok(Ok(attachment)) => attachment,
-            // What is said about the request itself needs no more words.
+            // An error about the request itself is returned unchanged.
             Ok(Err(fault)) if is_final(fault.code) => return Err(fault),
             Ok(Err(fault)) => return Err(attach_failed(&fault.message)),
             Err(_) => {
-                // It may have been done all the same.
+                // The request may have succeeded anyway.
                 self.roll_back(task, &network).await;
                 return Err(attach_failed("context deadline exceeded"));
             }
@@ -160,7 +160,8 @@ impl NetworkAttacher {
     async fn try_disconnect(&self, network: &str, container: &str) -> Result<(), Fault> {
         let (id, container) = self.network.find_container(container)?;
         let known = match self.network.find(network) {
-            // It is the cluster's, and the managers have not been heard since the daemon's start.
+            // It is a cluster network, and the daemon has not reached the managers since it
+            // started.
             Err(fault)
                 if fault.code == ErrorCode::NotFound
                     && self.managers.info().await.node.is_some() =>

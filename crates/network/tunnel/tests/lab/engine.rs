@@ -26,8 +26,8 @@ fn tcp_passes_at_every_offload_level() {
         assert!(peer.traffic.sent_packets > 6000, "{:?}", peer.traffic);
         assert!(peer.handshake_age.is_some_and(|age| age < Duration::from_secs(60)));
         for drops in [here.drops, there.drops] {
-            // What the kernel says to all neighbours, an initiation that came too early, and the
-            // answer to one that was given up for another.
+            // Expected drops: the kernel's multicasts, an initiation that came too early, and the
+            // response to an initiation that was superseded.
             let usual = [DropCause::NoPeer, DropCause::UnknownPeer, DropCause::UnknownSession];
             let other = drops.iter().find(|(cause, _)| !usual.contains(cause));
             assert_eq!(other, None, "{most:?}");
@@ -45,7 +45,7 @@ fn both_directions_are_heavy_and_quiet_in_turn() {
             scope.spawn(|| echo_tcp(&near.inside, &far.inside, inner(2).into(), 4 << 20));
             scope.spawn(|| echo_tcp(&far.inside, &near.inside, inner(1).into(), 4 << 20));
         });
-        // Whoever minds the device now, somebody does.
+        // One of the threads always reads the device.
         for _ in 0..50 {
             let limit = Duration::from_secs(1);
             assert!(ping(&near.inside, inner(1).into(), echo.address, limit).is_some());
@@ -127,7 +127,7 @@ fn the_endpoint_of_a_peer_behind_nat_is_learned() {
     nodes[1].set_peers(&[PeerConfig { keepalive, ..nodes[0].config() }]);
     eventually("an endpoint", || nodes[0].peer().endpoint == nodes[1].config().endpoint);
     echo_tcp(&nodes[0].inside, &nodes[1].inside, inner(2).into(), 1000);
-    // Told again that it is not known: what was learned stays.
+    // Configuring it again without an endpoint keeps the learned one.
     nodes[0].set_peers(&[PeerConfig { endpoint: None, ..nodes[1].config() }]);
     assert_eq!(nodes[0].peer().endpoint, nodes[1].config().endpoint);
 }
@@ -137,7 +137,7 @@ fn a_changed_endpoint_is_learned_or_configured() {
     let [mut near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
     far.await_sessions();
-    // Learned: another port of the host, which nobody is told.
+    // The peer moves to another port, which is learned from its packets.
     near.stop();
     near.port = PORT + 1;
     near.start(Offload::Tunnel);
@@ -145,7 +145,7 @@ fn a_changed_endpoint_is_learned_or_configured() {
     eventually("the other port", || far.peer().endpoint == near.config().endpoint);
     let echo = Echo::start(&near.inside, inner(1).into());
     assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
-    // Told: another address, from which nothing has come yet.
+    // A new address is configured before any packet has come from it.
     near.host.run("ip addr add 192.0.2.51/24 dev eth0");
     let endpoint = Some(([192, 0, 2, 51], PORT + 1).into());
     far.set_peers(&[PeerConfig { endpoint, ..near.config() }]);
@@ -165,7 +165,7 @@ fn a_removed_peer_is_cut_off_at_once() {
     assert_eq!(answer, None);
     assert!(far.observe().drops.get(DropCause::UnknownPeer) > 0);
     assert!(far.observe().peers.is_empty());
-    // And back: the other side need not do anything.
+    // Switching back needs no action from the other side.
     far.set_peers(&[near.config()]);
     assert!(ping(&near.inside, inner(1).into(), echo.address, Duration::from_secs(1)).is_some());
 }
@@ -174,7 +174,7 @@ fn a_removed_peer_is_cut_off_at_once() {
 fn a_path_with_a_smaller_mtu_gets_fragments() {
     let [near, far] = Node::pair(Offload::Tunnel);
     near.await_sessions();
-    // Of both: what is larger is dropped where it arrives, but for super-packets.
+    // Set it on both: larger packets are dropped on arrival, except super-packets.
     for node in [&near, &far] {
         node.host.run("ip link set eth0 mtu 1300");
     }

@@ -16,7 +16,7 @@ use crate::namespaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
 /// A relay between two nodes, which forwards everything and records what goes to the far node.
 struct Relay {
     kept: Arc<Mutex<Vec<Vec<u8>>>>,
-    /// From which the far node hears the near one.
+    /// The socket through which the far node receives the near node's packets.
     towards_far: UdpSocket,
     far: SocketAddr,
     stop: Arc<AtomicBool>,
@@ -119,7 +119,8 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     ];
     for (cause, message) in &cases {
         let before = drops(*cause);
-        // The first time, an initiation may be news: the far node was told of its peer later.
+        // The first replayed initiation may be new to the far node, which learned of its peer
+        // later.
         eventually(cause.name(), || {
             middle.inject(message);
             drops(*cause) > before
@@ -173,7 +174,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
         let socket = attacker.enter(|| UdpSocket::bind((outer(66), 0)).unwrap());
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
-                // As much as a program without optimisation still reads on a busy machine.
+                // No more than an unoptimised build can read on a busy machine.
                 for _ in 0..2 {
                     socket.send_to(&flood, target).unwrap();
                 }
@@ -195,7 +196,7 @@ fn a_flood_of_handshakes_is_limited_and_peers_still_get_through() {
     flooding.join().unwrap();
     let drops = far.observe().drops;
     assert!(drops.get(DropCause::UnknownPeer) * 4 < drops.get(DropCause::Limited), "{drops:?}");
-    // Other tests of this process have their share in it.
+    // Other tests in this process also use memory.
     assert!(resident_kib() < memory + 64 * 1024, "{memory} KiB before, {} after", resident_kib());
 }
 
@@ -217,7 +218,7 @@ fn garbage_of_all_lengths_is_counted_and_harms_nobody() {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 *byte = (state >> 56) as u8;
             }
-            // Every second one says that it is a message of some kind.
+            // Every second datagram has a valid message type.
             if number % 2 == 0 {
                 message[..4].copy_from_slice(&[1 + (number / 2 % 4) as u8, 0, 0, 0]);
             }
@@ -230,7 +231,7 @@ fn garbage_of_all_lengths_is_counted_and_harms_nobody() {
         let causes = [DropCause::Garbage, DropCause::UnknownPeer, DropCause::WrongKey];
         causes.iter().map(|cause| drops.get(*cause)).sum::<u64>()
     };
-    // An empty datagram is nothing, and some may be lost on the way.
+    // Empty datagrams aren't counted, and some may be lost.
     eventually("all are counted", || dropped() > 3000);
     assert_eq!(far.observe().traffic.received_packets, before);
     assert_eq!(far.observe().failure, None);

@@ -24,10 +24,10 @@ pub(crate) struct OtherImplementation {
 }
 
 impl OtherImplementation {
-    /// With a program that makes the link, or the kernel's own.
+    /// Uses a user-space program that creates the link, or the kernel's WireGuard.
     pub(crate) fn start(wire: &Wire, number: u8, program: Option<&str>) -> Self {
         let host = wire.plug(number);
-        // The control socket's name is the machine's, not the namespace's.
+        // The control socket's name is global, not per namespace.
         let nth = COUNTER.fetch_add(1, Ordering::Relaxed);
         let link = format!("wt{nth}x{}", std::process::id() % 1_000_000);
         let child = program.map(|program| {
@@ -115,8 +115,8 @@ pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
         let two = container(&other.host, 2, 1);
         echo_tcp(&item, &two, [10, 77, 0, 2].into(), bytes);
         echo_tcp(&two, &item, [10, 77, 0, 1].into(), bytes);
-        // Before the other side knew of us, there was no session to wait for; and initiations that
-        // cross are answered in vain.
+        // There was no session until the other side knew us, and crossing initiations waste a
+        // response.
         let usual = [DropCause::NoSession, DropCause::UnknownSession];
         let drops = ours.peer().drops;
         assert_eq!(drops.iter().find(|(cause, _)| !usual.contains(cause)), None);

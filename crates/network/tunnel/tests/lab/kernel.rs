@@ -46,7 +46,7 @@ fn the_kernel_is_reached_through_loss_and_delay() {
     assert!(answer.is_some(), "{:?}", ours.observe());
     echo_tcp(&ours.inside, &other.host, inner(2).into(), 64 << 10);
     echo_tcp(&other.host, &ours.inside, inner(1).into(), 64 << 10);
-    // Another one of ours in its place: the kernel's sessions are those of the one before.
+    // Replace our engine. The kernel still has the old engine's sessions.
     ours.stop();
     ours.start(Offload::Tunnel);
     ours.set_peers(&[other.config()]);

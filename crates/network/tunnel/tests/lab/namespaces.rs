@@ -102,7 +102,7 @@ pub(crate) struct Node {
     pub(crate) key: PrivateKey,
     pub(crate) port: u16,
     pub(crate) engine: Option<TunnelEngine>,
-    /// The wire is there as long as a node is.
+    /// Keeps the wire alive for as long as the node.
     _wire: Namespace,
 }
 
@@ -141,7 +141,7 @@ impl Node {
             let limit = Instant::now() + TIMEOUT;
             let tun = loop {
                 match Tun::open("wg0", lifetime, most) {
-                    // A process that was killed has not quite let go of it.
+                    // A killed process may not have released it yet.
                     Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                         assert!(Instant::now() < limit, "{error}");
                         std::thread::sleep(Duration::from_millis(2));

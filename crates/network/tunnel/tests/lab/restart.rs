@@ -26,7 +26,7 @@ fn a_restarted_engine_is_reached_at_once() {
     near.start(Offload::Tunnel);
     let started = Instant::now();
     near.set_peers(&[far.config()]);
-    // The far side has an old session and knows nothing.
+    // The far side still has the old session.
     let echo = Echo::start(&near.inside, inner(1).into());
     let answer = ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(5));
     assert!(answer.is_some() && started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
@@ -51,7 +51,7 @@ fn descriptors_are_handed_to_a_successor() {
     let echo = Echo::start(&near.inside, inner(1).into());
     assert!(ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(1)).is_some());
     assert_eq!(near.inside.run("ip -o link show wg0"), link);
-    // What is no such device is refused.
+    // A file that is not a TUN device is rejected.
     let file = std::fs::File::open("/dev/null").unwrap();
     assert!(Tun::adopt(file.into(), Offload::Tunnel).is_err());
 }
@@ -63,7 +63,7 @@ fn child(node: &Node, peer: &PeerConfig, clock: Option<&str>) -> Child {
         // The command `faketime` refuses to start when a killed process of the same pid has left
         // its semaphore; the library does not.
         command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1").env("FAKETIME", offset);
-        // Only the time of day; the rest would stop waiting threads.
+        // Fake only the wall clock. Faking the monotonic clock would stall waiting threads.
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     }
     command.args(["--exact", "restart::engine_of_another_process", "--nocapture"]);
@@ -137,7 +137,7 @@ fn with_child(clock: Option<&str>) -> (Node, Node, Child) {
 fn kill(mut child: Child) {
     child.kill().unwrap();
     child.wait().unwrap();
-    // Of another clock; the library removes them when its process ends by itself.
+    // libfaketime only removes these files when its process exits normally.
     for file in ["sem.faketime_sem", "faketime_shm"] {
         drop(std::fs::remove_file(format!("/dev/shm/{file}_{}", child.id())));
     }
@@ -175,7 +175,7 @@ fn a_peer_reconnects_after_its_clock_was_set_back() {
     assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
-/// A second engine of a node, with a key, a device and a port of its own.
+/// A second engine on a node, with its own key, device and port.
 fn second(node: &Node) -> (PrivateKey, TunnelEngine) {
     let key = PrivateKey::generate().unwrap();
     let tun = node.inside.enter(|| {
@@ -230,7 +230,7 @@ fn keys_are_rotated_without_a_lost_packet() {
     for number in 0..DATAGRAMS {
         socket.send(&[7; 1200]).unwrap();
         std::thread::sleep(Duration::from_micros(500));
-        // No more on the way than the sockets of this test hold, on a busy machine too.
+        // Keep no more in flight than the test's sockets can hold, even on a busy machine.
         eventually("answers", || number - responded.load(Relaxed).min(number) < 32);
         // The far node is late.
         match number {

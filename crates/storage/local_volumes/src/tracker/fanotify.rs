@@ -36,7 +36,7 @@ impl NameWatcher {
         let path = CString::new(dir.as_os_str().as_bytes())?;
         let flags = libc::FAN_MARK_ADD | libc::FAN_MARK_FILESYSTEM;
         let mask = NAME_EVENTS | libc::FAN_MODIFY | libc::FAN_ATTRIB | libc::FAN_ONDIR;
-        // SAFETY: the path ends with zero and outlives the call.
+        // SAFETY: the path is NUL-terminated and outlives the call.
         let marked = unsafe { libc::fanotify_mark(fd, flags, mask, libc::AT_FDCWD, path.as_ptr()) };
         Ok(nix::Error::result(marked).map(|_| false)?)
     }

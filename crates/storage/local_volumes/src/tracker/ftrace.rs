@@ -24,7 +24,7 @@ pub(super) struct TraceInstance {
     switch: Option<File>,
     pipes: Vec<File>,
     layouts: Vec<TracepointLayout>,
-    /// Places in a page: of the length of its records, and of these.
+    /// Where a page stores the length of its records, and the records themselves.
     commit: (usize, usize),
     data: (usize, usize),
 }
@@ -55,7 +55,7 @@ impl TraceInstance {
         let mut trace = Self { _mount: mount, dir, switch: None, pipes, layouts, commit, data };
         fs::write(trace.dir.join("options/disable_on_free"), "1")?;
         trace.switch = Some(File::options().write(true).open(trace.dir.join("free_buffer"))?);
-        // Only then a page says that events were lost before it.
+        // Only in this mode does a page report that events were lost before it.
         fs::write(trace.dir.join("options/overwrite"), "1")?;
         fs::write(trace.dir.join("buffer_size_kb"), BUFFER_KB.to_string())?;
         for cpu in cpus {
@@ -80,7 +80,7 @@ impl TraceInstance {
         }
         let layout = TracepointLayout::parse(event, &fs::read_to_string(dir.join("format"))?);
         self.layouts.push(layout.ok_or_else(|| io::Error::other("it has other fields"))?);
-        // The kernel's own form of a device's number.
+        // The kernel's internal encoding of a device number.
         let device = major(device) << 20 | minor(device);
         fs::write(dir.join("filter"), format!("dev == {device}{}", event.filter))?;
         fs::write(dir.join("enable"), "1")
@@ -93,7 +93,8 @@ impl TraceInstance {
     pub(super) fn drain(&self, emit: &mut dyn FnMut(Event)) {
         let mut page = vec![0; self.data.0 + self.data.1];
         for mut pipe in &self.pipes {
-            // More than the buffer held at the beginning: a busy writer would never let it end.
+            // Read more than the buffer held at the start, but stop eventually despite a busy
+            // writer.
             for _ in 0..2 * BUFFER_KB * 1024 / page.len() {
                 match pipe.read(&mut page) {
                     Ok(0) => break,
@@ -113,10 +114,10 @@ impl TraceInstance {
             let head = read_uint(rest, (0, 4))? as usize;
             let long = || read_uint(rest, (4, 4)).map(|length| 4 + length as usize);
             let (start, end) = match head & 31 {
-                // Padding: to the end of the page, or in the place of a filtered event.
+                // Padding, to the end of the page or in place of a filtered event.
                 29 if head == 29 => break,
                 29 => (long()?, long()?),
-                // Times.
+                // Timestamp records.
                 30 | 31 => (8, 8),
                 0 => (8, long()?),
                 words => (4, 4 + 4 * words),
@@ -156,7 +157,7 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
     const CLOSE_ON_EXEC: libc::c_long = 1;
     const CREATE: libc::c_long = 6;
     const NONE: libc::c_long = 0;
-    // SAFETY: the calls take numbers and one string that ends with zero; both descriptors are new.
+    // SAFETY: the calls take numbers and one NUL-terminated string, and both descriptors are new.
     unsafe {
         let context =
             owned_fd(libc::syscall(libc::SYS_fsopen, c"tracefs".as_ptr(), CLOSE_ON_EXEC))?;
@@ -167,10 +168,11 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
 }
 
 /// # Safety
-/// `result` is that of a call which returns a new descriptor.
+///
+/// `result` must come from a call that returns a new descriptor.
 pub(super) unsafe fn owned_fd(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = nix::Error::result(result)? as i32;
-    // SAFETY: the caller's.
+    // SAFETY: the caller guarantees that the descriptor is new.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 

@@ -82,7 +82,7 @@ impl PerfRing {
                 && part(8, (4, 4)) & libc::MAP_SHARED as u64 != 0
                 && part(8, (0, 4)) & libc::PROT_WRITE as u64 != 0
             {
-                // A profiler has had the kernel put a build ID in the place of the inode.
+                // A profiler has made the kernel report a build ID instead of the inode.
                 if part(0, (4, 2)) & 1 << 14 != 0 {
                     emit(Event::Lost);
                 } else if makedev(part(5, (0, 4)), part(5, (4, 4))) == device {
@@ -92,7 +92,7 @@ impl PerfRing {
             at += (part(0, (6, 2)) as usize).max(8);
         }
         self.word(TAIL).store(head as u64, Ordering::SeqCst);
-        // The kernel's own record of a loss comes only with the next map.
+        // The kernel reports a loss only with the next mapping.
         if self.load(HEAD) as usize - first > RING_BYTES - RECORD_BYTES_MAX {
             emit(Event::Lost);
         }
@@ -111,7 +111,7 @@ impl PerfRing {
 
 impl Drop for PerfRing {
     fn drop(&mut self) {
-        // SAFETY: the mapping is this one's own, and nothing of it is borrowed.
+        // SAFETY: this object owns the mapping, and nothing borrows from it.
         unsafe { libc::munmap(self.address as *mut _, self.page + RING_BYTES) };
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct Tracepoint {
     pub(super) name: &'static str,
     inode: &'static str,
     meaning: TracepointKind,
-    /// The fields of the offset and the length, as far as the meaning needs them.
+    /// The offset and length fields, if this kind of event needs them.
     fields: [Option<&'static str>; 2],
     pub(super) need: Requirement,
     /// Further condition on its fields.
@@ -87,7 +87,7 @@ impl TracepointLayout {
             TracepointKind::Written => Event::Written(inode, range),
             TracepointKind::Begun => Event::Begun(inode, range),
             TracepointKind::DirectBegun => Event::DirectBegun(inode, range),
-            // The position has moved on by then.
+            // The position has already advanced by then.
             TracepointKind::DirectEnded => {
                 Event::DirectEnded(inode, offset.saturating_sub(length)..offset)
             }

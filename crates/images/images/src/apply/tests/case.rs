@@ -30,7 +30,7 @@ pub(super) struct Owner {
     pub(super) note: String,
 }
 
-/// File or directory as it is seen at a path. Its time does not count where no entry described it.
+/// A file or directory as seen at a path. Its time is ignored if no entry described it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EntryView {
     pub(super) what: String,
@@ -82,7 +82,7 @@ impl Line {
     }
 }
 
-/// The time of the entry that stands at `line` of `layer`.
+/// The time of the entry at `line` of `layer`.
 pub(super) fn time(layer: usize, line: usize) -> i64 {
     1_000_000_000 + (layer * 1_000 + line) as i64
 }

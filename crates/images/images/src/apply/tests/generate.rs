@@ -21,7 +21,7 @@ impl Rng {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15))
     }
 
-    /// Below `end`.
+    /// Returns a number below `end`.
     fn number(&mut self, end: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -98,7 +98,7 @@ fn layer(rng: &mut Rng, below: &Tree, marks: WhiteoutOrder) -> Vec<Line> {
     for _ in 0..rng.number(7) {
         let path = rng.path();
         if rng.number(2) == 0 {
-            // As most tools do, with the directories that lead there.
+            // Include the parent directories, as most tools do.
             let parents: Vec<&Path> = path.ancestors().skip(1).collect();
             for parent in parents.into_iter().rev().filter(|path| path.file_name().is_some()) {
                 let line = Line::Dir(parent.to_owned(), rng.owner());
@@ -108,7 +108,7 @@ fn layer(rng: &mut Rng, below: &Tree, marks: WhiteoutOrder) -> Vec<Line> {
         let line = match rng.number(8) {
             0 | 1 => Line::Dir(path.clone(), rng.owner()),
             2 => Line::Symlink(path.clone(), rng.pick(&["/a", "../b", "b/c", "c", "/x/y"]).into()),
-            // The kernel gives it no attributes of users.
+            // The kernel allows no user attributes on a FIFO.
             3 => Line::Fifo(path.clone(), Owner { note: String::new(), ..rng.owner() }),
             4 | 5 if !tree.single_files().is_empty() => {
                 Line::Link(path.clone(), rng.pick(&tree.single_files()))
@@ -147,7 +147,7 @@ fn without_circles(below: &Tree, marks: &[Line]) -> Vec<Line> {
 struct LayerPaths {
     paths: BTreeSet<PathBuf>,
     around: BTreeSet<PathBuf>,
-    /// Links, which nobody goes through.
+    /// Symlinks, which later entries must not go through.
     links: BTreeSet<PathBuf>,
 }
 
@@ -161,7 +161,7 @@ fn add(tree: &mut Tree, lines: &mut Vec<Line>, done: &mut LayerPaths, path: &Pat
     };
     let is_own = source.as_ref().is_some_and(|to| *to == real || to.starts_with(&real));
     let through_link = path.ancestors().any(|path| done.links.contains(path));
-    // It would replace the link by which it got there.
+    // It would replace the symlink that its own path goes through.
     let through_itself = real != *path && path.starts_with(&real);
     let is_possible = tree.can_hold(&directory) && !is_own && !through_link && !through_itself;
     if !is_free(path) || !is_free(&real) || !is_possible {
@@ -172,14 +172,15 @@ fn add(tree: &mut Tree, lines: &mut Vec<Line>, done: &mut LayerPaths, path: &Pat
         done.around.extend(path.ancestors().skip(1).map(Path::to_owned));
     }
     if matches!(line, Line::Symlink(..)) {
-        // No tool writes through a link that it has just made; where it leads may change yet.
+        // No tool writes through a symlink that it has just created, as its target may still
+        // change.
         done.links.insert(path.to_owned());
         done.links.insert(real.clone());
     }
     if let Some(source) = source {
         done.links.insert(path.to_owned());
         done.links.insert(real);
-        // What it names is now in this layer, and stays.
+        // The link's source is now in this layer, and must stay.
         done.around.extend(source.ancestors().map(Path::to_owned));
     }
     tree.add(time(0, 0), &line);

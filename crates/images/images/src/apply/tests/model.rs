@@ -92,7 +92,7 @@ impl Tree {
         self.nodes.retain(|other, _| !other.starts_with(path));
     }
 
-    /// With all links followed, unless they lead in a circle.
+    /// Follows all symlinks. Returns `None` if they form a loop.
     pub(super) fn resolve(&self, path: &Path) -> Option<PathBuf> {
         let link = |path: &Path| match self.nodes.get(path).map(|node| &node.what) {
             Some(NodeKind::Symlink(to)) => Ok(Some(to.clone())),
@@ -110,7 +110,7 @@ impl Tree {
         self.nodes.get(path).is_some_and(|node| matches!(node.what, NodeKind::Dir(_)))
     }
 
-    /// `true` if something may be put below `path`: there is nothing but directories on the way.
+    /// `true` if entries can be created below `path`, because only directories lead to it.
     pub(super) fn can_hold(&self, path: &Path) -> bool {
         path.ancestors().all(|path| !self.nodes.contains_key(path) || self.is_dir(path))
     }

@@ -69,7 +69,7 @@ impl HostTable<'_> {
     }
 
     fn first_rules(&self) -> Vec<Rule> {
-        // Nobody at our link may come to what listens on the loopback only.
+        // Traffic from our link must not reach services that listen only on loopback.
         let loopback = Rule::for_family(Family::V4)
             .in_link(self.gateway)
             .destination(Family::V4, 0)

@@ -38,8 +38,8 @@ pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
     sets.push(slots(set::SLOT, &[NUMBER_PART]));
     let mut chains: Vec<Chain> = CLASSES.iter().map(|class| chain_for_class(*class)).collect();
     chains.extend((0..set::SLOTS_IN_BLOCKS).map(chain_for_slot));
-    // The classes of thousands of addresses are mere numbers. Were they ways to chains, the kernel
-    // would go all of them with every change of one.
+    // With thousands of addresses, the map holds plain numbers. If it held jumps, the kernel would
+    // validate all of them on every change.
     let mut before: Vec<Rule> = Family::ALL.into_iter().map(class_as_mark).collect();
     before.push(Rule::new().meta(Meta::Mark, 0).verdict_map(set::CLASS, 0));
     let after = Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();

@@ -21,7 +21,7 @@ pub(crate) fn table(vxlan_port: u16) -> Table {
         .source(family, 0)
         .load(PayloadBase::Transport, 8 + 4, 3, family.registers())
         .in_set(set::MEMBERS4, 0);
-    // What this namespace says to itself, as errors.
+    // Packets that this namespace sends to itself, such as ICMP errors.
     let own = Rule::new().in_link(link::LOOPBACK);
     let rules = vec![own.accept(), member.accept(), Rule::new().count(STRANGE).drop()];
     let chains = vec![Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, rules)];

@@ -179,7 +179,7 @@ impl Evaluator<'_> {
     }
 
     fn load_meta(&mut self, data: &[u8]) {
-        // Without a register to fill it changes the packet.
+        // Without a destination register, the expression modifies the packet.
         let (Some(to), Some(key)) = (number(data, 1), number(data, 2)) else { return };
         let packet = self.packet;
         let link = |link: &Option<Link>, by_name: bool| match link {
@@ -348,12 +348,12 @@ impl Evaluator<'_> {
         };
         self.note(PacketDetail::More);
         let short = |at: usize| read_u16(info, at);
-        // Of the source first: of that nothing is known unless it may be any.
+        // The source range comes first. We don't know the source port, so it must allow any.
         let ends = (short(0), short(2), short(4), short(6));
         let (Some(from), Some(to), Some(low), Some(high)) = ends else {
             return self.mark_uncertain();
         };
-        // What else these modules ask for, and whether the opposite is asked.
+        // The remaining conditions of these modules, and their inversion flags.
         let rest = info.get(8..).unwrap_or_default();
         let is_plain = (from, to) == (0, u16::MAX) && rest.iter().all(|byte| *byte == 0);
         match self.packet.service {
@@ -395,7 +395,8 @@ impl SetContents {
         if !self.ranges {
             return self.elements.iter().find(|member| member.key == key);
         }
-        // The nearest end below, or at, the key; where two ranges meet there is one of each kind.
+        // The nearest boundary at or below the key. Where two ranges meet there is one of each
+        // kind.
         let below = self.elements.iter().filter(|member| member.key.as_slice() <= key);
         below.max_by_key(|member| (&member.key, !member.ends)).filter(|member| !member.ends)
     }

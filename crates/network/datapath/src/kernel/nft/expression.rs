@@ -467,7 +467,7 @@ pub(crate) const JUMP: i32 = -3;
 pub(crate) const GOTO: i32 = -4;
 pub(crate) const RETURN: i32 = -5;
 
-/// `struct xt_udp`, aligned: ports of the source, of the destination, and what is inverted.
+/// `struct xt_udp`, aligned: source ports, destination ports and inversion flags.
 const LEGACY_UDP_BYTES: usize = 16;
 const TCP_FLAGS_OFFSET: u32 = 13;
 const TCP_FIN: u8 = 1 << 0;

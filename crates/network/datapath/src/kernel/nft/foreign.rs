@@ -93,7 +93,7 @@ impl NftSocket {
             None => chain_message(place.chain, NEW_RULE, CREATE | APPEND),
         };
         let message = message.nested(RULE_EXPRESSIONS, |list| list.raw(rule.as_bytes()));
-        // Modules of iptables are told for which protocol they are asked; nobody else reads it.
+        // iptables modules need to know the rule's protocol. Nothing else reads it.
         let message = message.nested(RULE_COMPATIBILITY, |data| {
             data.number_be(1, libc::IPPROTO_UDP as u32).number_be(2, 0)
         });

@@ -29,7 +29,8 @@ pub(crate) struct Table {
     /// compared.
     pub(crate) counters: &'static [&'static str],
     pub(crate) chains: Vec<Chain>,
-    /// Of everything constant; stands in the table itself, for other daemons to see.
+    /// A hash of the constant parts. It is stored in the table, so that later daemons can compare
+    /// it.
     identity: u64,
 }
 
@@ -323,13 +324,13 @@ impl NftSocket {
     /// Creates or replaces the table in one transaction, and returns the fingerprint of its rules.
     pub(crate) fn install(&mut self, table: &Table, elements: &[ElementEdit]) -> io::Result<u64> {
         if self.exists(table)? {
-            // A packet sees one or the other.
+            // One transaction, so that a packet sees either the old table or the new one.
             let mut messages = vec![table.table(DELETE_TABLE, 0)];
             messages.extend(table.creation());
             messages.extend(table.edits(elements));
             self.commit(messages)?;
         } else {
-            // Without a removal: the kernel waits for the end of one when the socket is closed.
+            // Avoid a deletion, because closing the socket would wait for it to finish.
             self.commit(table.creation())?;
             self.edit(table, elements, UNKNOWN)?;
         }
@@ -352,7 +353,8 @@ impl NftSocket {
     ) -> io::Result<u32> {
         let mut known = generation;
         for part in edits.chunks(EDITS_PER_TRANSACTION) {
-            // The kernel compares: one that is another's does not begin.
+            // The kernel checks the generation, and rejects the transaction if another writer came
+            // first.
             match self.transact(table.edits(part), known) {
                 Err(error) if known != UNKNOWN && error.raw_os_error() == Some(libc::ERESTART) => {
                     known = UNKNOWN;
@@ -367,7 +369,7 @@ impl NftSocket {
 
     pub(crate) fn remove(&mut self, family: u8, name: &str) -> io::Result<()> {
         let table = |kind, flags| message(kind, flags, family).text(1, name);
-        // Making it first makes the removal succeed in any case.
+        // Creating it first makes the deletion succeed even if it didn't exist.
         self.commit(vec![table(NEW_TABLE, CREATE), table(DELETE_TABLE, 0)])
     }
 
@@ -559,7 +561,7 @@ fn parse_element(element: &[u8], holds: Option<SetKind>) -> Option<(ElementBytes
     }
     let chain = text(attribute(data, VERDICT)?, 2)?;
     let kind = if matches!(holds, Some(SetKind::Slots)) { SLOT_CHAIN } else { CLASS_CHAIN };
-    // What leads elsewhere is none of ours, and differs from all.
+    // A jump to any other chain is not ours, and never compares equal.
     let class = chain.strip_prefix(kind).and_then(|class| class.parse().ok()).unwrap_or(u32::MAX);
     Some((key, ElementValue::Class(class)))
 }

@@ -29,7 +29,7 @@ pub(crate) enum TraceResult {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RulePosition {
     pub(crate) chain: ChainName,
-    /// The rule with the last word; `None`: it is what happens at the end of the chain.
+    /// The rule that decides, or `None` if the chain's policy does.
     pub(crate) before: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Tracer<'a> {
     chains: BTreeMap<ChainName, Rc<[ForeignRule]>>,
     sets: BTreeMap<(ChainName, String), Option<SetContents>>,
     rules_left: usize,
-    /// Most that a dropping rule may match on and still count as a chain's last word.
+    /// The most that a drop rule may match on and still count as the chain's default drop.
     default_drop_detail: PacketDetail,
 }
 
@@ -68,7 +68,7 @@ impl<'a> Tracer<'a> {
 
     pub(crate) fn trace(&mut self, base: &BaseChain, packet: &Packet) -> io::Result<TraceResult> {
         self.rules_left = RULES_MAX;
-        // Who receives may say so link by link. What is forwarded is ours by its links.
+        // Input may be dropped per interface. Forwarded traffic is identified as ours by its links.
         self.default_drop_detail =
             if base.hook == hook::INPUT { PacketDetail::Links } else { PacketDetail::Nothing };
         let chain = base.chain_name();
@@ -111,7 +111,7 @@ impl<'a> Tracer<'a> {
                     return Ok(ChainResult::Decided(TraceResult::Passes));
                 }
                 Verdict::Return => return Ok(ChainResult::Returned),
-                // A guard: whoever has business here has left before.
+                // This is a catch-all: allowed traffic has already left the chain.
                 Verdict::Drop if may_have_left => return Ok(ChainResult::Returned),
                 Verdict::Drop => {
                     return Ok(ChainResult::Decided(self.dropped(chain, rule, requested)));
@@ -125,7 +125,7 @@ impl<'a> Tracer<'a> {
             }
             match self.walk(&to, packet, depth + 1)? {
                 ChainResult::Returned if returns => {}
-                // Somebody sent it there for what it is.
+                // A rule sent the packet there deliberately.
                 ChainResult::Decided(TraceResult::DroppedByDefault(_))
                     if requested == PacketDetail::More =>
                 {
@@ -255,24 +255,24 @@ mod tests {
         assert_eq!(trace(vec![port(22).accept(), drop()], vec![]), "left to input");
         assert_eq!(trace(vec![port(4789).accept(), drop()], vec![]), "passes");
         assert_eq!(trace(vec![port(4789).drop(), accept()], vec![]), "refused by input");
-        // Nobody knows whether it is from them.
+        // It is unknown whether the packet matches the condition.
         assert_eq!(trace(vec![unknown_condition().drop(), accept()], vec![]), "passes");
         assert_eq!(trace(vec![unknown_condition().accept(), drop()], vec![]), "left to input");
         let known = Rule::new().state(ESTABLISHED).accept();
         assert_eq!(trace(vec![known, Rule::new().reject()], vec![]), "left to input");
-        // Link by link.
+        // Rules per interface.
         let by = |name: &str| Rule::new().in_link(name);
         assert_eq!(trace(vec![by("lo").drop(), by("eth0").drop()], vec![]), "left to input");
 
-        // A chain that only drops is a word of whoever leads there.
+        // A chain that only drops counts as the decision of the rule that jumps to it.
         let log = || vec![("log", vec![drop()])];
         assert_eq!(trace(vec![jump("log")], log()), "left to input");
         assert_eq!(trace(vec![port(4789).jump("log")], log()), "refused by input");
-        // One with words of its own has the last one itself.
+        // A chain with its own rules makes the final decision itself.
         let zone = || vec![("zone", vec![port(22).accept(), drop()])];
         assert_eq!(trace(vec![by("eth0").jump("zone"), accept()], zone()), "left to zone");
         assert_eq!(trace(vec![port(4789).jump("zone"), accept()], zone()), "refused by zone");
-        // A guard drops what nobody let go before.
+        // A catch-all drops whatever no earlier rule has allowed.
         let guard = vec![("guard", vec![unknown_condition().return_from_chain(), drop()])];
         assert_eq!(trace(vec![jump("guard"), accept()], guard), "passes");
     }

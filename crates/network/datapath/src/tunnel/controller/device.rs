@@ -193,7 +193,7 @@ fn difference(
     current: Option<&Peer>,
     reported: Option<SocketAddr>,
 ) -> Option<PeerChange> {
-    // Something to send is what makes the kernel begin a handshake.
+    // The kernel starts a handshake only when it has something to send.
     let awaited = current.is_none_or(|current| current.handshake.is_zero());
     let keepalive = if peer.keepalive || awaited { KEEPALIVE_SECONDS } else { 0 };
     let Some(current) = current else {

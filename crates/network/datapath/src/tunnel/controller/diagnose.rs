@@ -44,7 +44,7 @@ impl DataPathState {
     /// Returns `true` if a counter has increased recently.
     fn has_risen(&mut self, counter: &'static str, now: u64) -> bool {
         let known = self.encryption.counted.entry(counter).or_default();
-        // A table that was made anew begins at nothing.
+        // The counters of a recreated table start at zero.
         if now > known.0 {
             known.1 = Some(Instant::now());
         }

@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(peer.allowed, [([10, 0, 0, 7].into(), 32)]);
         assert_eq!((peer.endpoint, peer.keepalive), (Some(endpoint), 25));
         assert_eq!(peer.handshake, Duration::new(5, 9));
-        // Whatever is cut off is not there.
+        // Truncated attributes are treated as missing.
         for length in 0..first.as_bytes().len() {
             parse_device(&first.as_bytes()[..length], &mut Device::default());
         }
