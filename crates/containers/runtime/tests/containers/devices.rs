@@ -7,7 +7,7 @@ use types::DeviceRequest;
 use crate::support::{TestHost, block_on, eventually, shell, with};
 
 pub(crate) const TESTS: &[Test] = &[
-    ("devices_are_given_by_name", || block_on(devices_are_given_by_name())),
+    ("cdi_devices_are_added_by_name", || block_on(cdi_devices_are_added_by_name())),
     ("a_layer_has_a_limit", || block_on(a_layer_has_a_limit())),
 ];
 
@@ -47,7 +47,7 @@ containerEdits:
   additionalGIDs: [44]
 "#;
 
-async fn devices_are_given_by_name() {
+async fn cdi_devices_are_added_by_name() {
     let host = TestHost::new().await;
     let dir = host.dir.path();
     std::fs::create_dir_all(dir.join("lib")).unwrap();

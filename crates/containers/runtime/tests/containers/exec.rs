@@ -7,13 +7,13 @@ use types::Healthcheck;
 use crate::support::{TestHost, block_on, eventually, shell, timeout, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("a_program_joins_a_container", || block_on(a_program_joins())),
-    ("exec_takes_user_folder_and_variables", || block_on(exec_takes_what_is_asked_for())),
+    ("exec_runs_in_the_container", || block_on(a_program_joins())),
+    ("exec_sets_user_workdir_and_env", || block_on(exec_takes_what_is_asked_for())),
     ("exec_has_a_terminal", || block_on(exec_has_a_terminal())),
-    ("input_reaches_a_program", || block_on(input_reaches_a_program())),
+    ("exec_receives_input", || block_on(exec_receives_input())),
     ("a_container_can_be_attached_to", || block_on(a_container_can_be_attached_to())),
     ("exec_outlives_the_daemon", || block_on(exec_outlives_the_daemon())),
-    ("health_is_found_out", || block_on(health_is_found_out())),
+    ("health_checks_report_status", || block_on(health_checks_report_status())),
 ];
 
 pub(crate) const BOTH: AttachOptions =
@@ -140,7 +140,7 @@ async fn exec_has_a_terminal() {
     assert_eq!((err.as_str(), code), ("", 0), "a terminal has one stream");
 }
 
-async fn input_reaches_a_program() {
+async fn exec_receives_input() {
     let host = TestHost::new().await;
     host.start(&shell("a", "sleep 1000")).await.unwrap();
     let id = host.runtime.create_exec("a", ExecConfig { stdin: true, ..command("wc -c") }).unwrap();
@@ -181,7 +181,7 @@ async fn exec_outlives_the_daemon() {
     .await;
 }
 
-async fn health_is_found_out() {
+async fn health_checks_report_status() {
     let host = TestHost::new().await;
     let check = Healthcheck {
         test: vec!["CMD-SHELL".into(), "echo looked; test -e /tmp/well".into()],

@@ -16,17 +16,17 @@ use crate::support::{
 };
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("fields_have_their_effect", || block_on(fields_have_their_effect())),
-    ("privileges_of_the_host_are_given", || block_on(privileges_are_given())),
-    ("devices_can_be_given", || block_on(devices_can_be_given())),
+    ("spec_fields_take_effect", || block_on(spec_fields_take_effect())),
+    ("host_privileges_are_granted", || block_on(privileges_are_given())),
+    ("host_devices_can_be_added", || block_on(host_devices_can_be_added())),
     ("weights_and_swap_are_set", || block_on(weights_and_swap_are_set())),
-    ("a_reaper_runs_first", || block_on(a_reaper_runs_first())),
-    ("mounts_of_every_kind_are_there", || block_on(mounts_of_every_kind())),
-    ("volumes_take_over_what_the_image_has", || block_on(volumes_are_filled())),
+    ("init_runs_as_pid_1", || block_on(init_runs_as_pid_1())),
+    ("every_mount_type_works", || block_on(mounts_of_every_kind())),
+    ("volumes_are_filled_from_the_image", || block_on(volumes_are_filled())),
     ("a_volume_of_another_file_system_is_mounted", || block_on(volumes_with_options())),
     ("secrets_are_files_in_memory", || block_on(secrets_are_files_in_memory())),
     ("lines_are_sent_to_log_drivers", || block_on(lines_are_sent())),
-    ("logs_can_be_left_out", || block_on(logs_can_be_left_out())),
+    ("logging_can_be_disabled", || block_on(logging_can_be_disabled())),
 ];
 
 type Change = fn(&mut ContainerConfig);
@@ -144,7 +144,7 @@ const EFFECTS: &[(&str, Change, &str, &str)] = &[
     ),
 ];
 
-async fn fields_have_their_effect() {
+async fn spec_fields_take_effect() {
     let host = TestHost::new().await;
     for (name, change, script, expected) in EFFECTS {
         let config = with(shell(name, script), |c| {
@@ -180,7 +180,7 @@ async fn privileges_are_given() {
     assert!(output.contains("mounted\ndevices\nwritable\n"), "{output}");
 }
 
-async fn devices_can_be_given() {
+async fn host_devices_can_be_added() {
     let host = TestHost::new().await;
     let config =
         with(shell("given", "stat -c '%t:%T' /dev/own; true < /dev/own && echo open"), |c| {
@@ -229,7 +229,7 @@ async fn weights_and_swap_are_set() {
     }
 }
 
-async fn a_reaper_runs_first() {
+async fn init_runs_as_pid_1() {
     let host = TestHost::new().await;
     let left_behind = "sh -c 'sleep 0.2 & echo $!' > /tmp/left; sleep 1; \
                        test -e /proc/$(cat /tmp/left) && echo left; echo $$; exit 3";
@@ -462,7 +462,7 @@ fn found_below(dir: &Path, text: &[u8]) -> Vec<PathBuf> {
     found
 }
 
-async fn logs_can_be_left_out() {
+async fn logging_can_be_disabled() {
     let host = TestHost::new().await;
     let silent = with(shell("a", "echo lost"), |c| c.log_files = 0);
     let (exit, output) = host.run(&silent).await;

@@ -11,8 +11,11 @@ use crate::support::{TestHost, append, block_on, eventually, shell, with};
 pub(crate) const TESTS: &[crate::Test] = &[
     ("files_are_copied_out_and_in", || block_on(files_are_copied())),
     ("a_copy_does_not_leave_the_container", || block_on(a_copy_stays_inside())),
-    ("an_ended_container_can_be_copied_from", || block_on(ended_ones_can_be_read())),
-    ("an_ended_container_is_copied_with_its_volumes", || block_on(ended_ones_keep_their_volumes())),
+    ("an_exited_container_can_be_copied_from", || block_on(ended_ones_can_be_read())),
+    (
+        "an_exited_container_is_copied_with_its_volumes",
+        || block_on(ended_ones_keep_their_volumes()),
+    ),
     ("processes_and_usage_are_read", || block_on(processes_and_usage_are_read())),
 ];
 

@@ -11,9 +11,11 @@ use crate::support::{
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("archives_of_every_form_are_loaded", || block_on(archives_of_every_form_are_loaded())),
-    ("layers_are_shared_hidden_and_swept", || block_on(layers_are_shared_hidden_and_swept())),
+    ("layers_are_shared_hidden_and_collected", || {
+        block_on(layers_are_shared_hidden_and_collected())
+    }),
     ("layers_are_applied_to_those_below", || block_on(layers_are_applied_to_those_below())),
-    ("missing_mount_points_are_made", || block_on(missing_mount_points_are_made())),
+    ("missing_mount_points_are_created", || block_on(missing_mount_points_are_created())),
     ("bad_archives_are_refused", || block_on(bad_archives_are_refused())),
 ];
 
@@ -92,7 +94,7 @@ fn base_size(layer: &[u8]) -> u64 {
     archive.entries().unwrap().map(|entry| entry.unwrap().size()).sum()
 }
 
-async fn layers_are_shared_hidden_and_swept() {
+async fn layers_are_shared_hidden_and_collected() {
     let mut host = TestHost::new().await;
     let base = base_layer();
     let middle = layer(&[("dir/one", b"1"), ("dir/two", b"2"), ("file", b"x")]);
@@ -159,7 +161,7 @@ async fn layers_are_applied_to_those_below() {
     assert_eq!(host.run(&config).await.1, "1777\n700\nusr/lib64\n12one\ntwo\n");
 }
 
-async fn missing_mount_points_are_made() {
+async fn missing_mount_points_are_created() {
     let host = TestHost::new().await;
     let mut links = tar::Builder::new(Vec::new());
     for (name, target) in [

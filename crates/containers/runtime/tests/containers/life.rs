@@ -14,27 +14,31 @@ use shim::files;
 use crate::support::{IMAGE, TestHost, block_on, eventually, probe, shell, timeout, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("it_is_a_runtime", || block_on(it_is_a_runtime())),
+    ("meets_the_backend_contract", || block_on(meets_the_backend_contract())),
     ("exit_codes_and_output_arrive", || block_on(exit_codes_and_output_arrive())),
     ("calls_are_idempotent", || block_on(calls_are_idempotent())),
-    ("missing_programs_have_dockers_codes", || block_on(missing_programs_have_dockers_codes())),
-    ("a_lease_ends_what_nobody_prolongs", || block_on(a_lease_ends_what_nobody_prolongs())),
+    ("missing_commands_use_docker_exit_codes", || {
+        block_on(missing_commands_use_docker_exit_codes())
+    }),
+    ("an_expired_lease_stops_the_container", || block_on(an_expired_lease_stops_the_container())),
     ("stop_sends_the_signal_then_kills", || block_on(stop_sends_the_signal_then_kills())),
-    ("limits_hold_and_oom_is_told_apart", || block_on(limits_hold_and_oom_is_told_apart())),
-    ("the_environment_is_dockers", || block_on(the_environment_is_dockers())),
+    ("limits_hold_and_oom_is_reported", || block_on(limits_hold_and_oom_is_reported())),
+    ("the_environment_matches_docker", || block_on(the_environment_matches_docker())),
     ("the_given_network_namespace_is_joined", || block_on(network_namespace_is_joined())),
     ("a_start_is_fast", || block_on(a_start_is_fast())),
     ("a_new_daemon_adopts", || block_on(a_new_daemon_adopts())),
     ("a_killed_shim_is_lost_and_nothing_runs", || block_on(a_killed_shim_is_lost())),
     ("a_reboot_loses_containers_once", || block_on(a_reboot_loses_containers_once())),
     ("removal_leaves_nothing", || block_on(removal_leaves_nothing())),
-    ("groups_go_with_the_last_container", || block_on(groups_go_with_the_last_container())),
-    ("what_has_no_record_is_ended", || block_on(what_has_no_record_is_ended())),
+    ("cgroups_go_with_the_last_container", || block_on(cgroups_go_with_the_last_container())),
+    ("containers_without_a_record_are_killed", || {
+        block_on(containers_without_a_record_are_killed())
+    }),
     ("two_daemons_do_not_touch_each_other", || block_on(two_daemons_do_not_touch_each_other())),
     ("a_burst_of_containers_starts", || block_on(a_burst_of_containers_starts())),
 ];
 
-async fn it_is_a_runtime() {
+async fn meets_the_backend_contract() {
     let host = TestHost::new().await;
     let suite = testkit::conformance::runtime::check(&host.runtime, IMAGE, shell);
     timeout(suite).await;
@@ -72,7 +76,7 @@ async fn calls_are_idempotent() {
     assert!(matches!(error, RuntimeError::ImageMissing { .. }), "{error}");
 }
 
-async fn missing_programs_have_dockers_codes() {
+async fn missing_commands_use_docker_exit_codes() {
     let host = TestHost::new().await;
     for (id, program, code, words) in [
         ("a", "nope", 127, "exec: \"nope\": executable file not found in $PATH"),
@@ -120,7 +124,7 @@ async fn stop_sends_the_signal_then_kills() {
     assert_eq!(host.stop("own", 30_000).await.code, 7);
 }
 
-async fn a_lease_ends_what_nobody_prolongs() {
+async fn an_expired_lease_stops_the_container() {
     let mut host = TestHost::new().await;
     let now = || {
         let since = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
@@ -145,7 +149,7 @@ async fn a_lease_ends_what_nobody_prolongs() {
     assert!(now() >= end.0);
 }
 
-async fn limits_hold_and_oom_is_told_apart() {
+async fn limits_hold_and_oom_is_reported() {
     let host = TestHost::new().await;
     let limited = |config: ContainerConfig| {
         with(config, |c| {
@@ -182,7 +186,7 @@ async fn limits_hold_and_oom_is_told_apart() {
     }
 }
 
-async fn the_environment_is_dockers() {
+async fn the_environment_matches_docker() {
     let host = TestHost::new().await;
     let config = with(
         shell(
@@ -404,7 +408,7 @@ async fn removal_leaves_nothing() {
     .await;
 }
 
-async fn groups_go_with_the_last_container() {
+async fn cgroups_go_with_the_last_container() {
     let host = TestHost::new().await;
     let cgroups = Cgroups::detect().unwrap();
     for id in ["a", "b"] {
@@ -423,7 +427,7 @@ async fn groups_go_with_the_last_container() {
     assert_eq!(exit.code, 3);
 }
 
-async fn what_has_no_record_is_ended() {
+async fn containers_without_a_record_are_killed() {
     let mut host = TestHost::new().await;
     host.start(&shell("orphan", "sleep 1000")).await.unwrap();
     let pid = host.pid("orphan").await;

@@ -13,7 +13,7 @@ use crate::support::{TestHost, block_on, eventually, shell, timeout, with};
 pub(crate) const TESTS: &[crate::Test] = &[
     ("tail_since_and_until_select", || block_on(tail_since_and_until_select())),
     ("following_sees_every_line_across_rotation", || block_on(following_sees_every_line())),
-    ("a_receiver_that_breaks_off_misses_nothing", || block_on(receivers_miss_nothing())),
+    ("a_disconnected_receiver_misses_nothing", || block_on(receivers_miss_nothing())),
 ];
 
 async fn tail_since_and_until_select() {

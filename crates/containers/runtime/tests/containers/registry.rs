@@ -25,14 +25,16 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("images_are_pulled_and_run", || with_registry(images_are_pulled_and_run)),
     ("pushed_images_run_elsewhere", || with_registry(pushed_images_run_elsewhere)),
     ("pulled_layers_are_not_sent_again", || with_registry(pulled_layers_are_not_sent_again)),
-    ("a_mirror_is_asked_first", || with_registry(a_mirror_is_asked_first)),
-    ("an_index_chooses_for_this_machine", || with_registry(an_index_chooses_for_this_machine)),
-    ("a_broken_line_is_resumed", || with_registry(a_broken_line_is_resumed)),
+    ("a_mirror_is_tried_first", || with_registry(a_mirror_is_tried_first)),
+    ("an_index_resolves_to_this_platform", || with_registry(an_index_resolves_to_this_platform)),
+    ("an_interrupted_download_resumes", || with_registry(an_interrupted_download_resumes)),
     ("a_changed_layer_is_refused", || with_registry(a_changed_layer_is_refused)),
-    ("a_private_registry_wants_the_password", || {
-        with_private_registry(a_private_registry_wants_the_password)
+    ("a_private_registry_requires_a_password", || {
+        with_private_registry(a_private_registry_requires_a_password)
     }),
-    ("what_no_registry_has_is_named", || with_registry(what_no_registry_has_is_named)),
+    ("a_missing_image_is_named_in_the_error", || {
+        with_registry(a_missing_image_is_named_in_the_error)
+    }),
 ];
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -290,7 +292,7 @@ async fn pulled_layers_are_not_sent_again(registry: Registry) {
     assert_eq!(pull(&TestHost::new().await, &name).await.unwrap().id, id);
 }
 
-async fn a_mirror_is_asked_first(registry: Registry) {
+async fn a_mirror_is_tried_first(registry: Registry) {
     let host = TestHost::new().await;
     registry.push("library/mirrored:1", &[base_layer()]).await;
     let dir = tempfile::tempdir().unwrap();
@@ -309,7 +311,7 @@ async fn a_mirror_is_asked_first(registry: Registry) {
 }
 
 /// This machine's platform is selected, even from a nested index.
-async fn an_index_chooses_for_this_machine(registry: Registry) {
+async fn an_index_resolves_to_this_platform(registry: Registry) {
     let host = TestHost::new().await;
     let other = registry.push("a/list:other", &[small_layer("wrong\n")]).await;
     let own = registry.push("a/list:own", &[small_layer("right\n")]).await;
@@ -366,7 +368,7 @@ fn flaky_proxy(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
     (port, breaks)
 }
 
-async fn a_broken_line_is_resumed(registry: Registry) {
+async fn an_interrupted_download_resumes(registry: Registry) {
     let host = TestHost::new().await;
     let layer = noise_layer(3_000_000);
     registry.push("big:1", std::slice::from_ref(&layer)).await;
@@ -391,7 +393,7 @@ async fn a_changed_layer_is_refused(registry: Registry) {
     .await;
 }
 
-async fn a_private_registry_wants_the_password(registry: Registry) {
+async fn a_private_registry_requires_a_password(registry: Registry) {
     let host = TestHost::new().await;
     registry.push("team/app:1", &[small_layer("private\n")]).await;
     let name = registry.name("team/app:1");
@@ -414,7 +416,7 @@ async fn a_private_registry_wants_the_password(registry: Registry) {
     assert_eq!(images[0].references, [name]);
 }
 
-async fn what_no_registry_has_is_named(registry: Registry) {
+async fn a_missing_image_is_named_in_the_error(registry: Registry) {
     let host = TestHost::new().await;
     for name in ["nothing:1", "a/b/c:latest"] {
         let name = registry.name(name);

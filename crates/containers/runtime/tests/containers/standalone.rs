@@ -16,7 +16,7 @@ use crate::support::{IMAGE, TestHost, block_on, eventually, shell, timeout};
 pub(crate) const TESTS: &[crate::Test] = &[
     ("standalone_runs_keep_layer_and_logs", || block_on(runs_keep_layer_and_logs())),
     ("standalone_runs_of_another_boot_are_lost", || block_on(runs_of_another_boot_are_lost())),
-    ("standalone_failed_runs_are_armed_again", || block_on(failed_runs_are_armed_again())),
+    ("standalone_failed_runs_can_be_retried", || block_on(failed_runs_are_armed_again())),
     ("standalone_clients_lose_no_output", || block_on(clients_lose_no_output())),
     ("standalone_input_ends_only_if_asked", || block_on(input_ends_only_if_asked())),
     ("standalone_pause_outlives_the_daemon", || block_on(pause_outlives_the_daemon())),

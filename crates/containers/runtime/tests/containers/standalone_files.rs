@@ -15,9 +15,9 @@ use crate::files::{FILE, archive, copied_out, pieces};
 use crate::support::{TestHost, base_layer, block_on, config_json, image_archive};
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("standalone_copies_reach_a_stopped_one", || block_on(copies_reach_a_stopped_one())),
+    ("standalone_copies_work_while_stopped", || block_on(copies_reach_a_stopped_one())),
     ("standalone_starts_wait_for_a_copy", || block_on(starts_wait_for_a_copy())),
-    ("standalone_changes_are_its_own", || block_on(changes_are_its_own())),
+    ("standalone_diff_lists_only_its_changes", || block_on(changes_are_its_own())),
     ("standalone_commits_are_saved_and_loaded", || block_on(commits_are_saved_and_loaded())),
     ("standalone_exports_are_imported", || block_on(exports_are_imported())),
 ];

@@ -12,8 +12,10 @@ use crate::support::{
 };
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("only_missing_layers_travel", || block_on(only_missing_layers_travel())),
-    ("another_layer_than_offered_is_refused", || block_on(another_layer_than_offered_is_refused())),
+    ("only_missing_layers_are_sent", || block_on(only_missing_layers_are_sent())),
+    ("a_layer_that_differs_from_the_offer_is_refused", || {
+        block_on(a_layer_that_differs_from_the_offer_is_refused())
+    }),
     ("a_node_that_cannot_reproduce_a_layer_is_no_source", || {
         block_on(a_node_that_cannot_reproduce_a_layer_is_no_source())
     }),
@@ -48,7 +50,7 @@ pub(crate) fn remove_outlines(host: &TestHost) {
     );
 }
 
-async fn only_missing_layers_travel() {
+async fn only_missing_layers_are_sent() {
     let from = TestHost::new().await;
     let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;
@@ -69,7 +71,7 @@ async fn only_missing_layers_travel() {
     check_app(&to, &pinned).await;
 }
 
-async fn another_layer_than_offered_is_refused() {
+async fn a_layer_that_differs_from_the_offer_is_refused() {
     let from = TestHost::new().await;
     let to = TestHost::new().await;
     let id = load_app(&from, "my/app:1").await;

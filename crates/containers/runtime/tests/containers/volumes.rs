@@ -19,11 +19,11 @@ use crate::scribble::{FILE_BYTES, WRITE_METHODS};
 use crate::support::{TestHost, block_on, eventually, probe, shell, with};
 
 pub(crate) const TESTS: &[crate::Test] = &[
-    ("volume_freezes_end_by_themselves", || block_on(freezes_end_by_themselves())),
-    ("volume_leases_kill_also_the_frozen", || block_on(leases_kill_also_the_frozen())),
-    ("volume_rounds_see_all_ways_on_ext4", || block_on(rounds_see_all_ways("ext4"))),
-    ("volume_rounds_see_all_ways_on_xfs", || block_on(rounds_see_all_ways("xfs"))),
-    ("volume_rounds_see_all_ways_untracked", || block_on(rounds_see_all_ways("tmpfs"))),
+    ("volume_freezes_expire", || block_on(freezes_end_by_themselves())),
+    ("volume_leases_kill_frozen_containers", || block_on(leases_kill_also_the_frozen())),
+    ("volume_syncs_see_all_ways_on_ext4", || block_on(rounds_see_all_ways("ext4"))),
+    ("volume_syncs_see_all_ways_on_xfs", || block_on(rounds_see_all_ways("xfs"))),
+    ("volume_syncs_see_all_ways_untracked", || block_on(rounds_see_all_ways("tmpfs"))),
     ("volume_tracker_is_precise_on_ext4", || block_on(tracker_is_precise("ext4"))),
     ("volume_tracker_is_precise_on_xfs", || block_on(tracker_is_precise("xfs"))),
 ];

@@ -22,10 +22,10 @@ use crate::fields::{FIELDS, plain};
 use crate::random::Random;
 
 const TESTS: &[Test] = &[
-    ("every_field_alone_has_runcs_effect", every_field_alone),
-    ("generated_configurations_are_as_with_runc", generated),
-    ("a_joining_program_is_as_with_runc", joining),
-    ("a_joining_program_has_its_limit_of_open_files", joining_with_open_files),
+    ("every_field_matches_runc", every_field_alone),
+    ("generated_configurations_match_runc", generated),
+    ("exec_matches_runc", joining),
+    ("exec_gets_its_open_file_limit", joining_with_open_files),
 ];
 
 /// The prefixes of lines that may differ, each with the reason.

@@ -18,14 +18,14 @@ use testkit::{Test, run_tests};
 use crate::support::{Container, ShimInput, eventually, script};
 
 const TESTS: &[Test] = &[
-    ("the_host_cannot_be_seen_through_a_program_to_be", the_host_cannot_be_seen),
-    ("the_root_is_mounted_so_that_syncs_last", syncs_last),
-    ("a_check_that_takes_too_long_ends_with_all_it_started", late_checks_end_whole),
+    ("the_host_is_hidden_before_exec", the_host_cannot_be_seen),
+    ("the_root_mount_makes_syncs_durable", syncs_last),
+    ("a_timed_out_check_is_killed_with_its_children", late_checks_end_whole),
     ("a_container_with_groups_of_its_own_is_joined", groups_are_joined),
-    ("a_key_reaches_a_program_behind_an_init_once", keys_arrive_once),
-    ("programs_have_the_daemons_first_limit_of_open_files", open_files),
-    ("a_config_can_be_the_program", configs_run),
-    ("a_program_whose_client_has_gone_is_told_to_hang_up", hang_up),
+    ("a_key_press_arrives_once_with_an_init", keys_arrive_once),
+    ("processes_get_the_original_open_file_limit", open_files),
+    ("a_config_can_be_executed", configs_run),
+    ("a_client_disconnect_sends_a_hangup", hang_up),
 ];
 
 fn main() -> ExitCode {

@@ -15,15 +15,15 @@ use crate::Test;
 use crate::support::*;
 
 pub(crate) const TESTS: &[Test] = &[
-    ("other_names_are_asked_for_from_the_right_place", origins),
+    ("queries_are_forwarded_from_the_right_namespace", origins),
     ("servers_are_tried_in_turn_and_remembered", in_turn),
-    ("a_cut_answer_is_asked_for_again_by_tcp", cut),
+    ("a_truncated_response_is_retried_over_tcp", cut),
     ("a_lost_datagram_is_sent_again", lost),
-    ("what_clients_say_of_themselves_stays_between_two", neighbours),
-    ("a_name_of_one_label_is_looked_for_in_the_containers_domains", domains),
-    ("questions_under_way_are_bounded", bounded),
-    ("a_forged_answer_is_not_taken", forged),
-    ("garbage_and_slow_connections_harm_nobody", hostile),
+    ("edns_options_are_not_passed_on", neighbours),
+    ("single_label_names_use_the_search_domains", domains),
+    ("queries_in_flight_are_limited", bounded),
+    ("a_forged_response_is_ignored", forged),
+    ("garbage_and_slow_connections_are_harmless", hostile),
 ];
 
 /// Starts a server that responds with 192.0.2.N, or not at all. It stops with the process.

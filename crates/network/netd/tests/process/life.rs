@@ -13,13 +13,13 @@ use crate::support::*;
 
 pub(crate) const TESTS: &[Test] = &[
     ("a_killed_netd_is_back_within_a_second", killed),
-    ("the_port_is_the_usual_one_unless_the_container_has_it", usual_port),
-    ("names_go_on_without_a_daemon", without_daemon),
-    ("what_was_known_outlives_both", without_both),
+    ("the_default_port_is_used_unless_taken", usual_port),
+    ("dns_works_without_a_daemon", without_daemon),
+    ("state_survives_losing_netd_and_the_daemon", without_both),
     ("another_build_takes_over_without_a_gap", replaced),
     ("a_netd_that_hangs_is_replaced", hanging),
     ("after_stop_nothing_is_left", stopped),
-    ("garbage_on_the_socket_harms_nobody", garbage),
+    ("garbage_on_the_socket_is_harmless", garbage),
 ];
 
 fn killed() {

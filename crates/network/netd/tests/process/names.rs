@@ -13,8 +13,8 @@ pub(crate) const TESTS: &[Test] = &[
     ("each_container_is_answered_from_its_own_networks", own_networks),
     ("changes_are_answered_at_once", changes),
     ("a_released_port_is_free_at_once", released),
-    ("datagrams_are_cut_and_connections_are_not", sizes),
-    ("services_by_the_thousand_are_served", many_services),
+    ("udp_is_truncated_and_tcp_is_not", sizes),
+    ("thousands_of_services_are_served", many_services),
     ("a_thousand_containers_are_served", many_containers),
 ];
 

@@ -9,9 +9,9 @@ use crate::Test;
 use crate::support::*;
 
 pub(crate) const TESTS: &[Test] = &[
-    ("reserved_ports_are_nobody_elses", reserved),
+    ("reserved_ports_cannot_be_bound", reserved),
     ("a_port_that_is_taken_is_named_and_tried_again", taken),
-    ("loopback_is_carried_over", carried),
+    ("ipv6_loopback_is_forwarded", carried),
     ("a_reserved_port_listens_for_loopback_only", carried_reserved),
 ];
 

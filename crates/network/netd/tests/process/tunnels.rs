@@ -21,15 +21,15 @@ use crate::support::*;
 pub(crate) const TESTS: &[Test] = &[
     ("packets_pass_through_a_tunnel_and_are_counted", pass),
     ("tunnels_of_a_killed_netd_are_back_within_a_second", killed),
-    ("tunnels_go_on_without_a_daemon", without_daemon),
+    ("tunnels_work_without_a_daemon", without_daemon),
     ("tunnels_are_handed_to_another_build", handed_over),
-    ("a_key_that_is_missing_or_open_to_others_is_said", keys),
+    ("a_missing_or_exposed_key_is_reported", keys),
     ("a_tunnel_follows_its_namespace", namespaces),
     ("a_port_of_another_program_is_waited_for", ports),
-    ("keys_side_by_side_have_a_tunnel_each", generations),
+    ("each_key_has_its_own_tunnel", generations),
     ("a_removed_peer_is_cut_off", removed),
-    ("thousands_of_peers_come_in_pieces", many),
-    ("without_tunnels_no_thread_of_them_runs", idle),
+    ("thousands_of_peers_are_sent_in_chunks", many),
+    ("no_tunnel_threads_run_without_tunnels", idle),
 ];
 
 /// A namespace mounted at a path, as the daemon creates them.
