@@ -25,7 +25,7 @@ pub struct NetdOptions {
     pub executable: PathBuf,
     /// Identifies the build. A netd that was started with another one is replaced.
     pub build: String,
-    /// How long the replaced one goes on at most, unless [`NetdClient::settled`] is called before.
+    /// How long a replaced netd keeps running, unless [`NetdClient::settled`] is called first.
     pub handover: Duration,
 }
 

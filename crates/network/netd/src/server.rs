@@ -439,11 +439,11 @@ impl State {
     }
 
     /// Saves a request for a successor.
-    fn persist(&mut self, shared: &Shared, persist: bool, anew: bool, frames: &[u8]) {
+    fn persist(&mut self, shared: &Shared, persist: bool, must_rewrite: bool, frames: &[u8]) {
         if !persist {
             return;
         }
-        if anew || self.journal.needs_rewrite() {
+        if must_rewrite || self.journal.needs_rewrite() {
             self.rewrite_journal(shared);
         } else {
             self.journal.append(frames);

@@ -300,7 +300,7 @@ fn a_member_of_one_network_does_not_reach_another_through_the_tunnel() {
         eventually("its own network's arrives", || !received.sources().is_empty()).await;
         assert_eq!(received.sources(), [IpAddr::from([10, 0, 1, 77])].into());
         assert_eq!(counts(&lab.hosts[0].path).await[STRANGE], 5);
-        // Nothing else in the tunnel's namespace does either.
+        // Other traffic from the tunnel's namespace isn't accepted either.
         run_in(&tunnel, "ip addr show");
         send(&tunnel, b"hello", (netplan::tunnel_v4(to).into(), 9));
         let path = lab.hosts[0].path.clone();

@@ -1,6 +1,6 @@
 //! Tests features that not every kernel has: SCTP, lossy links and the kernel's WireGuard.
 //!
-//! A test whose feature is missing prints that and passes. The kernel of the emulated guest has all
+//! A test whose feature is missing prints that and passes. The kernel of the test VM has all
 //! of them.
 
 use std::io::{self, Write};

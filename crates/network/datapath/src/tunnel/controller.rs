@@ -201,11 +201,10 @@ impl DataPathState {
         self.handles.contains_key(&netplan::NamespaceId::Tunnel)
     }
 
-    /// Updates the devices and their peers, and decides on the keys again. `anew` says that the
-    /// keys have changed.
-    pub(crate) fn sync_tunnel(&mut self, anew: bool) -> io::Result<()> {
+    /// Updates the devices and their peers, and decides on the keys again.
+    pub(crate) fn sync_tunnel(&mut self, has_new_keys: bool) -> io::Result<()> {
         if self.planner.is_tunnelled() {
-            if anew {
+            if has_new_keys {
                 // Existing routes to peers keep working.
                 self.decide_keys()?;
                 self.repair_scope(netplan::NamespaceId::Tunnel)?;

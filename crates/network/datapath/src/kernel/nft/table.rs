@@ -353,8 +353,7 @@ impl NftSocket {
     ) -> io::Result<u32> {
         let mut known = generation;
         for part in edits.chunks(EDITS_PER_TRANSACTION) {
-            // The kernel checks the generation, and rejects the transaction if another writer came
-            // first.
+            // The kernel rejects the transaction if another writer has changed the generation.
             match self.transact(table.edits(part), known) {
                 Err(error) if known != UNKNOWN && error.raw_os_error() == Some(libc::ERESTART) => {
                     known = UNKNOWN;
