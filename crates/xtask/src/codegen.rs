@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{Mode, write_or_check};
 
-/// Folders of `.proto` files, and of the code that is made of them.
+/// Directories of `.proto` files, and of the code that is made of them.
 pub(crate) const TARGETS: [(&str, &str); 2] = [
     ("proto", "crates/common/wire/src/generated"),
     ("proto/buildkit", "crates/images/buildkit/src/generated"),
@@ -105,7 +105,7 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // Nothing depends on it being gone: the system clears its temporary folder.
+        // Nothing depends on it being gone: the system clears its temporary directory.
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         drop(std::fs::remove_dir_all(&self.0));
     }

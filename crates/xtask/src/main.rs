@@ -171,12 +171,12 @@ fn cargo() -> Command {
     cargo
 }
 
-/// The folder that cargo builds into.
+/// The directory that cargo builds into.
 fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
 }
 
-/// The folder of the workspace.
+/// The directory of the workspace.
 fn root() -> Result<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = here.ancestors().nth(2).context("crates/xtask is not two folders deep")?;

@@ -71,7 +71,7 @@ fn lay_out(root: &Path, program: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file of the package, and the folders above it.
+/// Writes a file of the package, and the directories above it.
 fn put(tree: &Path, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
     let path = tree.join(path);
     let dir = path.parent().context("a file of the package has no folder")?;

@@ -41,7 +41,7 @@ pub(crate) struct TestOptions {
 /// One test program.
 struct Program {
     name: String,
-    /// The folder of its package, where cargo runs it too.
+    /// The directory of its package, where cargo runs it too.
     folder: PathBuf,
     path: PathBuf,
 }

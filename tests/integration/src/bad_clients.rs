@@ -37,7 +37,7 @@ impl ClientTarget {
     /// The managers' port of `host`, called from `caller`.
     ///
     /// # Errors
-    /// When the host's address is none.
+    /// Fails if the host's address is none.
     pub fn port(caller: &Host, host: &Host) -> Result<Self> {
         let namespace = PathBuf::from("/run/netns").join(caller.namespace());
         Ok(Self::Port { namespace, address: format!("{}:2377", host.address()).parse()? })
@@ -87,7 +87,7 @@ impl BadClients {
     /// They say `words` at once and are silent from then on; without words they are idle.
     ///
     /// # Errors
-    /// When the target takes no connections.
+    /// Fails if the target takes no connections.
     pub fn silent(target: &ClientTarget, count: usize, words: &[u8]) -> Result<Self> {
         raise_open_files()?;
         let of = target.clone();
@@ -146,7 +146,7 @@ impl BadClients {
     /// They finish their handshake, show no certificate and are silent from then on.
     ///
     /// # Errors
-    /// When the target is no port or refuses them.
+    /// Fails if the target is no port or refuses them.
     pub fn unauthenticated(target: &ClientTarget, count: usize, token: &str) -> Result<Self> {
         let ClientTarget::Port { address, .. } = target else {
             bail!("there is no TLS on a socket")
@@ -222,7 +222,7 @@ impl Drop for BadClients {
 /// The first bytes of a client that means to join with this token.
 ///
 /// # Errors
-/// When the token is none.
+/// Fails if the token is none.
 pub fn client_hello(token: &str) -> Result<Vec<u8>> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let uri: http::Uri = format!("http://{}", listener.local_addr()?).parse()?;

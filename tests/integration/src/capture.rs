@@ -53,7 +53,7 @@ impl Capture {
     /// Begins to listen on every port of the switch, for frames with one of `words` among others.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel refuses.
     pub fn start(lab: &Lab, words: &[&str]) -> Result<Self> {
         let socket = in_namespace(&lab.switch_netns(), open)?;
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
@@ -75,7 +75,7 @@ impl Capture {
     /// under way.
     ///
     /// # Errors
-    /// When some frames may not have been captured.
+    /// Fails if some frames may not have been captured.
     pub fn counts(&self) -> Result<FrameCounts> {
         let look = || -> Result<FrameCounts> {
             let state = lock(&self.state);

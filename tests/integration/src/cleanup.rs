@@ -101,7 +101,7 @@ fn parent_of(pid: i32) -> i32 {
     rest.split_whitespace().nth(1).and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-/// Folders of the cgroups of a process that are Shoal's.
+/// Directories of the cgroups of a process that are Shoal's.
 pub(crate) fn cgroups_of(pid: i32) -> Vec<PathBuf> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let mut found = Vec::new();

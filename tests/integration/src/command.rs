@@ -21,7 +21,7 @@ impl CommandOutput {
     /// Returns the output of a program that succeeded.
     ///
     /// # Errors
-    /// When the program failed; the error has its output.
+    /// Fails if the program failed; the error has its output.
     pub fn ok(self) -> Result<String> {
         if self.code != 0 {
             bail!("`{}` ended with {}: {}{}", self.line, self.code, self.out, self.err);
@@ -50,7 +50,7 @@ impl CommandOutput {
     /// Returns the standard error output of a program that failed.
     ///
     /// # Errors
-    /// When it succeeded.
+    /// Fails if it succeeded.
     pub fn failure(self) -> Result<String> {
         if self.code == 0 {
             bail!("`{}` succeeded: {}", self.line, self.out);

@@ -18,8 +18,8 @@ use crate::host::Host;
 /// The tasks whose containers have a process on the host, by their full ids.
 ///
 /// # Errors
-/// When the host's daemon never began, so that its groups have no name, or the kernel does not say
-/// what runs.
+/// Fails if the host's daemon never began, so that its groups have no name, or the kernel does not
+/// say what runs.
 pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
     let path = host.data_dir().join("instance");
     let instance = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -118,7 +118,7 @@ impl Sample {
 /// Writes down what runs on the hosts, all along, while `act` does something to them.
 ///
 /// # Errors
-/// When the hosts cannot be looked at, or `act` fails.
+/// Fails if the hosts cannot be looked at, or `act` fails.
 pub fn watched<T>(hosts: &[Host], act: impl FnOnce() -> Result<T>) -> Result<(Vec<Sample>, T)> {
     let ended = AtomicBool::new(false);
     let (samples, acted) = thread::scope(|scope| {

@@ -61,7 +61,7 @@ impl Host {
     /// Cuts its link, and kills all that runs on it.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn pull_plug(&self) -> Result<()> {
         self.cut()?;
         self.kill()?;
@@ -72,7 +72,7 @@ impl Host {
     /// Brings it back after [`Self::pull_plug`], as with a new disk for its volumes.
     ///
     /// # Errors
-    /// When it does not start.
+    /// Fails if it does not start.
     pub fn start_without_volumes(&self) -> Result<()> {
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         std::fs::remove_dir_all(self.data_dir().join("volumes"))?;
@@ -82,7 +82,7 @@ impl Host {
     /// A column of `volume ls --cluster`, for each volume of that name.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn volume_column(&self, name: &str, column: &str) -> Result<Vec<String>> {
         let format = format!("{{{{.Name}}}}={{{{.{column}}}}}");
         let lines = self.shoal(&["volume", "ls", "--cluster", "--format", &format])?.lines()?;
@@ -93,7 +93,7 @@ impl Host {
     /// The name of its kept volume, once it has one.
     ///
     /// # Errors
-    /// When it has none in time.
+    /// Fails if it has none in time.
     pub fn retained_volume(&self) -> Result<String> {
         wait_for("a kept volume", LONG, || {
             Ok(self.shoal(&["volume", "ls", "-q", "-f", "name=.kept-"])?.lines()?.pop())
@@ -105,7 +105,7 @@ impl<'a> Bank<'a> {
     /// Starts an empty database, for a caller that brings its own load.
     ///
     /// # Errors
-    /// What went wrong.
+    /// Fails if any step fails.
     pub fn without_load(lab: &'a Lab, labels: &[&str]) -> Result<Self> {
         postgres::create(lab, labels)?;
         Ok(Self { lab, shared: Arc::default(), clients: Vec::new(), lost: BTreeSet::new() })
@@ -114,7 +114,7 @@ impl<'a> Bank<'a> {
     /// Starts the database with accounts of 1 kB each, and 100 transactions a second.
     ///
     /// # Errors
-    /// What went wrong.
+    /// Fails if any step fails.
     pub fn open(lab: &'a Lab, accounts: usize, labels: &[&str]) -> Result<Self> {
         postgres::create(lab, labels)?;
         let (_, mut client) = postgres::find(lab.hosts().iter())?;
@@ -143,7 +143,7 @@ impl<'a> Bank<'a> {
     /// Gives the volume other labels, which restarts the database.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn set_labels(&self, labels: &[&str]) -> Result<()> {
         let update = ["service", "update", "-q", "--mount-add", &postgres::mount(labels), "db"];
         self.lab.host(1).shoal(&update)?.ok().map(drop)
@@ -152,7 +152,7 @@ impl<'a> Bank<'a> {
     /// The database's host.
     ///
     /// # Errors
-    /// When none answers in time.
+    /// Fails if none answers in time.
     pub fn primary(&self) -> Result<&'a Host> {
         Ok(postgres::find(self.lab.hosts().iter())?.0)
     }
@@ -160,7 +160,7 @@ impl<'a> Bank<'a> {
     /// Waits for a copy that is younger than this call, and returns its holder.
     ///
     /// # Errors
-    /// When there is none in time.
+    /// Fails if there is none in time.
     pub fn standby(&self) -> Result<&'a Host> {
         let since = now();
         wait_for("a new copy", 5 * LONG, || {
@@ -175,7 +175,7 @@ impl<'a> Bank<'a> {
     /// Moves the volume, checks that nothing is lost, and returns the time without an answer.
     ///
     /// # Errors
-    /// What went wrong.
+    /// Fails if any step fails.
     pub fn move_to(&mut self, host: &Host) -> Result<Duration> {
         let home = self.primary()?;
         let since = now();
@@ -190,7 +190,7 @@ impl<'a> Bank<'a> {
     /// Returns the time up to the first answer.
     ///
     /// # Errors
-    /// What went wrong.
+    /// Fails if any step fails.
     pub fn lose(&mut self, loss: Loss) -> Result<Duration> {
         let home = self.primary()?;
         let holder = self.standby()?;
@@ -254,7 +254,7 @@ impl<'a> Bank<'a> {
     /// time without an answer.
     ///
     /// # Errors
-    /// When the database was restarted.
+    /// Fails if the database was restarted.
     pub fn lose_standby(&mut self) -> Result<Duration> {
         let home = self.primary()?;
         let holder = self.standby()?;
@@ -277,7 +277,7 @@ impl<'a> Bank<'a> {
     /// Restores a backup that was made under load, and checks it as a copy.
     ///
     /// # Errors
-    /// What went wrong.
+    /// Fails if any step fails.
     pub fn back_up_and_restore(&mut self) -> Result<()> {
         let manager = self.lab.host(1);
         let home = self.primary()?;

@@ -20,7 +20,7 @@ pub const IMAGE: &str = "shoal/whoami:latest";
 /// `count` hosts whose daemons answer, in no cluster.
 ///
 /// # Errors
-/// What went wrong.
+/// Fails if any step fails.
 pub fn booted(count: usize) -> Result<Lab> {
     let lab = Lab::new(count)?;
     for host in lab.hosts() {
@@ -37,7 +37,7 @@ pub fn booted(count: usize) -> Result<Lab> {
 /// A cluster: managers first, then workers; each host has [`IMAGE`].
 ///
 /// # Errors
-/// What went wrong.
+/// Fails if any step fails.
 pub fn joined(managers: usize, workers: usize) -> Result<Lab> {
     let lab = booted(managers + workers)?;
     let first = lab.host(1);
@@ -60,7 +60,7 @@ pub fn joined(managers: usize, workers: usize) -> Result<Lab> {
 /// Loads [`IMAGE`] on each host.
 ///
 /// # Errors
-/// What went wrong.
+/// Fails if any step fails.
 pub fn load_image(lab: &Lab) -> Result<()> {
     let archive = lab.folder().join("whoami.tar");
     let whoami = program("whoami", "WHOAMI_BIN", true)?;
@@ -75,7 +75,7 @@ pub fn load_image(lab: &Lab) -> Result<()> {
 /// A cluster with a service of so many replicas, all running.
 ///
 /// # Errors
-/// What went wrong.
+/// Fails if any step fails.
 pub fn running(managers: usize, workers: usize, name: &str, replicas: usize) -> Result<Lab> {
     let lab = joined(managers, workers)?;
     let count = replicas.to_string();
@@ -108,7 +108,7 @@ impl Host {
     /// Joins the cluster of `manager` in a role.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn join(&self, manager: &Self, role: &str) -> Result<()> {
         self.join_with(manager, role, &["--advertise-addr", self.address()])
     }
@@ -116,7 +116,7 @@ impl Host {
     /// The same with these options, which say where it is; without them it finds out.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn join_with(&self, manager: &Self, role: &str, options: &[&str]) -> Result<()> {
         let token = manager.shoal(&["swarm", "join-token", "-q", role])?.ok()?;
         let remote = format!("{}:2377", manager.address());
@@ -127,7 +127,7 @@ impl Host {
     /// The VXLAN network identifier of a network.
     ///
     /// # Errors
-    /// When it has none.
+    /// Fails if it has none.
     pub fn vni(&self, network: &str) -> Result<u32> {
         let shown = self.shoal(&["network", "inspect", network])?.json()?;
         let option = &shown[0]["Options"]["com.docker.network.driver.overlay.vxlanid_list"];
@@ -137,7 +137,7 @@ impl Host {
     /// Waits until so many nodes are ready.
     ///
     /// # Errors
-    /// When they are not in time.
+    /// Fails if they are not in time.
     pub fn wait_for_nodes(&self, count: usize, deadline: Duration) -> Result<()> {
         wait_until(&format!("{count} ready nodes"), deadline, || {
             let lines = self.shoal(&["node", "ls", "--format", "{{.Status}}"])?.lines()?;
@@ -148,7 +148,7 @@ impl Host {
     /// The host name of the leader, as this host sees it.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is none.
     pub fn leader(&self) -> Result<String> {
         let format = "{{.Hostname}} {{.ManagerStatus}}";
         let lines = self.shoal(&["node", "ls", "--format", format])?.lines()?;
@@ -159,7 +159,7 @@ impl Host {
     /// All tasks of a service, old ones too.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn tasks(&self, service: &str) -> Result<Vec<Task>> {
         let args = ["service", "ps", "--no-trunc", "--format", TASK_FORMAT, service];
         self.shoal(&args)?.lines()?.iter().map(|line| parse_task(line)).collect()
@@ -168,7 +168,7 @@ impl Host {
     /// The tasks of a service that run.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn running_tasks(&self, service: &str) -> Result<Vec<Task>> {
         Ok(self.tasks(service)?.into_iter().filter(Task::is_running).collect())
     }
@@ -176,7 +176,7 @@ impl Host {
     /// Waits until exactly so many tasks of a service run; gives them.
     ///
     /// # Errors
-    /// When they do not in time.
+    /// Fails if they do not in time.
     pub fn wait_for_running(
         &self,
         service: &str,
@@ -198,7 +198,7 @@ impl Host {
     /// How many running tasks each node has.
     ///
     /// # Errors
-    /// What the command printed.
+    /// Fails with the command's output if the command fails.
     pub fn spread(&self, service: &str) -> Result<BTreeMap<String, usize>> {
         let mut counts = BTreeMap::new();
         for task in self.running_tasks(service)? {

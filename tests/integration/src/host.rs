@@ -93,7 +93,7 @@ impl Host {
     /// Starts the daemon and waits until its socket answers.
     ///
     /// # Errors
-    /// When it runs already, cannot be started or does not answer.
+    /// Fails if it runs already, cannot be started or does not answer.
     pub fn start(&self) -> Result<()> {
         self.spawn()?;
         wait_until(&format!("the daemon of {}", self.name), SHORT, || {
@@ -107,7 +107,7 @@ impl Host {
     /// Starts the daemon without waiting for it.
     ///
     /// # Errors
-    /// When it runs already or cannot be started.
+    /// Fails if it runs already or cannot be started.
     pub fn spawn(&self) -> Result<()> {
         let mut daemon = self.lock();
         if let Some(child) = daemon.as_mut()
@@ -162,7 +162,7 @@ impl Host {
     /// The next start is of another build: the same program, changed where nothing is read.
     ///
     /// # Errors
-    /// When it cannot be copied.
+    /// Fails if it cannot be copied.
     pub fn use_another_build(&self) -> Result<()> {
         let copy = self.folder.join("shoal");
         fs::copy(program("shoal", "SHOAL_BIN", false)?, &copy)?;
@@ -174,7 +174,7 @@ impl Host {
     /// The process that keeps names while the daemon is away.
     ///
     /// # Errors
-    /// When there is none, or more than one.
+    /// Fails if there is none, or more than one.
     pub fn netd(&self) -> Result<Pid> {
         let dir = self.run_dir();
         let is_it = |line: &[u8]| {
@@ -199,7 +199,7 @@ impl Host {
     /// kill -9 of that process, and waits until it has ended. A daemon that runs starts another.
     ///
     /// # Errors
-    /// When there is none, or it does not end in time.
+    /// Fails if there is none, or it does not end in time.
     pub fn kill_netd(&self) -> Result<()> {
         let pid = self.netd()?;
         kill(pid, Signal::SIGKILL)?;
@@ -209,7 +209,7 @@ impl Host {
     /// How the daemon ended, when it did.
     ///
     /// # Errors
-    /// When it cannot be asked.
+    /// Fails if it cannot be asked.
     pub fn exit_status(&self) -> Result<Option<String>> {
         match self.lock().as_mut() {
             Some(child) => Ok(child.try_wait()?.map(|status| status.to_string())),
@@ -220,7 +220,7 @@ impl Host {
     /// kill -9.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn kill(&self) -> Result<()> {
         let mut daemon = self.lock();
         let mut child = daemon.take().context("the daemon does not run")?;
@@ -232,7 +232,7 @@ impl Host {
     /// SIGTERM, and waits until it has ended.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// Fails if it does not end in time.
     pub fn stop(&self) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
         wait_until("the daemon's end", SHORT, || Ok(self.exit_status()?.is_some()))?;
@@ -243,7 +243,7 @@ impl Host {
     /// SIGSTOP: it hangs, with all its connections open.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn freeze(&self) -> Result<()> {
         self.signal(Signal::SIGSTOP)
     }
@@ -251,7 +251,7 @@ impl Host {
     /// SIGCONT.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn thaw(&self) -> Result<()> {
         self.signal(Signal::SIGCONT)
     }
@@ -259,7 +259,7 @@ impl Host {
     /// Of its daemon.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn pid(&self) -> Result<u32> {
         let pid = pid_of(self.lock().as_ref().context("the daemon does not run")?)?;
         Ok(u32::try_from(pid.as_raw())?)
@@ -268,7 +268,7 @@ impl Host {
     /// The daemon's number of open files, and the bytes of its memory that are resident.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the daemon is not running.
     pub fn usage(&self) -> Result<Usage> {
         let pid = pid_of(self.lock().as_ref().context("the daemon does not run")?)?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -288,7 +288,7 @@ impl Host {
     /// Cuts its link to the others.
     ///
     /// # Errors
-    /// When the tool fails.
+    /// Fails if the tool fails.
     pub fn cut(&self) -> Result<()> {
         let switch = &self.port.0;
         let port = &self.port.1;
@@ -298,7 +298,7 @@ impl Host {
     /// Mends its link.
     ///
     /// # Errors
-    /// When the tool fails.
+    /// Fails if the tool fails.
     pub fn reconnect(&self) -> Result<()> {
         let switch = &self.port.0;
         let port = &self.port.1;
@@ -308,7 +308,7 @@ impl Host {
     /// Lets its link carry packets of so many bytes; larger ones vanish on the way.
     ///
     /// # Errors
-    /// When the tool fails.
+    /// Fails if the tool fails.
     pub fn limit_mtu(&self, mtu: u32) -> Result<()> {
         let switch = &self.port.0;
         let port = &self.port.1;
@@ -318,17 +318,17 @@ impl Host {
     /// Runs `shoal` against this host's daemon.
     ///
     /// # Errors
-    /// When it cannot be run or does not end in time.
+    /// Fails if it cannot be run or does not end in time.
     pub fn shoal(&self, args: &[&str]) -> Result<CommandOutput> {
         let shoal = self.program()?;
         let url = format!("unix://{}", self.socket().display());
         run(Command::new(shoal).arg("-H").arg(url).args(args), COMMAND_TIMEOUT)
     }
 
-    /// Runs docker's own command against this host's daemon, in a folder.
+    /// Runs Docker's own command against this host's daemon, in a directory.
     ///
     /// # Errors
-    /// When it is not there or does not end in time.
+    /// Fails if it is not there or does not end in time.
     pub fn docker(&self, dir: &Path, args: &[&str]) -> Result<CommandOutput> {
         self.docker_of(&docker_command()?, dir, args)
     }
@@ -336,7 +336,7 @@ impl Host {
     /// The same with a docker command of one's choice.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// Fails if it does not end in time.
     pub fn docker_of(&self, program: &Path, dir: &Path, args: &[&str]) -> Result<CommandOutput> {
         let url = format!("unix://{}", self.socket().display());
         let mut command = Command::new(program);
@@ -348,7 +348,7 @@ impl Host {
     /// Runs a program in the host's network namespace.
     ///
     /// # Errors
-    /// When it fails.
+    /// Fails if it fails.
     pub fn inside(&self, program: &str, args: &[&str]) -> Result<CommandOutput> {
         let net = format!("--net=/run/netns/{}", self.namespace);
         run(Command::new("nsenter").arg(net).arg(program).args(args), COMMAND_TIMEOUT)

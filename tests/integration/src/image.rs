@@ -7,17 +7,17 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// One layer: files, as paths relative to a folder.
+/// One layer: files, as paths relative to a directory.
 #[derive(Debug, Clone)]
 pub struct Layer<'a> {
     pub below: &'a Path,
     pub files: Vec<String>,
 }
 
-/// Writes an image with these layers, lowest first, into a new folder; its tag there is `1`.
+/// Writes an image with these layers, lowest first, into a new directory; its tag there is `1`.
 ///
 /// # Errors
-/// When `tar`, `gzip` or `sha256sum` fail.
+/// Fails if `tar`, `gzip` or `sha256sum` fail.
 pub fn create_layout(layout: &Path, layers: &[Layer<'_>]) -> Result<()> {
     let blobs = layout.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;

@@ -30,7 +30,7 @@ impl Lab {
     /// Makes `count` hosts, without daemons.
     ///
     /// # Errors
-    /// When this is not root or a tool is missing; the message names it.
+    /// Fails if this is not root or a tool is missing; the message names it.
     pub fn new(count: usize) -> Result<Self> {
         if !nix::unistd::geteuid().is_root() {
             bail!("integration tests need root: they make network namespaces");
@@ -53,7 +53,7 @@ impl Lab {
     /// Adds a host outside of every cluster.
     ///
     /// # Errors
-    /// When a tool fails.
+    /// Fails if a tool fails.
     pub fn add_client(&mut self) -> Result<()> {
         let name = self.switch.trim_end_matches("-switch").to_owned();
         self.add_host(&name, CLIENT)?;
@@ -112,7 +112,7 @@ impl Lab {
         &self.hosts
     }
 
-    /// The folder of everything that the hosts keep.
+    /// The directory of everything that the hosts keep.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
@@ -157,17 +157,17 @@ impl Drop for Lab {
     }
 }
 
-/// The program `name`: named by the variable, or built into the folder of this program's build.
+/// The program `name`: named by the variable, or built into the directory of this program's build.
 ///
 /// # Errors
-/// When it is not built.
+/// Fails if it is not built.
 pub fn program(name: &str, variable: &str, is_static: bool) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         return Ok(path.into());
     }
     let own = std::env::current_exe().context("this program has no path")?;
     let dir = own.parent().context("this program lies in no folder")?;
-    // Tests lie one folder deeper than programs.
+    // Tests lie one directory deeper than programs.
     let build = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
     let build = build.context("this test lies in no build folder")?;
     let target = build.parent().context("the build folder has no parent")?;

@@ -25,7 +25,7 @@ impl Leftovers {
     /// The measure for later: taken when no layer is on its way, as that of a spare copy may be.
     ///
     /// # Errors
-    /// When the host does not come to rest.
+    /// Fails if the host does not come to rest.
     pub fn baseline(host: &Host) -> Result<Self> {
         let layers = host.data_dir().join("layers");
         crate::wait_for("no layer to be on its way", crate::LONG, || {
@@ -37,7 +37,7 @@ impl Leftovers {
     /// Collects the processes, mounts, links and layers that are on the host now.
     ///
     /// # Errors
-    /// When the host's links cannot be listed.
+    /// Fails if the host's links cannot be listed.
     pub fn of(host: &Host) -> Result<Self> {
         let links = host.inside("ip", &["-o", "link", "show"])?.lines()?;
         let name = |line: &String| {

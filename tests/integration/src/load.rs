@@ -36,7 +36,7 @@ impl DatagramStream {
     /// an address in the namespace `at`.
     ///
     /// # Errors
-    /// When a socket cannot be opened.
+    /// Fails if a socket cannot be opened.
     pub fn start(from: &Path, at: &Path, to: SocketAddr, rate: u32, bytes: usize) -> Result<Self> {
         let ear = in_namespace(at, move || Ok(UdpSocket::bind(to)?))?;
         ear.set_read_timeout(Some(QUIET))?;
@@ -62,7 +62,7 @@ impl DatagramStream {
     /// Ends it; what is under way is waited for.
     ///
     /// # Errors
-    /// When a socket failed.
+    /// Fails if a socket failed.
     pub fn finish(self) -> Result<DeliveryStats> {
         self.stop.store(true, Ordering::Relaxed);
         self.sender.join().map_err(|_| anyhow!("the sender panicked"))??;

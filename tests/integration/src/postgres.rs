@@ -19,7 +19,7 @@ pub const MACHINE_MOUNT: &str = "--mount=type=bind,source=/usr,target=/usr,reado
 /// Makes [`MACHINE_IMAGE`] on each host.
 ///
 /// # Errors
-/// What went wrong.
+/// Fails if any step fails.
 pub fn import_machine(lab: &Lab) -> Result<()> {
     let script = "mkdir -p $0/etc $0/data && cd $0 && ln -s usr/bin usr/lib usr/lib64 . && \
         echo postgres:x:70:70::/data:/bin/sh >etc/passwd && chown 70:70 data && tar -cf $0.tar .";

@@ -29,7 +29,7 @@ impl Registry {
     /// It speaks TLS if the lab's `registry/tls.pem` has a certificate and its key.
     ///
     /// # Errors
-    /// When it does not listen in time.
+    /// Fails if it does not listen in time.
     pub fn serve(lab: &Lab, login: Option<&str>) -> Result<Self> {
         let mut registry = Self::new(&lab.folder().join("registry"), PORT, login)?;
         for host in lab.hosts() {
@@ -44,7 +44,7 @@ impl Registry {
     /// On this machine itself, without a password.
     ///
     /// # Errors
-    /// When it does not listen in time.
+    /// Fails if it does not listen in time.
     pub fn on_this_machine(dir: &Path) -> Result<Self> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut registry = Self::new(dir, port, None)?;
@@ -87,7 +87,7 @@ impl Registry {
     /// Puts the first image of an OCI layout there as a push would; gives its digest.
     ///
     /// # Errors
-    /// When the layout is none, or files cannot be written.
+    /// Fails if the layout is none, or files cannot be written.
     pub fn add_image(&self, layout: &Path, repository: &str, tag: &str) -> Result<String> {
         let index: Value = serde_json::from_slice(&fs::read(layout.join("index.json"))?)?;
         let digest = index["manifests"][0]["digest"].as_str().context("no image")?.to_owned();

@@ -31,7 +31,7 @@ pub struct WhoamiResponse {
 /// Runs `work` in the network namespace at `path`.
 ///
 /// # Errors
-/// When the namespace cannot be entered, or what `work` says.
+/// Fails if the namespace cannot be entered, or what `work` says.
 pub fn in_namespace<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -47,7 +47,7 @@ pub fn in_namespace<T: Send + 'static>(
 /// Asks `whoami` over TCP, in a connection of its own.
 ///
 /// # Errors
-/// When it does not answer in time.
+/// Fails if there is no response in time.
 pub fn whoami_tcp(to: SocketAddr) -> Result<WhoamiResponse> {
     whoami_with_marker(to, "whoami")
 }
@@ -63,7 +63,7 @@ pub fn connections() -> u64 {
 /// The same, with a word in the question that a capture can look for.
 ///
 /// # Errors
-/// When it does not answer in time.
+/// Fails if there is no response in time.
 pub fn whoami_with_marker(to: SocketAddr, word: &str) -> Result<WhoamiResponse> {
     let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).with_context(|| to.to_string())?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -79,7 +79,7 @@ pub fn whoami_with_marker(to: SocketAddr, word: &str) -> Result<WhoamiResponse> 
 /// Asks `whoami` over UDP, from a socket of its own.
 ///
 /// # Errors
-/// When it does not answer in time.
+/// Fails if there is no response in time.
 pub fn whoami_udp(to: SocketAddr) -> Result<WhoamiResponse> {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
@@ -160,7 +160,7 @@ impl Host {
     /// Asks `whoami` over TCP from this host.
     ///
     /// # Errors
-    /// When it does not answer in time.
+    /// Fails if there is no response in time.
     pub fn whoami(&self, to: SocketAddr) -> Result<WhoamiResponse> {
         in_namespace(&self.netns(), move || whoami_tcp(to))
     }
@@ -168,7 +168,7 @@ impl Host {
     /// Asks the resolver of a task's container; gives the addresses, sorted.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is none.
     pub fn resolve(&self, task: &str, kind: &str, name: &str) -> Result<Vec<IpAddr>> {
         let answer = self.inside_task(
             task,
@@ -192,7 +192,7 @@ impl Host {
     /// The first address of a name, as a task's container on this host is told; waits for it.
     ///
     /// # Errors
-    /// When there is none in time.
+    /// Fails if there is none in time.
     pub fn address_of(&self, task: &Task, name: &str) -> Result<IpAddr> {
         wait_for(name, SHORT, || Ok(self.resolve(&task.id, "a", name)?.first().copied()))
     }
@@ -200,7 +200,7 @@ impl Host {
     /// Runs a program in the network namespace of a task's container.
     ///
     /// # Errors
-    /// When it cannot be run.
+    /// Fails if it cannot be run.
     pub fn inside_task(&self, task: &str, program: &str, args: &[&str]) -> Result<CommandOutput> {
         let net = format!("--net={}", self.task_netns(task).display());
         run(Command::new("nsenter").arg(net).arg(program).args(args), SHORT)
@@ -221,7 +221,7 @@ impl Lab {
     /// Asks `whoami` over TCP from within a task's container.
     ///
     /// # Errors
-    /// When it does not answer in time.
+    /// Fails if there is no response in time.
     pub fn whoami_from(&self, task: &Task, to: SocketAddr) -> Result<WhoamiResponse> {
         in_namespace(&self.host_of(task).task_netns(&task.id), move || whoami_tcp(to))
     }

@@ -13,7 +13,7 @@ pub const LONG: Duration = Duration::from_secs(120);
 /// Waits until `look` gives a value; an error that it gives is what was seen last.
 ///
 /// # Errors
-/// When the deadline has passed.
+/// Fails if the deadline has passed.
 pub fn wait_for<T>(
     what: &str,
     deadline: Duration,
@@ -37,7 +37,7 @@ pub fn wait_for<T>(
 /// Waits until `look` says yes.
 ///
 /// # Errors
-/// When the deadline has passed.
+/// Fails if the deadline has passed.
 pub fn wait_until(
     what: &str,
     deadline: Duration,

@@ -77,7 +77,7 @@ pub(crate) fn can_take_over(input: VolumeInput<'_>, volume: &Volume) -> bool {
 fn is_fenced(input: VolumeInput<'_>, volume: &Volume) -> bool {
     match is_primary_down(input, volume) {
         true => volume.primary.is_some_and(|primary| input.is_fenced(primary)),
-        // A home that has stored the phase starts no task, even if the data returns.
+        // A primary that has stored this phase starts no task, even if the data returns.
         false => input.is_known_to_primary(volume) && !is_in_use(input.view, volume),
     }
 }
@@ -138,7 +138,7 @@ pub(crate) fn fallback_node(
     group: &VolumeGroup,
 ) -> Result<NodeId, &'static str> {
     let present = |volume: &Volume| match is_stranded(input, volume) {
-        // The old home of a move that never opened still has the data, and opens it again.
+        // If the move never completed, the former primary still has the data and reopens it.
         true => best_copy(input, volume)
             .or_else(|| {
                 input.replicas(volume).find(|(node, item)| {

@@ -1,8 +1,8 @@
 //! Backups, restores and verifications: when they begin, and their steps in a volume's record.
 //!
-//! The volumes of a task share one job, and take each step in the same atom. Data is replaced only
-//! while no task has it. A restore changes nothing, not even a lost volume's primary, until the
-//! node has fetched the backup.
+//! The volumes of a task share one job, and take each step in the same atomic change. Data is
+//! replaced only while no task uses it. A restore changes nothing, not even a lost volume's
+//! primary, until the node has fetched the backup.
 
 mod outcome;
 mod request;
@@ -118,7 +118,8 @@ fn step(
         return;
     }
     let is_ready = !job.fetches_first() || outcomes.is_some();
-    // Only a turn that began with stopped tasks may go on, because none can start from then on.
+    // Continue only if the tasks were already stopped when this decision began, because none can
+    // start after that.
     let mut can_replace = is_ready;
     for volume in members.iter_mut() {
         let is_stranded = failover::is_stranded(input, volume);
@@ -139,7 +140,7 @@ fn step(
     }
 }
 
-/// Why the job cannot go on.
+/// Returns the reason why the job cannot continue.
 fn find_obstacle(
     input: VolumeInput<'_>,
     job: &VolumeJob,
@@ -168,8 +169,8 @@ fn begin_replacing(input: VolumeInput<'_>, job: &VolumeJob, volume: &mut Volume)
     if is_rescued(volume) {
         let moment = reported(input, volume, job).and_then(|outcome| outcome.findings.backup_time);
         let moment = moment.unwrap_or(input.now).min(input.now);
-        // Other nodes keep what they have, as after an empty start. But there is no phase Opening,
-        // so no empty directory is ever made.
+        // Other nodes retain their data, as after an empty start. The Opening phase is skipped, so
+        // no empty directory is ever created.
         moves::change_primary(input, volume, job.node, HandoverKind::Empty);
         volume.handover.iter_mut().for_each(|arrival| arrival.copy_of = Some(moment));
         // If the rename fails, this makes the volume count as missing instead of new.

@@ -22,7 +22,7 @@ const SEALING_MAX: Millis = Millis::from_secs(120);
 const RETRY_DELAY: Millis = Millis::from_secs(30);
 /// The same for a move that stopped the tasks and then had to go back.
 const RETRY_DELAY_AFTER_RETURN: Millis = Millis::from_secs(600);
-/// A task that has no room waits this long for it before its volume moves.
+/// A task that doesn't fit on its node waits this long before its volume moves.
 const PENDING_MAX: Millis = Millis::from_secs(10);
 
 /// `balancing` lists the services that have already started to move a volume in this turn.

@@ -169,8 +169,7 @@ fn find_primary(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingSe
         let is_allowed = users.first().is_none_or(|(service, _)| allows(view, service, *node));
         (is_allowed, last_run(*node), marked(*node).map(|item| item.generation), is_labelled)
     };
-    // Data on a node that the service excludes is somebody else's, unless the cluster has marked
-    // it.
+    // Data on a node that the service excludes is unrelated, unless the cluster has marked it.
     let best = || {
         view.nodes()
             .map(|node| node.id)

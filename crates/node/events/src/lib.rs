@@ -31,7 +31,7 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// The history, and all events after it.
+    /// Returns the history, followed by all later events.
     pub fn follow(&self) -> (Vec<Event>, impl Stream<Item = Event> + use<>) {
         let history = self.history.lock();
         let coming = futures::stream::unfold(self.readers.subscribe(), |mut events| async {
@@ -59,7 +59,7 @@ impl EventLog {
             history.pop_front();
         }
         history.push_back(Arc::clone(&event));
-        // Nobody may be listening.
+        // There may be no subscribers.
         let _ = self.readers.send(event);
     }
 
@@ -113,7 +113,7 @@ impl EventLog {
             ContainerEvent::ExecExited { exec, code } => {
                 emit("exec_die", &[("execID", &exec), ("exitCode", &code.to_string())]);
             }
-            // Its loop tells these, once `inspect` shows them.
+            // The container's supervisor emits these events, once `inspect` shows the new state.
             _ if facts.standalone => {}
             ContainerEvent::Created => emit("create", &[]),
             ContainerEvent::Started => emit("start", &[]),
@@ -123,9 +123,9 @@ impl EventLog {
     }
 }
 
-/// Docker keeps as many.
+/// The same limit as Docker's.
 const HISTORY_MAX: usize = 256;
-/// Room for the events of some hundred containers that start at once.
+/// Enough for the events of several hundred containers that start at once.
 const BACKLOG_MAX: usize = 4_096;
 
 #[cfg(test)]

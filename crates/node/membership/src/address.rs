@@ -8,7 +8,7 @@ use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
 use types::Fault;
 
-/// Port of the managers, as Swarm's.
+/// The default manager port, the same as Swarm's.
 pub(crate) const PORT: u16 = 2377;
 
 /// One address of an interface.
@@ -18,7 +18,7 @@ pub(crate) struct Interface {
     pub address: IpAddr,
 }
 
-/// The addresses of this host, loopback included.
+/// Returns the addresses of this host, including loopback.
 pub(crate) fn interfaces() -> Vec<Interface> {
     let Ok(all) = getifaddrs() else { return Vec::new() };
     all.filter_map(|entry| {
@@ -30,7 +30,7 @@ pub(crate) fn interfaces() -> Vec<Interface> {
     .collect()
 }
 
-/// Reads `--listen-addr`; empty means `0.0.0.0:2377`.
+/// Parses `--listen-addr`. Empty means `0.0.0.0:2377`.
 fn listen(text: &str, interfaces: &[Interface]) -> Result<SocketAddr, Fault> {
     if text.is_empty() {
         return Ok(SocketAddr::from(([0, 0, 0, 0], PORT)));
@@ -38,7 +38,7 @@ fn listen(text: &str, interfaces: &[Interface]) -> Result<SocketAddr, Fault> {
     parse("--listen-addr", text, PORT, interfaces)
 }
 
-/// Reads `--advertise-addr`; empty means the only address this host has.
+/// Parses `--advertise-addr`. Empty means the host's only address.
 fn advertise(
     text: &str,
     listen: SocketAddr,
@@ -58,21 +58,20 @@ fn advertise(
     Ok(address)
 }
 
-/// Where packets of networks come from: one address, or that which a link or the host has.
+/// The source address for overlay traffic: fixed, or taken from an interface or the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DataPathAddress {
-    /// An address, a link, or empty for the only address of the host.
+    /// An address, an interface name, or empty for the host's only address.
     named: String,
-    /// The address at the time when it was named.
+    /// The address that `named` resolved to when it was set.
     address: IpAddr,
 }
 
 impl DataPathAddress {
-    /// The address as the host is now. One that the host still has is kept, whatever came to it;
-    /// while none can be told, it is the one before. It is always of the family that it was named
-    /// in: a host that gets another IPv4 address may have only its IPv6 one for a moment, where no
-    /// other node could reach it.
+    /// Returns the current address. The previous one is kept if the host still has it, or if no new
+    /// one can be determined. The address family never changes: a host that is getting a new IPv4
+    /// address may briefly have only an IPv6 address, which other nodes couldn't reach.
     pub(crate) fn now(&self, interfaces: &[Interface], before: Option<IpAddr>) -> IpAddr {
         let is_of_family = |address: &IpAddr| address.is_ipv4() == self.address.is_ipv4();
         let before = before.filter(is_of_family).unwrap_or(self.address);
@@ -92,8 +91,8 @@ impl DataPathAddress {
     }
 }
 
-/// Reads `--data-path-addr`: an address or an interface, without a port. Empty means what others
-/// reach this node by.
+/// Parses `--data-path-addr`: an address or an interface, without a port. Empty means the
+/// advertised address.
 fn data_path(
     text: &str,
     advertised: (&str, SocketAddr),
@@ -117,14 +116,14 @@ fn data_path(
     Ok(DataPathAddress { named, address })
 }
 
-/// Addresses of a node that a user gives: to listen on, to advertise, and for the data path.
+/// A node's listen, advertise and data path addresses.
 pub(crate) struct Addresses {
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: SocketAddr,
     pub(crate) path: DataPathAddress,
 }
 
-/// Reads all three, on this host.
+/// Resolves all three addresses on this host.
 pub(crate) fn read(listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, Fault> {
     let interfaces = interfaces();
     let listen = self::listen(listen, &interfaces)?;
@@ -164,7 +163,7 @@ fn parse(
     }
 }
 
-/// An address, with or without a port; `None`: it must be the name of a link.
+/// Parses an address with an optional port. `None` means that it is an interface name.
 fn literal(text: &str, port: u16) -> Option<SocketAddr> {
     let ip = || text.trim_matches(['[', ']']).parse().map(|ip| SocketAddr::new(ip, port));
     text.parse().or_else(|_| ip()).ok()
@@ -265,7 +264,7 @@ mod tests {
         let only_v6 = host(&[("eth0", "fd00::5")]);
         assert_eq!(path.now(&only_v6, None).to_string(), "10.0.0.5");
         assert_eq!(path.now(&moved, Some("fd00::5".parse().unwrap())).to_string(), "10.0.0.7");
-        // A further address is none of its business.
+        // An additional address doesn't affect it.
         let both = host(&[("eth0", "10.0.0.5"), ("eth0", "10.0.0.7")]);
         assert_eq!(path.now(&both, None).to_string(), "10.0.0.5");
         assert!(data_path("eth1:80", ("", own), &before).is_err());

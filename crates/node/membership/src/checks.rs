@@ -19,7 +19,7 @@ pub(super) fn check_not_member(active: &Active) -> Result<(), Fault> {
     }
 }
 
-/// Before a cluster takes this node in: its UDP ports, that of the data path first.
+/// Checks that the cluster's UDP ports are free before joining. The data path port comes first.
 pub(super) async fn check_joined_ports(ports: &[u16]) -> Result<(), Fault> {
     match ports {
         [path, encryption @ ..] => {
@@ -66,12 +66,13 @@ pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<DeletionPermi
     })
 }
 
-/// The permit for the log of a manager that the leader has removed or given a new identity.
+/// Returns the permit to delete the log of a manager that the leader has removed or given a new
+/// identity.
 pub(super) fn replaced_log() -> Result<DeletionPermit, LastCopyError> {
     last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced: true })
 }
 
-/// Adds the way out to the error of a manager whose log or snapshot is damaged.
+/// Adds recovery instructions to the error of a manager whose log or snapshot is damaged.
 pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> String {
     let text = format!("{error:#}");
     // The store's errors pass through openraft, which keeps only their text.
@@ -89,7 +90,7 @@ pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> Str
 
 pub(super) fn add_default_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {
     let item = |remote: &String| {
-        // An IPv6 address has colons of its own, with brackets or without.
+        // An IPv6 address contains colons, with or without brackets.
         let bare = remote.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(remote).parse::<Ipv6Addr>() {
             return Ok(format!("[{address}]:{}", address::PORT));

@@ -17,7 +17,7 @@ use crate::{Membership, MembershipStatus, export_cluster};
 
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(300);
-/// A share that does not respond would block for ever.
+/// An unresponsive share would otherwise block forever.
 const TARGET_LIMIT: Duration = Duration::from_secs(1_800);
 
 impl Membership {
@@ -34,7 +34,7 @@ impl Membership {
             };
             if let Err(fault) = attempt(&cluster, *backup).await {
                 tracing::warn!(%fault, "the scheduled cluster backup failed");
-                // If the result could not be stored, every look would write another file.
+                // If the result could not be stored, every check would write another file.
                 let stored = cluster.snapshot().cluster().and_then(|known| known.backup.clone());
                 if stored.is_some_and(|backup| is_due(&backup)) {
                     tokio::time::sleep(UNRECORDED_PAUSE).await;

@@ -42,12 +42,12 @@ impl Membership {
         });
     }
 
-    /// `None`: this node is in no cluster.
+    /// Returns `None` if this node is not in a cluster.
     async fn member_settings(&self) -> Option<MemberSettings> {
         self.active.lock().await.member.as_ref().map(|member| member.settings.clone())
     }
 
-    /// The host may have another address by now, where its user named none.
+    /// Follows a change of the host's address, unless the user specified a fixed one.
     pub(super) async fn follow_address(&self) {
         let settings = self.member_settings().await;
         let before = self.network().address();
@@ -83,7 +83,7 @@ impl Membership {
         }
     }
 
-    /// The same for a member whose managers have changed.
+    /// Updates the blocked ports after the set of managers has changed.
     pub(super) async fn update_blocked_ports(&self, managers: &[String]) -> bool {
         match self.member_settings().await {
             Some(settings) => self.block_manager_ports(&settings, managers).await,
@@ -91,7 +91,7 @@ impl Membership {
         }
     }
 
-    /// Surveys this node's data path; if that fails, the last description stays.
+    /// Inspects this node's data path. If that fails, the previous description is kept.
     pub(super) async fn data_path(&self) -> DataPath {
         match self.network().survey().await {
             Ok(path) => path,

@@ -6,11 +6,11 @@ use types::{ConditionCode, NodeCondition};
 use crate::Membership;
 
 const CODES: &[ConditionCode] = &[ConditionCode::DiskFull];
-/// With less than this a node cannot be sure to write down what it is told.
+/// With less free space, a node may fail to store its assignments.
 const FLOOR_BYTES: u64 = 32 << 20;
 
 impl Membership {
-    /// Says among the node's conditions when its disk is full.
+    /// Sets a node condition while the disk is full.
     pub(super) fn check_disk_space(&self) {
         let free = match statvfs(&self.options.data_dir) {
             Ok(stat) => stat.blocks_available().saturating_mul(stat.fragment_size()),

@@ -12,12 +12,12 @@ use crate::{checks, leader_calls};
 /// Longer than an election, or than it takes to learn of a manager that has joined.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Since when the cluster's managers have not been the ones that this manager knows.
+/// Tracks how long the cluster's managers have differed from those that this manager knows.
 #[derive(Default)]
 pub(super) struct ExclusionTimer(Option<Instant>);
 
 impl ExclusionTimer {
-    /// How long to wait until this manager has to begin anew; without a value there is no reason.
+    /// Returns the time until this manager must rejoin Raft, or `None` if it doesn't have to.
     pub(super) fn left(&mut self, is_strayed: bool, now: Instant) -> Option<Duration> {
         self.0 = if is_strayed { self.0.or(Some(now)) } else { None };
         self.0.map(|since| EXCLUSION_TIMEOUT.saturating_sub(now.duration_since(since)))
@@ -25,7 +25,7 @@ impl ExclusionTimer {
 }
 
 impl Membership {
-    /// `true` if this node runs a manager that the cluster's managers do not count among them.
+    /// Returns `true` if this node runs a manager that is no longer a Raft member.
     pub(super) async fn is_excluded(&self, managers: &[String]) -> bool {
         let active = self.active.lock().await;
         let Some(member) = &active.member else { return false };
@@ -36,7 +36,7 @@ impl Membership {
         !managers.is_empty() && !is_listed
     }
 
-    /// Takes part in the managers' log as a new member, in place of the one that is running.
+    /// Replaces the running manager with one that joins Raft as a new member.
     pub(super) async fn rejoin_raft(
         self: &std::sync::Arc<Self>,
         member: &mut Member,

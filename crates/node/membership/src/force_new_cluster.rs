@@ -15,13 +15,13 @@ use super::{FirstManager, InitOptions, Membership, internal, stop_member, unlock
 use crate::address;
 use crate::swarm_dir::MemberSettings;
 
-/// How long a leader may take to say that it is there.
+/// How long to wait for a leader to respond.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Listen address that the command line sends when the user names no other.
+/// The listen address that the CLI sends by default.
 const LISTEN_DEFAULT: &str = "0.0.0.0:2377";
 
 impl Membership {
-    /// Makes this node the only manager of the cluster that it is part of.
+    /// Makes this node the only manager of its cluster.
     pub(super) async fn force_new_cluster(
         self: &Arc<Self>,
         request: &InitOptions,
@@ -87,7 +87,7 @@ async fn check_quorum_lost(cluster: &ClusterApi, members: usize) -> Result<(), F
     }
 }
 
-/// Those of before, unless others are named.
+/// Returns the previous addresses, unless the request specifies new ones.
 fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
     let listen = &request.listen_addr;
     let advertise = &request.advertise_addr;

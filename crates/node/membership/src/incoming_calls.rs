@@ -16,10 +16,10 @@ use tokio::task::JoinSet;
 
 use crate::Membership;
 
-/// A connection to a manager, which asks on it.
+/// A connection on which a manager sends requests to this node.
 pub type Connection = interfaces::peers::PeerStream;
 
-/// Answers what is asked on a connection, until it ends.
+/// Serves a connection's requests until it closes.
 pub type CallHandler = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The request handlers, once the API has registered them.
@@ -62,7 +62,7 @@ impl Membership {
 }
 
 impl Handlers {
-    /// Answers forwarded requests. Nothing is forwarded before this node serves its own clients.
+    /// Serves forwarded requests. Nothing is forwarded until this node serves its own clients.
     pub(crate) fn forwarded(&self) -> ForwardAnswerer {
         let answerers = self.clone();
         Arc::new(move |manager, request| match answerers.0.get() {
@@ -75,7 +75,7 @@ impl Handlers {
         })
     }
 
-    /// Takes the calls of one membership; they end with the agent that passes them on.
+    /// Handles the calls for one membership, until the agent that passes them on stops.
     pub(crate) fn spawn_call_handler(
         &self,
         tls: &Arc<NodeTls>,
@@ -118,7 +118,7 @@ impl Handlers {
     }
 }
 
-/// Calls that are not answered yet.
+/// The limit on calls that are waiting to be served.
 const WAITING_MAX: usize = 64;
-/// Requests that are answered at a time, those that follow something included.
+/// The limit on concurrent requests, including streaming ones.
 const CALLS_MAX: usize = 256;

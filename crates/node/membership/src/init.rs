@@ -24,14 +24,14 @@ use crate::{
     FirstManager, InitOptions, JOIN_TIMEOUT, Member, Membership, address, internal, udp_ports,
 };
 
-/// A new cluster, before anything of it is on disk.
+/// A new cluster, before anything is written to disk.
 pub(super) struct InitPlan {
     root: RootCa,
     pub(super) node: NodeId,
     pub(super) raft_id: u64,
     pub(super) availability: Availability,
     pub(super) cluster: Cluster,
-    /// The routing mesh's network, which the cluster begins with.
+    /// The initial ingress network for the routing mesh.
     pub(super) ingress: NetworkId,
 }
 
@@ -122,7 +122,7 @@ impl InitPlan {
 impl Membership {
     /// Makes this node the first manager of a new cluster.
     pub async fn init(self: &Arc<Self>, request: InitOptions) -> Result<FirstManager, Fault> {
-        // Outside of a cluster there is none to go on with: docker begins one then, too.
+        // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
         let has_cluster = || self.dir.load().map(|known| known.is_some());
         if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
             return self.force_new_cluster(&request).await;
@@ -227,7 +227,7 @@ impl Membership {
     }
 }
 
-/// A prefix of our own: 40 random bits behind `fd` (RFC 4193, section 3.2).
+/// Generates a unique local prefix: `fd` followed by 40 random bits (RFC 4193, section 3.2).
 fn ula_prefix(random: u128) -> Ipv6Net {
     let bits = 0xfd << 120 | (random >> 88) << 80;
     Ipv6Net::new_assert(bits.into(), 48)

@@ -18,13 +18,13 @@ use wire::v1::dispatcher_client::DispatcherClient;
 use wire::v1::membership_client::MembershipClient;
 use wire::v1::{self, IssueResponse};
 
-/// How long a call is repeated at all managers, and waits between rounds.
+/// How long a call is retried across all managers.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
-/// One call at one manager.
+/// The timeout for one call to one manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Calls one manager after the other until the leader has answered.
+/// Calls each manager in turn until the leader responds.
 pub(crate) async fn call_leader<T, F>(
     addresses: &[String],
     call: impl Fn(String) -> F,
@@ -37,7 +37,7 @@ where
     loop {
         for address in addresses {
             let mut next = Some(address.clone());
-            // Follow the managers' word on who leads, but not for ever.
+            // Follow a limited number of redirects to the leader.
             for _ in 0..3 {
                 let Some(address) = next.take() else { break };
                 match tokio::time::timeout(CALL_TIMEOUT, call(address.clone())).await {
@@ -77,7 +77,8 @@ fn is_transient(fault: &Fault) -> bool {
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }
 
-/// A certificate for a new node, against a token, and the root that the token names.
+/// Requests a certificate for a new node with a join token. Also returns the root certificate that
+/// the token pins.
 pub(crate) async fn issue(
     token: &JoinToken,
     remotes: &[String],
@@ -104,7 +105,7 @@ pub(crate) async fn issue(
     Ok(issued)
 }
 
-/// UDP ports that every node of the token's cluster must have free.
+/// Returns the UDP ports that must be free on every node of the token's cluster.
 pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<Vec<u16>, Fault> {
     let (response, _) = call_pinned(token, remotes, |channel| async move {
         BootstrapClient::new(channel).get_root(v1::GetRootRequest {}).await
@@ -114,7 +115,8 @@ pub(crate) async fn udp_ports(token: &JoinToken, remotes: &[String]) -> Result<V
     ports.collect::<Result<_, _>>().map_err(|_| internal("the manager names no ports".to_owned()))
 }
 
-/// Asks managers that show the root that the token names; gives it with the answer.
+/// Calls managers that present the root certificate pinned by the token, and returns that
+/// certificate with the response.
 async fn call_pinned<T, F>(
     token: &JoinToken,
     remotes: &[String],
@@ -159,7 +161,7 @@ fn own_channel(address: &str, tls: &Arc<NodeTls>) -> Result<Channel, Status> {
     dial(address, connector)
 }
 
-/// Asks the leader with this node's certificate.
+/// Calls the leader with this node's certificate.
 async fn call_as_member<T, F>(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -175,7 +177,7 @@ where
     .await
 }
 
-/// A new certificate for this node, with the role that the cluster wants it to have.
+/// Requests a new certificate for this node, with its desired role.
 pub(crate) async fn renew(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -188,7 +190,7 @@ pub(crate) async fn renew(
     .await
 }
 
-/// A Raft number for this node, which joins the managers.
+/// Requests a Raft ID so that this node can join the managers.
 pub(crate) async fn join_managers(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -203,7 +205,7 @@ pub(crate) async fn join_managers(
     .map(|joined| joined.raft_id)
 }
 
-/// Leaves the managers; returns once they have let this node go.
+/// Leaves the managers, and returns once they have removed this node from Raft.
 pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
     call_as_member(tls, managers, |channel| async move {
         MembershipClient::new(channel).leave(v1::MembershipLeaveRequest {}).await
@@ -212,7 +214,7 @@ pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> R
     .map(drop)
 }
 
-/// Asks the leader about a network that a user names on this node.
+/// Looks up a network on the leader.
 pub(crate) async fn find_network(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -225,7 +227,7 @@ pub(crate) async fn find_network(
     .await
 }
 
-/// Has a task of this node connected to a network of the cluster.
+/// Asks the leader to connect one of this node's tasks to a cluster network.
 pub(crate) async fn connect_task(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -250,7 +252,7 @@ pub(crate) async fn disconnect_task(
     .map(drop)
 }
 
-/// Puts a standalone container of this node on exactly the networks that the request names.
+/// Attaches a standalone container on this node to exactly the requested networks.
 pub(crate) async fn set_external_endpoint(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -262,7 +264,7 @@ pub(crate) async fn set_external_endpoint(
     .await
 }
 
-/// Tells the leader what has become of an image on this node.
+/// Reports the state of an image on this node to the leader.
 pub(crate) async fn report_image(
     tls: &Arc<NodeTls>,
     managers: &[String],
@@ -275,7 +277,7 @@ pub(crate) async fn report_image(
     .map(drop)
 }
 
-/// The leader that the manager at this address knows, asked once.
+/// Asks the manager at this address who the leader is, without retrying.
 pub(crate) async fn leader_at(
     tls: &Arc<NodeTls>,
     address: &str,

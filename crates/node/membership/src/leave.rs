@@ -16,11 +16,11 @@ use types::{ErrorCode, Fault, NetworkMapUpdate};
 use crate::checks::{self, check_leave};
 use crate::{Membership, internal, leader_calls, stop_member, unlock};
 
-/// Containers that are stopped side by side: more than a node has, as a rule.
+/// The number of containers that are stopped concurrently. Most nodes have fewer.
 const CONCURRENT_STOPS_MAX: usize = 1_000;
 
 impl Membership {
-    /// Leaves the cluster: stops the tasks and forgets everything of it.
+    /// Leaves the cluster, which stops the tasks and deletes all cluster state.
     pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Fault> {
         let mut active = self.change().await;
         if active.member.is_none() && active.error.is_none() && !active.locked {
@@ -36,7 +36,8 @@ impl Membership {
             member.background.abort();
             self.parts.networks.release_external_endpoints().await;
             if member.manager.is_some() {
-                // Best effort: the others may be away, which is why it is forced.
+                // This is best effort, because a forced leave usually means that the other managers
+                // are down.
                 let others = member.settings.remotes.clone();
                 let leaving = leader_calls::leave_managers(&member.tls, &others);
                 let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
@@ -50,15 +51,15 @@ impl Membership {
         active.locked = false;
         self.parts.image_sharing.forget_cluster();
         let graces = self.stop_graces();
-        // The file that makes this node a member goes first.
+        // Remove the membership file first.
         self.dir.clear(permit).map_err(|error| internal(&error))?;
         active.publish();
         self.remove_tasks(&graces).await;
         Ok(())
     }
 
-    /// How long each task may take to stop, by its container. It is asked of the files of a
-    /// membership, before they go.
+    /// Returns each task's stop grace period by container. Call it before the membership's files
+    /// are deleted.
     pub(super) fn stop_graces(&self) -> BTreeMap<String, Millis> {
         let graces = TaskDb::open(&self.dir.tasks()).and_then(|db| db.stop_graces());
         graces.unwrap_or_else(|error| {
@@ -67,8 +68,8 @@ impl Membership {
         })
     }
 
-    /// Removes every container and network of the cluster's tasks, side by side: all of them take
-    /// as long as the slowest.
+    /// Removes the containers and networks of the cluster's tasks concurrently, so that it takes
+    /// only as long as the slowest.
     pub(super) async fn remove_tasks(&self, graces: &BTreeMap<String, Millis>) {
         let containers = self.parts.runtime.observe().await.unwrap_or_default();
         let remove = |id: String| async move {
@@ -90,14 +91,14 @@ impl Membership {
             }
         }
         self.forget_networks().await;
-        // A container that is being attached has asked for the bridge, and is not on it yet.
+        // A container that is being attached has requested the bridge, but isn't on it yet.
         if self.parts.networks.is_idle() {
             self.network().release_bridge().await;
         }
         self.release().await;
     }
 
-    /// Outside of a cluster there are none of its networks. The node's own stay.
+    /// Removes the cluster's networks. Local networks are kept.
     pub(super) async fn forget_networks(&self) {
         let nothing = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
         if let Err(error) = self.network().update(nothing).await {
@@ -110,15 +111,15 @@ impl Membership {
         }
     }
 
-    /// A node without containers leaves no groups and no rules on its machine; with containers
-    /// everything stays as it is. Nothing may be started meanwhile.
+    /// Removes Shoal's cgroups and firewall rules if the node has no containers. No container may
+    /// be started concurrently.
     async fn release(&self) {
         if let Err(error) = self.parts.runtime.release_cgroups().await {
             tracing::warn!(%error, "unused control groups stay");
         }
     }
 
-    /// At the daemon's end: what only containers need goes when there are none.
+    /// At shutdown, releases the resources that only containers need, if there are no containers.
     pub async fn release_all(&self) {
         self.release().await;
         let idle = self.parts.runtime.observe().await.is_ok_and(|all| all.is_empty())

@@ -92,14 +92,13 @@ pub struct Membership {
     handlers: Handlers,
 }
 
-/// Running membership of this node, if there is one, and the error or lock that keeps it from
-/// running as it should.
+/// The running membership, if any, and the error or lock that prevents it from running.
 #[derive(Default)]
 struct Active {
     member: Option<Member>,
-    /// Why a member does not run as it should.
+    /// The reason why the membership isn't running properly.
     error: Option<String>,
-    /// It is a manager whose keys wait for the cluster's unlock key.
+    /// The node is a manager that is waiting for the cluster's unlock key.
     locked: bool,
 }
 
@@ -161,7 +160,7 @@ impl Membership {
         active.mark_starting();
         active.locked = false;
         let started = match self.dir.load() {
-            // Outside of a cluster there is nothing of one to be kept.
+            // Outside a cluster, no cluster state needs to be kept.
             Ok(None) => return self.forget_networks().await,
             Ok(Some(settings)) => self.start_member(settings).await,
             Err(error) => Err(error),
@@ -193,7 +192,7 @@ impl Membership {
         self.start_agent(settings, tls, manager).await
     }
 
-    /// The manager of this node, with the Raft number it has or one that the leader gives it.
+    /// Starts this node's manager, with its existing Raft ID or a new one from the leader.
     async fn start_manager(
         self: &Arc<Self>,
         settings: &MemberSettings,
@@ -286,15 +285,15 @@ impl Membership {
         Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, background })
     }
 
-    /// Stops what runs because of the membership; containers go on.
+    /// Stops everything that the membership started. Containers keep running.
     pub async fn stop(&self) {
         if let Some(member) = self.change().await.member.take() {
             stop_member(member).await;
         }
     }
 
-    /// Starts or stops the manager as the certificate says. One that the managers' log has no more
-    /// among its members begins anew, such as one that was demoted and at once promoted again.
+    /// Starts or stops the manager to match the certificate's role. A manager that is no longer a
+    /// Raft member rejoins, for example after it was demoted and immediately promoted again.
     async fn follow_role(self: &Arc<Self>, managers: &[String], begins_anew: bool) -> Result<()> {
         let mut active = self.change().await;
         let Some(member) = active.member.as_mut() else { return Ok(()) };
@@ -316,7 +315,7 @@ impl Membership {
                     part.stop().await;
                 }
                 self.dir.clear_raft(checks::replaced_log()?)?;
-                // Nobody tells a worker another key.
+                // A worker isn't notified when the unlock key changes.
                 self.dir.keys().lock_with("")?;
                 tracing::info!("this node is a worker now");
             }

@@ -50,7 +50,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Renews the certificate, and becomes what it says.
+    /// Renews the certificate and switches to its role.
     async fn renew(self: &Arc<Self>, orders: &NodeDirectives) -> Result<()> {
         self.self_sign_if_expired().await?;
         let (tls, managers) = {
@@ -90,10 +90,10 @@ impl Membership {
     }
 }
 
-/// A clock that jumps and a disk that fills up are noticed within this time.
+/// Clock jumps and a full disk are detected within this time.
 const POLL_PERIOD: Duration = Duration::from_secs(10);
 
-/// Renews the certificate in time, and whenever the managers want another role.
+/// Renews the certificate before it expires, and whenever the desired role changes.
 pub(super) async fn run_renewal(
     node: Arc<Membership>,
     mut orders: watch::Receiver<NodeDirectives>,
@@ -117,7 +117,8 @@ pub(super) async fn run_renewal(
         let due = pki::renew_at(identity.not_before, identity.not_after, share);
         let now = node.clock.now();
         let role_differs = wanted.role.is_some_and(|wanted| wanted != role);
-        // One that begins in the future was made while this clock, or the managers', was ahead.
+        // A certificate that isn't valid yet was issued while this clock or the managers' clock was
+        // ahead.
         let is_due =
             now >= due || identity.is_expired(now) || role_differs || wanted.renew_certificate;
         if is_due || node.needs_other_cas(&wanted) {
@@ -125,7 +126,7 @@ pub(super) async fn run_renewal(
             if let Err(error) = &renewed {
                 tracing::warn!(error = format!("{error:#}"), "certificate not renewed yet");
             }
-            // The manager that this node hears may be behind the one that signs.
+            // The manager that this node is connected to may lag behind the one that signs.
             if renewed.is_ok() && !node.needs_other_cas(&wanted) {
                 failures = 0;
                 share = jitter();

@@ -4,36 +4,36 @@
 
 use types::{Availability, ClusterSpec, NodeId};
 
-/// Options of a new cluster, and of its first node.
+/// Options for a new cluster and its first node.
 #[derive(Clone, Debug, Default)]
 pub struct InitOptions {
     /// An address or interface, with an optional port.
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
-    /// Zero: 4789.
+    /// Zero means 4789.
     pub data_path_port: u32,
     pub address_pools: Vec<String>,
     pub address_pool_mask: u32,
     pub availability: Availability,
     pub spec: ClusterSpec,
-    /// Two UDP ports; none: 4793 and 4794.
+    /// Two UDP ports. The defaults are 4793 and 4794.
     pub encryption_ports: Vec<u32>,
-    /// Instead of a new cluster, goes on with this one and with this node as its only manager. Only
-    /// the addresses count then.
+    /// Keeps the current cluster, with this node as its only manager. All options except the
+    /// addresses are then ignored.
     pub force_new_cluster: bool,
 }
 
-/// First manager of a cluster.
+/// The first manager of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstManager {
     pub node: NodeId,
     pub worker_token: String,
-    /// For nodes that join.
+    /// The address that other nodes use to join.
     pub address: String,
 }
 
-/// Options of a node that joins a cluster.
+/// Options for joining a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
     pub token: String,

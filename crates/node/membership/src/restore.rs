@@ -21,13 +21,13 @@ use crate::{
     stop_member, unlock,
 };
 
-/// For a manager to say who leads; those that are lost take all of it.
+/// How long to wait for a manager to name the leader. A lost manager uses all of this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sealed file of the cluster, from a state that a quorum has confirmed.
+/// Returns an encrypted backup of the cluster, from a state that a quorum has confirmed.
 ///
 /// # Errors
-/// When the key is none, or this manager does not lead.
+/// Fails if the key is invalid or this manager isn't the leader.
 pub async fn export_cluster(cluster: &ClusterApi, key: &str) -> Result<Vec<u8>, Fault> {
     let key = parse_key(key)?;
     let now = cluster.now();
@@ -49,8 +49,8 @@ pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
 }
 
 impl Membership {
-    /// Makes this node the only manager of the cluster in a file, whose key stands in place of the
-    /// token. Returns `true` if the nodes know this manager's address.
+    /// Restores a cluster from a backup file, with this node as its only manager. The file's key
+    /// replaces the join token. Returns `true` if the nodes know this manager's address.
     pub async fn restore(
         self: &Arc<Self>,
         request: JoinOptions,
@@ -109,7 +109,7 @@ impl Membership {
         Ok(managers.contains(&own))
     }
 
-    /// Adds this node to the file's state, with a certificate of the authority in it, and replaces
+    /// Adds this node to the backup's state, with a certificate from the backup's CA, and replaces
     /// the join tokens.
     fn add_self_to_state(
         &self,
@@ -149,7 +149,7 @@ impl Membership {
         self.start_member(settings).await
     }
 
-    /// Follows the managers at another address; certificate, containers and volumes stay.
+    /// Reconnects to managers at another address. The certificate, containers and volumes are kept.
     pub async fn rejoin(self: &Arc<Self>, address: &str) -> Result<(), Fault> {
         let mut active = self.change().await;
         if active.locked {

@@ -24,22 +24,22 @@ use types::{ManagerStatus, NodeSpec, NodeStatus};
 use super::*;
 use crate::init::InitPlan;
 
-/// To whom an RPC is open.
+/// Who may call an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
-    /// Also without a certificate.
+    /// Anyone, even without a certificate.
     Everybody,
     /// Every node of the cluster.
     Nodes,
     /// Managers of the cluster.
     Managers,
-    /// Managers of the cluster, on connections of their own protocol.
+    /// Managers of the cluster, over the Raft protocol only.
     Raft,
-    /// Not on this port: the local socket alone.
+    /// Available only on the local socket.
     Nobody,
 }
 
-/// The table. A new RPC gets its row here, after some thought.
+/// The access table. Add a row for each new RPC, and consider carefully who needs it.
 const RPCS: &[(Access, &str, &[&str])] = &[
     (Access::Everybody, "shoal.v1.Bootstrap", &["GetRoot", "Issue"]),
     (Access::Nodes, "shoal.v1.Certificates", &["Renew"]),
@@ -120,17 +120,17 @@ enum Caller {
     Nobody,
     Worker,
     Manager,
-    /// Was a manager, and still has the certificate that says so.
+    /// A demoted node that still has its manager certificate.
     FormerManager,
-    /// As the former one, and its node was removed.
+    /// Like `FormerManager`, but the node has also been removed.
     RemovedManager,
-    /// A manager whose certificate has ended.
+    /// A manager whose certificate has expired.
     ExpiredManager,
     /// A manager of another cluster.
     OtherCluster,
-    /// Signed by the cluster's CA for a manager, but to be shown by servers only.
+    /// A manager certificate from the cluster's CA that is valid only for server authentication.
     ServerOnly,
-    /// The same, to sign programs.
+    /// A manager certificate from the cluster's CA that is valid only for code signing.
     CodeSigner,
 }
 
@@ -149,10 +149,10 @@ const CALLERS: [Caller; 9] = [
 /// Result of a call, as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// Somebody looked at the request itself, whatever the answer was.
+    /// The request reached its handler, whatever the response was.
     Handled,
     Rejected(Code),
-    /// The connection was refused: nothing was answered at all.
+    /// The connection was rejected.
     NoConnection,
 }
 
@@ -229,7 +229,7 @@ async fn each_rpc_is_open_only_to_the_callers_in_the_table() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A manager that is alone and leads, and certificates for all callers.
+/// A single manager that is the leader, with certificates for all callers.
 struct TestManager {
     part: RunningManager,
     address: SocketAddr,
@@ -283,7 +283,7 @@ impl TestManager {
         served
     }
 
-    /// The store knows the manager, a worker that once was one, and one that was removed.
+    /// Adds the manager, a demoted manager and a removed manager to the store.
     async fn fill(&self) {
         let manager = ManagerStatus { raft_id: self.plan.raft_id, address: "x:1".into() };
         let own = Node { manager: Some(manager), ..node(self.plan.node, NodeRole::Manager) };
@@ -300,7 +300,7 @@ impl TestManager {
         assert_eq!(applied.results, vec![Ok(())]);
     }
 
-    /// `None` where the caller cannot even ask for such a connection.
+    /// Returns `None` if the caller can't request this kind of connection.
     fn connector(&self, caller: Caller, raft: bool) -> Option<TlsDialer> {
         let own = self.plan.cluster.id.0;
         let of = |node: NodeId, role| issue(&self.root, node.0, own, role, wall_now());
@@ -318,7 +318,7 @@ impl TestManager {
                 issue(&self.root, self.plan.node.0, own, pki::CertificateRole::Manager, started)
             }
             Caller::OtherCluster => {
-                // It believes this cluster's root, so that it is the server who refuses.
+                // The caller trusts this cluster's root, so any rejection comes from the server.
                 let key = NodeKey::generate().unwrap();
                 let other = RootCa::generate(wall_now()).unwrap();
                 let chain = chain(&other, &key, self.plan.node.0, own, wall_now());
@@ -335,7 +335,7 @@ impl TestManager {
         Some(pki::connector_for(tls, ExpectedPeer::default(), protocol).unwrap())
     }
 
-    /// A certificate of the manager that is like its own in all but its purpose.
+    /// Issues a copy of the manager's certificate with a different key usage.
     fn purpose(&self, purpose: rcgen::ExtendedKeyUsagePurpose) -> Arc<NodeTls> {
         use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
         let key = NodeKey::generate().unwrap();
@@ -353,7 +353,7 @@ impl TestManager {
         NodeTls::new(&key, &chain, &self.root.certificate_pem()).unwrap()
     }
 
-    /// Calls with a message that says nothing, or for Raft with one that is meant for this member.
+    /// Sends an empty message, or for Raft a message addressed to this member.
     async fn call(&self, connector: TlsDialer, path: &str) -> Outcome {
         let channel = pki::channel(&self.address.to_string(), connector).unwrap();
         let mut client = tonic::client::Grpc::new(channel);
@@ -397,7 +397,7 @@ const fn node_number(number: u128) -> NodeId {
 fn outcome(status: &Status) -> Outcome {
     use std::error::Error as _;
     match status.code() {
-        // A status that the other side has sent has no cause on this one.
+        // A status sent by the server has no local source error.
         _ if status.source().is_some() => Outcome::NoConnection,
         code @ (Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented) => {
             Outcome::Rejected(code)
@@ -466,7 +466,7 @@ fn free_address() -> SocketAddr {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-/// Messages as bytes: what they say does not matter here.
+/// A codec that passes raw bytes, because the contents don't matter here.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 

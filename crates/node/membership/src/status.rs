@@ -23,7 +23,7 @@ use crate::swarm_dir::MemberSettings;
 /// How long a reader waits for a membership that is starting. A manager's store took 7 s to open on
 /// a busy disk.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// Swarm's words.
+/// The same message as Swarm's.
 const CERTIFICATE_EXPIRED: &str = "Swarm certificates have expired. To replace them, leave the \
                                    swarm and join again.";
 
@@ -81,7 +81,7 @@ pub(super) struct PublishedMember {
 }
 
 impl PublishedStatus {
-    /// A daemon that has not read yet what its node is.
+    /// The status of a daemon that hasn't loaded its membership yet.
     pub(super) const STARTING: Self =
         Self { is_starting: true, member: None, error: None, locked: false };
 
@@ -241,7 +241,7 @@ impl StatusWatch {
     }
 }
 
-/// Returns the published standing once no membership begins, or after a limit while one does.
+/// Returns the published status. If a membership is starting, waits for it for a limited time.
 async fn settled(shown: &watch::Sender<PublishedStatus>) -> PublishedStatus {
     let mut looks = shown.subscribe();
     let settled = looks.wait_for(|now| !now.is_starting);

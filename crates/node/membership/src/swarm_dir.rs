@@ -22,13 +22,13 @@ const FORMAT: u32 = 1;
 #[serde(deny_unknown_fields)]
 pub(crate) struct MemberSettings {
     pub format: u32,
-    /// Where this node listens when it is a manager.
+    /// The listen address, used while this node is a manager.
     pub listen: SocketAddr,
-    /// Where others reach it.
+    /// The address at which other nodes reach this one.
     pub advertise: SocketAddr,
     /// Address of the data path.
     pub data_path: DataPathAddress,
-    /// Managers that were named when it joined.
+    /// The manager addresses that were given when joining.
     pub remotes: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ impl SwarmDir {
         self.path.join("raft")
     }
 
-    /// Its secrets, when it is a manager.
+    /// Returns the manager's keys.
     pub(crate) fn keys(&self) -> ManagerKeys {
         ManagerKeys {
             identity: self.identity().key(),
@@ -87,7 +87,7 @@ impl SwarmDir {
         self.path.join("node.json")
     }
 
-    /// `None` when this node is part of no cluster.
+    /// Returns `None` if this node is not in a cluster.
     pub(crate) fn load(&self) -> Result<Option<MemberSettings>> {
         let path = self.settings();
         let text = match fs::read_to_string(&path) {
@@ -150,7 +150,7 @@ impl SwarmDir {
         Ok(pki::create_private_dir(&self.path)?)
     }
 
-    /// Forgets the managers' log, when this node is no longer one of them.
+    /// Deletes the Raft log after this node has stopped being a manager.
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     pub(crate) fn clear_raft(&self, _: DeletionPermit) -> Result<()> {
         match fs::remove_dir_all(self.raft()) {

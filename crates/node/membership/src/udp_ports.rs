@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::{ErrorCode, Fault};
 
-/// One that must be free.
+/// A UDP port that must be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct UdpPort {
     pub number: u16,
-    /// Option of `swarm init` with which another one can be chosen.
+    /// The `swarm init` option that selects a different port.
     pub option: &'static str,
-    /// Devices of the kernel share it.
+    /// Kernel devices may share the port.
     pub shared: bool,
 }
 
-/// The ports of a cluster: that of the data path, then those of encrypted networks.
+/// Returns a cluster's ports: the data path port, then the encryption ports.
 pub(crate) fn of_cluster(data_path: u16, encryption: &[u16]) -> Vec<UdpPort> {
     let path = UdpPort { number: data_path, option: "--data-path-port", shared: true };
     let two = encryption.iter().map(|number| UdpPort {
@@ -32,7 +32,7 @@ pub(crate) fn of_cluster(data_path: u16, encryption: &[u16]) -> Vec<UdpPort> {
     std::iter::once(path).chain(two).collect()
 }
 
-/// Refuses ports that somebody holds, by their names.
+/// Fails if a port is in use, with an error that names its owner.
 pub(crate) async fn check_free(ports: &[UdpPort], patience: Duration) -> Result<(), Fault> {
     let deadline = Instant::now() + patience;
     loop {
@@ -47,7 +47,7 @@ pub(crate) async fn check_free(ports: &[UdpPort], patience: Duration) -> Result<
     }
 }
 
-/// How long what a membership before had may take to go.
+/// How long to wait for a previous membership to release its ports.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PERIOD: Duration = Duration::from_millis(100);
 
@@ -63,7 +63,7 @@ fn port_in_use(port: UdpPort, holder: &PortOwner) -> Fault {
         .hint(format!("free it, or make a cluster with other ports: shoal swarm init {option}"))
 }
 
-/// Holder of a UDP port that is in use.
+/// The owner of a UDP port that is in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PortOwner {
     Process {
@@ -74,7 +74,7 @@ enum PortOwner {
     Kernel,
 }
 
-/// `None`: it is free, or held by who shares it.
+/// Returns `None` if the port is free or its owner shares it.
 fn port_owner(port: UdpPort) -> Option<PortOwner> {
     let all = (Ipv6Addr::UNSPECIFIED, port.number);
     let tried = match UdpSocket::bind(all) {
@@ -97,7 +97,7 @@ fn sockets_on(port: u16) -> Vec<String> {
     tables.flat_map(|table| inodes(&table, port)).collect()
 }
 
-/// Of one of the kernel's tables: `sl local_address rem_address st … inode`.
+/// Parses one of the kernel's socket tables: `sl local_address rem_address st … inode`.
 fn inodes(table: &str, port: u16) -> Vec<String> {
     let item = |line: &str| {
         let mut words = line.split_whitespace();
@@ -109,7 +109,7 @@ fn inodes(table: &str, port: u16) -> Vec<String> {
     table.lines().skip(1).filter_map(item).collect()
 }
 
-/// Words between the local address and the inode.
+/// The number of columns between the local address and the inode.
 const INODE_BEHIND_ADDRESS: usize = 7;
 
 fn process_with(inodes: &[String]) -> Option<PortOwner> {

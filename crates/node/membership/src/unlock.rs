@@ -31,10 +31,10 @@ pub(super) fn is_locked(error: &anyhow::Error) -> bool {
 }
 
 impl Membership {
-    /// Opens this manager's keys, and starts what it is.
+    /// Decrypts this manager's keys and starts the membership.
     ///
     /// # Errors
-    /// When it is not locked, or the key is another one.
+    /// Fails if the node isn't locked or the key is wrong.
     pub async fn unlock(self: &Arc<Self>, key: &str) -> Result<(), Fault> {
         let active = self.change().await;
         if !active.locked {

@@ -68,7 +68,7 @@ impl Node {
     /// The caller resumes the membership once the API can respond to the managers.
     ///
     /// # Errors
-    /// When the stored containers cannot be listed.
+    /// Fails if the stored containers cannot be listed.
     pub async fn start(
         options: NodeOptions,
         ids: SharedIds,

@@ -6,7 +6,7 @@ use types::{DataPath, GenericResources, NodeDescription, Platform, Resources};
 
 use crate::NodeOptions;
 
-/// Facts of the machine.
+/// Static information about the host.
 #[derive(Clone, Debug, Default)]
 pub struct HostInfo {
     pub cpus: u64,

@@ -30,7 +30,7 @@ struct State {
     hour: UsageHistory,
     newest: UsageSample,
     host: HostLoad,
-    /// Tasks have run since the day was saved; a node without any leaves its disk alone.
+    /// Tasks have run since the history was saved. A node without tasks doesn't write to its disk.
     is_dirty: bool,
 }
 
@@ -72,7 +72,7 @@ impl UsageSampler {
         }
     }
 
-    /// Writes the day to the disk.
+    /// Writes the day's history to disk.
     pub async fn save(&self) {
         if !std::mem::take(&mut self.state().is_dirty) {
             return;
@@ -139,7 +139,7 @@ fn observe_connections(pid: u32) -> Option<u64> {
     words(&text, "Tcp:", 1).nth(column)?.parse().ok()
 }
 
-/// Returns the load, and the processors' idle and total ticks for the next call.
+/// Returns the load, and the CPUs' idle and total ticks for the next call.
 fn observe_host(data_dir: &Path, before: (u64, u64)) -> (HostLoad, (u64, u64)) {
     let numbers = |path, head| -> Vec<u64> {
         let text = fs::read_to_string(path).unwrap_or_default();
@@ -162,12 +162,12 @@ fn observe_host(data_dir: &Path, before: (u64, u64)) -> (HostLoad, (u64, u64)) {
     )
 }
 
-/// The words after `head` in the `nth` line that begins with it.
+/// Returns the fields after `head` in the `nth` line that starts with it.
 fn words<'a>(text: &'a str, head: &str, nth: usize) -> std::str::SplitWhitespace<'a> {
     let line = text.lines().filter_map(|line| line.strip_prefix(head)).nth(nth);
     line.unwrap_or_default().split_whitespace()
 }
 
 const PERIOD: Duration = Duration::from_secs(10);
-/// A crash loses one point of the day at most.
+/// A crash loses at most one point of the day's history.
 const ROUNDS_PER_SAVE: u64 = 30;

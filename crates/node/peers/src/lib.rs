@@ -24,7 +24,7 @@ use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
 use crate::protocol::{PROTOCOL, send_request};
 
-/// For a manager to find and call the other node, and for the two to agree on a way.
+/// The time for a manager to reach the other node, and for both nodes to choose a route.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A firewall that drops the direct connection costs this long, once in `RELAYED_FOR`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ pub struct Peers {
 /// A stream to another node.
 pub struct PeerLink {
     pub stream: PeerStream,
-    /// The stream through the manager beside a direct one: its end tells the manager ours.
+    /// The relayed stream that was used to set up a direct one. Closing it tells the manager that
+    /// the direct stream has ended.
     _agreed_on: Option<PeerStream>,
 }
 

@@ -23,14 +23,14 @@ pub async fn send_request(stream: &mut PeerStream, request: &PeerRequest) -> io:
     Ok(PeerReply::decode(&*read_frame(stream, MESSAGE_BYTES_MAX).await?)?)
 }
 
-/// Sends bytes behind their length.
+/// Writes a length-prefixed frame.
 pub async fn write_frame(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
     stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     stream.write_all(bytes).await?;
     stream.flush().await
 }
 
-/// Reads what [`write_frame`] has sent, and refuses more than `bytes_max`.
+/// Reads a frame from [`write_frame`], and rejects one that is longer than `bytes_max`.
 pub async fn read_frame(stream: &mut PeerStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     if length > bytes_max {

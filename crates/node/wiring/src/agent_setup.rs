@@ -10,10 +10,10 @@ use tokio::sync::watch;
 
 pub type AgentOptions = agent::AgentOptions<ContainerRuntime, NodeNetwork, SystemClock, GrpcDialer>;
 
-/// An agent that begins when the future is polled, and runs until `stopped`.
+/// Returns an agent that starts when the future is polled and runs until `stopped`.
 ///
 /// # Errors
-/// When the node's own record cannot be read.
+/// Fails if the node's own record cannot be read.
 pub fn agent(
     options: AgentOptions,
     stopped: watch::Receiver<bool>,

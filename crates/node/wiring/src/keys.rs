@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use anyhow::Result;
 use pki::{DataKey, DiskLock, UnlockKey};
 
-/// Files with secrets, and the lock that they share.
+/// The manager's key files and the autolock that they share.
 #[derive(Clone, Debug)]
 pub struct ManagerKeys {
-    /// With the key of its certificate.
+    /// Contains the certificate's private key.
     pub identity: PathBuf,
-    /// With the key that its log is encrypted with.
+    /// Contains the key that encrypts the Raft log.
     pub data: PathBuf,
     pub lock: DiskLock,
 }
@@ -20,7 +20,7 @@ impl ManagerKeys {
         [self.identity.clone(), self.data.clone()]
     }
 
-    /// The key of the log, once there is one.
+    /// Returns the Raft log's key, if it exists yet.
     pub(crate) fn load_data(&self) -> Result<Option<DataKey>> {
         Ok(DataKey::load(&self.data, &self.lock)?)
     }
@@ -32,18 +32,18 @@ impl ManagerKeys {
         Ok(key)
     }
 
-    /// Takes the cluster's unlock key if it opens the secrets; whether it does.
+    /// Tries the cluster's unlock key, and returns `true` if it decrypts the keys.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn unlock(&self, key: UnlockKey) -> Result<bool> {
         Ok(self.lock.unlock(key, &self.files())?)
     }
 
-    /// Locks the secrets with the key of that text, or with none when it is empty.
+    /// Encrypts the keys with this unlock key, or removes the encryption if it is empty.
     ///
     /// # Errors
-    /// When the text is no key, or a file cannot be written.
+    /// Fails if the key is invalid or a file cannot be written.
     pub fn lock_with(&self, text: &str) -> Result<()> {
         let key = (!text.is_empty()).then(|| text.parse::<UnlockKey>()).transpose()?;
         if !self.lock.uses_key(key.as_ref()) {

@@ -28,13 +28,13 @@ use wire::v1::{self};
 
 use crate::ManagerKeys;
 
-/// How long the loops may take to end.
+/// How long the loops may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pings on idle connections, and how long one may go unanswered.
+/// The keep-alive interval for idle connections, and its timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Connections of one protocol that wait to be taken over.
+/// The limit on queued connections for each protocol.
 const DIVERTED_MAX: usize = 64;
-/// Between two questions to a manager that has just begun.
+/// The polling interval for a manager that has just started.
 const ANSWER_POLL: Duration = Duration::from_millis(20);
 
 /// A running manager.
@@ -45,11 +45,11 @@ pub struct RunningManager {
     tasks: JoinSet<()>,
 }
 
-/// Settings, keys and identity that a manager is made from.
+/// The settings, keys and identity for starting a manager.
 pub struct ManagerOptions {
     /// The daemon's directory, whose disk must not be full.
     pub data_dir: PathBuf,
-    /// Of the managers' log.
+    /// The directory of the Raft log.
     pub raft_dir: PathBuf,
     pub keys: ManagerKeys,
     pub raft_timing: store::RaftTiming,
@@ -59,9 +59,9 @@ pub struct ManagerOptions {
     pub advertise: SocketAddr,
     pub tls: Arc<NodeTls>,
     pub ids: IdGenerator,
-    /// Faults of this manager; kept up to date while it runs.
+    /// This manager's conditions, which are updated while it runs.
     pub conditions: watch::Sender<Vec<NodeCondition>>,
-    /// Answers the requests that other managers forward.
+    /// Serves the requests that other managers forward.
     pub forwarded_handler: ForwardedHandler,
     /// Serves the streams that other nodes open to this one.
     pub peer_handler: peers::protocol::PeerHandler,
@@ -71,7 +71,7 @@ impl RunningManager {
     /// Opens the store and serves the managers' port.
     ///
     /// # Errors
-    /// When somebody else listens there, or the store cannot be opened.
+    /// Fails if the port is in use or the store cannot be opened.
     pub fn start(parts: ManagerOptions) -> BoxFuture<'static, Result<Self>> {
         Box::pin(Self::start_with(parts))
     }
@@ -136,7 +136,7 @@ impl RunningManager {
         &self.store
     }
 
-    /// Ends everything; the state stays on disk.
+    /// Stops the manager. Its state stays on disk.
     #[must_use]
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_all())
@@ -166,11 +166,11 @@ impl RunningManager {
         Box::pin(async move { tokio::time::timeout(wait, answers).await.is_ok() })
     }
 
-    /// A certificate for this manager, which the authority's key in its own store signs: nobody
-    /// accepts the one that it has any more, so it can ask nobody.
+    /// Signs a new certificate for this manager with the CA key in its own store. This is needed
+    /// when nobody accepts its current certificate, so that it can't request one.
     ///
     /// # Errors
-    /// When its copy of the state does not have the cluster, or this node.
+    /// Fails if the local state doesn't contain the cluster or this node.
     pub fn self_sign(&self, node: NodeId, csr: &str) -> Result<v1::IssueResponse, Fault> {
         let now = SystemClock::new().now();
         manager::sign_for_itself(&self.store().snapshot(), node, csr, now)
@@ -202,7 +202,7 @@ fn open_port(
     Ok(())
 }
 
-/// Answers on the managers' port until the manager stops.
+/// Serves the manager port until the manager stops.
 async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch::Receiver<bool>) {
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE))
@@ -214,7 +214,7 @@ async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch:
     }
 }
 
-/// Connections of one protocol, and where to send them.
+/// Returns a stream of one protocol's connections, and the sender that feeds it.
 fn diverted(
     tls: &Arc<NodeTls>,
     protocol: &'static [u8],
@@ -224,7 +224,7 @@ fn diverted(
     Ok((ProtocolDivert::new(protocol, taker), connections))
 }
 
-/// Does it until the manager stops.
+/// Runs the work until the manager stops.
 async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
     tokio::select! {
         biased;
@@ -233,19 +233,19 @@ async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future
     }
 }
 
-/// Lets the cluster in this manager's store go on with this manager alone, under the raft number in
-/// `parts`. No manager may run meanwhile.
+/// Makes this manager the only Raft member of the cluster in its store. No manager may be running
+/// on that store.
 ///
 /// # Errors
-/// When the store or its key cannot be used.
+/// Fails if the store or its key cannot be used.
 pub fn reform(parts: ManagerOptions) -> BoxFuture<'static, Result<()>> {
     Box::pin(reform_with(parts))
 }
 
-/// Makes the store of a manager that begins alone with this state.
+/// Creates the store for a single manager that starts from this state.
 ///
 /// # Errors
-/// When the store or its key cannot be written.
+/// Fails if the store or its key cannot be written.
 pub fn seed(parts: ManagerOptions, view: Snapshot) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let options =
@@ -285,8 +285,8 @@ fn options<M: Machine>(
     }
 }
 
-/// Starts the tasks that follow the cluster's state: for this manager's standing in it, and for the
-/// settings of its store.
+/// Starts the tasks that watch the cluster's state for this manager's eligibility to lead and for
+/// its Raft settings.
 fn follow_settings(
     tasks: &mut JoinSet<()>,
     store: &ReplicatedStore,

@@ -90,7 +90,7 @@ impl MasterKey {
     fn from_password(file: &Value, password: &str) -> io::Result<Self> {
         let [n, r, p] = ["N", "r", "p"].map(|name| file[name].as_u64().unwrap_or(0));
         let unfit = || invalid_data("a key with other parameters than restic's");
-        // At most 256 MiB of memory, and some seconds.
+        // This limits scrypt to 256 MiB of memory and a few seconds.
         if !n.is_power_of_two() || n < 1024 || n.saturating_mul(r) > 1 << 21 || p > 64 {
             return Err(unfit());
         }

@@ -1,7 +1,7 @@
 //! Restic's locks. A thread renews a lock for as long as it is held.
 //!
-//! The holder calls [`RepositoryLock::check`] before each step that relies on the lock, so that its
-//! work ends before others may take the lock for stale.
+//! The owner calls [`RepositoryLock::check`] before each step that relies on the lock, so that it
+//! stops before others may consider the lock stale.
 
 use std::io;
 use std::sync::Arc;

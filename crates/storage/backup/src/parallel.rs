@@ -1,4 +1,4 @@
-//! Runs requests side by side, because a server's latency costs more than its bandwidth.
+//! Runs requests in parallel, because a server's latency costs more than its bandwidth.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

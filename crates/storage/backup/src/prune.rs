@@ -1,8 +1,8 @@
 //! Removes expired backups, and then the data that only they used.
 //!
-//! These are two steps because only the second needs the repository for itself. No data is removed
-//! unless every tree of every snapshot was read, whoever made it, and the packs that replace it
-//! have been read back.
+//! These are two steps because only the second needs an exclusive lock. Data is removed only after
+//! every tree of every snapshot has been read, whoever created it, and the replacement packs have
+//! been read back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! Makes a directory from a snapshot.
+//! Restores a directory from a snapshot.
 //!
 //! A restore holds a shared lock if it can get one. It also works without, for example with
 //! read-only credentials: if a prune moves blobs meanwhile, the index is read again.
@@ -28,7 +28,7 @@ struct Restorer<'a> {
 type Contents = BTreeMap<u64, Vec<ContentId>>;
 
 impl Repository {
-    /// Makes the new directory `dest`, and syncs it. Every byte is checked against its hash.
+    /// Creates the directory `dest` and flushes it to disk. Every byte is checked against its hash.
     pub fn restore(
         &self,
         snapshot: &BackupSnapshot,

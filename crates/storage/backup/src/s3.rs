@@ -171,7 +171,7 @@ impl S3Bucket {
     fn send_with_retries(&self, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
         let mut pauses = RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
         loop {
-            // As a task, which a runtime that shuts down ends.
+            // Run it as a task, so that shutting down the runtime cancels it.
             let error = match self.runtime.block_on(self.runtime.spawn(send(request())))? {
                 Ok((200..300, body)) => return Ok(body),
                 Ok((status @ (408 | 429 | 500..), body)) => {

@@ -1,4 +1,4 @@
-//! Makes snapshots of directories that are in use, all at the same moment.
+//! Creates snapshots of directories that are in use, all at the same point in time.
 //!
 //! Files are cut into chunks of 1 MiB at fixed offsets. Blocks that change during the upload are
 //! only put aside, so that later passes catch up with a database that writes all over its files.
@@ -48,7 +48,7 @@ struct Saver<'a> {
     source: &'a BackupSource<'a>,
     lock: RepositoryLock,
     blobs: BlobWriter<'a>,
-    /// By object and number.
+    /// Keyed by object and chunk number.
     chunks: BTreeMap<(u64, u64), Chunk>,
     spool: Spool<'a>,
     /// The blobs of the snapshot.

@@ -24,7 +24,7 @@ pub struct BackupSnapshot {
     pub is_after_empty_start: bool,
     /// The other volumes that were captured in the same freeze.
     pub group: Vec<String>,
-    /// When the volume had been created, which tells it from others of the same name.
+    /// The volume's creation time, which distinguishes it from others with the same name.
     #[serde(skip)]
     pub created_ms: Option<u64>,
     #[serde(skip)]

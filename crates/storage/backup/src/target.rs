@@ -149,7 +149,7 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 fn sync_dir(dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
     match File::open(dir)?.sync_all() {
-        // Some file systems of the network sync no directories.
+        // Some network file systems cannot fsync a directory.
         Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
         synced => synced,
     }

@@ -32,7 +32,7 @@ pub(crate) struct TreeNode {
     pub(crate) links: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
     linktarget: String,
-    /// Of a target that is no UTF-8.
+    /// The link's target if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     linktarget_raw: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -188,7 +188,7 @@ fn damaged_and_foreign_repositories_are_rejected() {
     let error = place.restore(&snapshot).unwrap_err().to_string();
     assert!(error.contains("repo/data/") && error.contains("damaged"), "{error}");
     assert!(!fs::exists(place.0.path().join("ours")).unwrap());
-    // The next backup mends a repository whose damaged pack was removed.
+    // The next backup repairs a repository whose damaged pack was removed.
     place.sh("rm $(ls -S repo/data/*/* | head -1)");
     place.save(&mut NoWriters);
     place.restore(&snapshot).unwrap();
@@ -199,7 +199,7 @@ fn damaged_and_foreign_repositories_are_rejected() {
     }
 }
 
-/// A name that a file of a repository could have.
+/// A valid name for a file in a repository.
 const NAME: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 const LARGEST_PACK: &str = "$(ls -S repo/data/*/* | head -1)";
 

@@ -36,7 +36,8 @@ impl VolumeWorker {
         VolumeMark { id: self.shared.id.to_string(), generation: self.volume.generation, job: None }
     }
 
-    /// Makes the directory this generation's, if there is one. Fails if it is not the volume's own.
+    /// Marks an existing directory with this generation. Fails if the directory doesn't belong to
+    /// the volume.
     pub(crate) fn mark_directory(&self) -> io::Result<()> {
         let _dir = self.shared.directory_lock.lock();
         let runtime = &self.host.runtime;

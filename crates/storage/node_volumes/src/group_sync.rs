@@ -132,7 +132,7 @@ impl GroupMember {
 
     /// Returns the members that have the same standby, in the order of their IDs.
     async fn gather(self: &Arc<Self>) -> io::Result<Vec<Arc<Self>>> {
-        // The members' duties begin at almost the same time.
+        // The members' workers start at almost the same time.
         let deadline = Instant::now() + TICK;
         loop {
             let (members, absent) = self.find_members();

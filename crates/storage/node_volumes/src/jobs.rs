@@ -48,7 +48,7 @@ type JobResults = Vec<io::Result<String>>;
 
 /// Runs each job for this volume once.
 pub(crate) async fn run(node: &Arc<VolumeHost>, slot: &Arc<SharedVolume>) {
-    // Renewed with each order, and with each change of the data.
+    // The report is updated with each order and each change to the data.
     let mut reports = node.report.subscribe();
     while reports.changed().await.is_ok() {
         let Some((job, members)) = find_due(node, slot) else { continue };
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: &Arc<VolumeHost>, slot: &Arc<SharedVolume>) {
             Ok(results) => results,
             Err(error) => running.each(|_| Err(io::Error::other(error.to_string()))),
         };
-        // The volumes that it has made are listed before its end is.
+        // Report the volumes that the job has created before reporting its outcome.
         let _ = running
             .blocking(|running| {
                 let _ = safefs::remove(&running.scratch.0);
@@ -84,7 +84,7 @@ fn find_due(
         let mut status = slot.status();
         let order = slot.orders.borrow();
         let job = order.as_ref().and_then(|order| order.volume.job.as_ref());
-        // Managers that were restored give out numbers again.
+        // Managers that were restored from a backup reuse job numbers.
         status.outcome.take_if(|done| job.is_none_or(|job| job.number != done.number));
         job.filter(|job| job.node == node.id && status.outcome.is_none())?.clone()
     };

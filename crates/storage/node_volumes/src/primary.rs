@@ -59,7 +59,7 @@ impl VolumeWorker {
         }
         source.release().await;
         while self.check_current().is_ok() {
-            // The first task makes the folder.
+            // The first task creates the directory.
             self.blocking(Self::mark_directory).await?;
             self.sleep(TICK).await;
         }
@@ -91,7 +91,7 @@ impl VolumeWorker {
         let generation = self.volume.generation;
         Frame::Questions(self.header()).write(&mut bytes)?;
         loop {
-            // An answer would let the tasks keep writing to a disk that no longer counts.
+            // A response would renew the lease, and let the tasks keep writing to a failed disk.
             if self.shared.status().failure.is_some() {
                 tokio::time::sleep(TICK).await;
                 continue;

@@ -223,7 +223,7 @@ impl VolumeWorker {
             Deletion::FormerStandby { volume: &self.volume, node: self.host.id, generation };
         match last_copy::check(deletion) {
             Ok(permit) => self.discard_copy(permit),
-            // The volume may have begun anew, empty, while this node was away.
+            // The volume may have been started empty while this node was down.
             Err(_) => self.retain_copy("was the copy of an earlier generation"),
         }
     }

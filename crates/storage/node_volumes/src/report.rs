@@ -57,10 +57,10 @@ impl VolumeHost {
 
     /// Reads the disk and updates the whole report. Blocks.
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
-        // Held to the end, so that no earlier list follows a later one.
+        // Hold the lock until the end, so that an older list can't overwrite a newer one.
         let sizes = self.sizes.lock();
         let mut health = self.check_directories();
-        // Before and after the list: a volume may be made anew or removed meanwhile.
+        // Check before and after listing, because a volume may be re-created or removed in between.
         let mut removed = BTreeSet::from_iter(self.runtime.volumes().tombstones());
         let listed = match std::fs::read_dir(self.runtime.volumes().dir())
             .and_then(|mut entries| entries.next().transpose())
@@ -133,7 +133,7 @@ impl VolumeHost {
             }
             None => return None,
         };
-        // A copy can be opened only where no container has a volume of its name.
+        // A copy can be promoted only if no container uses a volume with the same name.
         let in_the_way = match state.is_copy() {
             true => self.runtime.check_volume_idle(&slot.name),
             false => self.runtime.check_no_standalone_user(&slot.name),

@@ -43,7 +43,7 @@ impl VolumeService {
     /// Passes a stream that another node has opened to the workers.
     ///
     /// # Errors
-    /// When no workers are running, or too many streams are waiting for them.
+    /// Fails if no workers are running, or too many streams are waiting for them.
     pub fn accept_stream(&self, from: NodeId, stream: PeerStream) -> std::io::Result<()> {
         let channels = self.channels.borrow().clone().ok_or(std::io::ErrorKind::NotConnected)?;
         channels

@@ -123,7 +123,8 @@ impl VolumeWorker {
         }
     }
 
-    /// When the primary was last heard, if that was long ago and there is a copy to promote.
+    /// Returns the time of the last message from the primary, if that was long ago and there is a
+    /// copy to promote.
     fn silent_since(&self) -> Option<Millis> {
         let status = self.shared.status();
         status.data.as_ref()?.copy_of?;

@@ -28,7 +28,7 @@ struct SyncSchedule {
     sync_now: watch::Receiver<()>,
     /// A sync that began before this does not satisfy the last request for one.
     not_before: Instant,
-    /// `None` until the sender, which outlives duties, has been told.
+    /// `None` until it has been set on the sender, which outlives the worker.
     is_proving: Option<bool>,
     /// Consecutive syncs of a move that took longer than a second.
     slow_syncs: u32,
@@ -123,7 +123,7 @@ impl SyncSchedule {
         };
         let changed =
             self.orders.wait_for(|next| next.as_ref().is_none_or(|item| is_urgent(&item.volume)));
-        // The clones leave the news unseen, so that the next wait ends at once too.
+        // The clones don't mark the change as seen, so the next wait also returns immediately.
         let mut sync_now = self.sync_now.clone();
         let mut results = self.results.clone();
         let news = async {

@@ -24,7 +24,7 @@ pub(crate) struct Audit {
     candidate: Option<InodeTimes>,
     /// The tree entry at which the next check of the listing begins.
     entry: usize,
-    /// Blocks that the last check found changed. The next freeze has to report them as written.
+    /// Blocks that the last check found changed. The next freeze must report them as written.
     suspects: Vec<Suspect>,
     pub(crate) missed: Option<PathBuf>,
     damaged: BTreeSet<u64>,
@@ -104,7 +104,7 @@ impl Scanner {
         }
     }
 
-    /// After a write that nobody reported, everything is due except the damaged files.
+    /// After an unreported write, marks everything as due except the damaged files.
     pub(crate) fn classify_suspects(&mut self) {
         self.audit.damaged.retain(|object| self.objects.contains_key(object));
         for Suspect { object, block, is_file_unchanged } in std::mem::take(&mut self.audit.suspects)

@@ -68,18 +68,18 @@ pub struct SyncHeader {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// Tells a volume from one that was made in its place.
+    /// Distinguishes the volume from a later one with the same name.
     #[prost(uint64, tag = "4")]
     pub created_at_ms: u64,
     #[prost(btree_map = "string, string", tag = "5")]
     pub labels: BTreeMap<String, String>,
-    /// Of the sender's hashes: it names a series of rounds.
+    /// The seed of the sender's hashes. It identifies a series of syncs.
     #[prost(fixed64, tag = "6")]
     pub seed: u64,
-    /// From one; zero before the first.
+    /// The sync's number, starting at one. Zero before the first sync.
     #[prost(uint64, tag = "7")]
     pub round: u64,
-    /// The round's moment by the sender's clock, in milliseconds since 1970.
+    /// The time of the sync's data by the sender's clock, in milliseconds since the epoch.
     #[prost(uint64, tag = "8")]
     pub moment_ms: u64,
     /// The sender understands `Offer` and the frames after it.
@@ -314,7 +314,7 @@ const ENTRIES_TAG: u32 = 1;
 const ATTRIBUTES_TAG: u32 = 12;
 /// Enough for an SELinux label and both ACLs on every entry.
 const ATTRIBUTES_MAX: usize = 4 * ENTRIES_MAX;
-/// Everything in a frame but the tree: a piece of data, its hashes, or a head.
+/// Limits every part of a frame except the tree: a piece of data, its hashes, or a header.
 const OTHER_BYTES_MAX: usize = 4 * PIECE_BYTES as usize;
 /// Enough for the tree of the largest directory.
 pub(crate) const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;

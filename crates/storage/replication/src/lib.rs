@@ -1,4 +1,4 @@
-//! Replication of directories that programs keep writing to.
+//! Replicates directories while processes keep writing to them.
 //!
 //! The primary's [`ReplicationSender`] finds what has changed and streams it to the standby's
 //! [`Replica`]. A copy is always the directory as it was at one moment, because only a whole sync

@@ -50,10 +50,10 @@ pub(crate) struct Listing {
 
 #[derive(Debug)]
 pub(crate) struct Inode {
-    /// Without a name and a parent.
+    /// The inode's metadata, without a name or parent.
     pub(crate) entry: TreeEntry,
     pub(crate) stamp: InodeTimes,
-    /// Its names, each with its directory. A directory has at most one.
+    /// The inode's names, each with its directory. A directory has at most one name.
     links: Vec<(u64, Name)>,
     children: BTreeMap<Name, u64>,
 }
@@ -84,7 +84,7 @@ struct Walk<'a> {
 }
 
 impl InodeTimes {
-    /// `now` must have been read before `facts`.
+    /// `now` must have been read before the metadata.
     pub(crate) fn new(metadata: &Metadata, now: SystemTime) -> Self {
         let is_within = |time: SystemTime, span| {
             now.duration_since(time)
@@ -273,7 +273,7 @@ impl Listing {
                 if metadata.is_dir() && metadata.dev() != self.device {
                     return Err(unsupported(format!("{:?} is another file system", own_path())));
                 }
-                // A socket is nothing without its program.
+                // A socket file is useless without the process that listens on it.
                 if metadata.file_type().is_socket() {
                     return Err(io::ErrorKind::NotFound.into());
                 }
@@ -453,7 +453,7 @@ impl Listing {
         if !metadata.is_file() || metadata.ino() != object {
             return Ok(None);
         }
-        // A frozen program cannot give up a lease on its file.
+        // A frozen process cannot release a lease on its file.
         let flags = libc::O_NOATIME | libc::O_NONBLOCK;
         let file = File::options().read(true).custom_flags(flags).open(fd_path(&found));
         file.and_then(BlockFile::new).map(Some).map_err(with_path(&path))
@@ -482,8 +482,8 @@ impl Listing {
     }
 }
 
-/// Tells a directory from any other that takes its place. Device numbers change between boots, so
-/// they are left out.
+/// Distinguishes a directory from any other that replaces it. Device numbers change between boots,
+/// so they are left out.
 pub(crate) fn identity(metadata: &Metadata) -> u64 {
     let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     hash(metadata.ino(), &born.unwrap_or_default().as_nanos().to_le_bytes())

@@ -88,7 +88,7 @@ fn check_space(tree: &FileTree, disk: &Statvfs) -> io::Result<()> {
     Ok(())
 }
 
-/// For each sync. The following syncs try the rest.
+/// The number of trials per sync. Later syncs try the rest.
 const TRIALS_MAX: usize = 1_024;
 
 const SHAPES_MAX: usize = 1_000_000;

@@ -1,6 +1,6 @@
 //! The standby's end of a stream of syncs.
 //!
-//! The standby never takes its copy for younger than it is. It adds up durations, and compares no
+//! The standby never underestimates the age of its copy. It adds up durations instead of comparing
 //! clocks.
 
 use std::io::{self, Read, Write};

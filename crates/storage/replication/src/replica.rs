@@ -27,7 +27,7 @@ use crate::{BLOCK_BYTES, CopyChecksums, DIRECTORY_BYTES_MAX, FileTree, PIECE_BYT
 pub struct Replica {
     pub(crate) dir: PathBuf,
     pub(crate) state: CopyState,
-    /// Of the objects that the state names.
+    /// The sizes of the objects that the state lists.
     pub(crate) sizes: BTreeMap<u64, u64>,
     pub(crate) checksums: CopyChecksums,
     probe: PromotionProbe,

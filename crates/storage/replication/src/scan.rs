@@ -106,7 +106,7 @@ impl Scanner {
         }
     }
 
-    /// The tree of the last round.
+    /// Returns the tree of the last sync.
     #[must_use]
     pub fn tree(&self) -> &FileTree {
         &self.tree

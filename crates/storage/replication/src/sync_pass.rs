@@ -32,7 +32,7 @@ pub struct SyncStats {
     /// The size of the files that had to be read in full during the pause.
     pub whole_bytes: u64,
     pub files: usize,
-    /// The names that had to be listed during the pause.
+    /// The number of names that had to be listed during the pause.
     pub listed: usize,
 }
 

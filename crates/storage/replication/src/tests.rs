@@ -51,7 +51,7 @@ struct Pair {
 
 impl Pair {
     fn new(is_tracked: bool) -> Self {
-        // In memory where that is possible: a round syncs ten times.
+        // Use a tmpfs if possible, because each sync calls fsync ten times.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let primary = dir.path().join("home");
         fs::create_dir_all(primary.join("dir")).unwrap();
@@ -175,7 +175,7 @@ proptest! {
         let mut pair = Pair::new(is_tracked);
 let mut expected = None;
         for (at, (changes, fault)) in rounds.into_iter().enumerate() {
-            // Some are impossible, such as the removal of what is not there.
+            // Some changes fail, such as removing a file that doesn't exist.
             changes.into_iter().for_each(|change| drop(pair.change(change)));
             if is_tracked && at == 1 {
                 let_files_age();
@@ -192,7 +192,7 @@ let mut expected = None;
     }
 }
 
-/// Files of the last ticks of the kernel's clock are read as a whole.
+/// Waits for the kernel's clock to advance, because very recent files are always read in full.
 fn let_files_age() {
     std::thread::sleep(std::time::Duration::from_millis(25));
 }

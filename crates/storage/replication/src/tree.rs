@@ -29,15 +29,15 @@ pub struct FileTree {
 /// One name in a directory, with the metadata of its inode.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TreeEntry {
-    /// Index of its directory.
+    /// The index of the entry's directory.
     #[prost(uint32, tag = "1")]
     pub parent: u32,
     #[prost(bytes = "vec", tag = "2")]
     pub name: Vec<u8>,
-    /// The inode at the source; hard links have the same.
+    /// The inode number on the primary. Hard links share it.
     #[prost(uint64, tag = "3")]
     pub object: u64,
-    /// With the type, as of stat(2).
+    /// The file type and permissions, as in stat(2).
     #[prost(uint32, tag = "4")]
     pub mode: u32,
     #[prost(uint32, tag = "5")]
@@ -48,10 +48,10 @@ pub struct TreeEntry {
     pub modified_s: i64,
     #[prost(int64, tag = "8")]
     pub modified_ns: i64,
-    /// Of a regular file.
+    /// The size of a regular file.
     #[prost(uint64, tag = "9")]
     pub size: u64,
-    /// Of a symbolic link.
+    /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "10")]
     pub target: Vec<u8>,
     #[prost(uint64, tag = "11")]
@@ -176,7 +176,8 @@ impl FileTree {
         fs::create_dir(dest).map_err(with_path(dest))?;
         let root = Root::open(dest)?;
         self.for_each_below(&root, |entry, parent| entry.create(parent, objects))?;
-        // Only now: new entries change a directory's time, and inherit its access list.
+        // Set directory metadata last, because new entries change a directory's mtime and inherit
+        // its ACL.
         self.for_each_below(&root, |entry, parent| {
             let found = safefs::find(parent, OsStr::from_bytes(&entry.name))?;
             entry.apply_metadata(&found.ok_or(io::ErrorKind::NotFound)?.0)

@@ -46,7 +46,7 @@ struct ListCost {
 /// Both lists, with Docker's beside them when it is installed.
 ///
 /// # Errors
-/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+/// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
     let ours = Daemon { socket: lab.host(1).socket(), pid: lab.host(1).pid()? };

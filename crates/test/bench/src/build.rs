@@ -19,7 +19,7 @@ use crate::run::engine::{Engine, EngineKind};
 /// Medians of `rounds`, a row for each peer.
 ///
 /// # Errors
-/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+/// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0, "--rounds must be at least 1");
     let lab = Lab::new(KINDS.len())?;

@@ -37,7 +37,7 @@ pub(crate) trait Swarm {
 /// All figures of one host, with Docker Swarm beside them when it is installed.
 ///
 /// # Errors
-/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+/// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
     let ours = ShoalSwarm { host: lab.host(1) };

@@ -25,10 +25,10 @@ use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
 use crate::network::rig::{Host, Rig, address, id, network_part, open};
 
-/// All figures, with docker's resolver beside ours when its daemon can be started.
+/// All figures, with Docker's resolver beside ours when its daemon can be started.
 ///
 /// # Errors
-/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+/// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub async fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let rig = Rig::new()?;
     let ours = ShoalResolver::start(&rig).await?;

@@ -42,7 +42,7 @@ pub fn is_installed() -> bool {
 /// The same load as [`crate::raft::commits`].
 ///
 /// # Errors
-/// When etcd does not start, or a write fails.
+/// Fails if etcd does not start, or a write fails.
 pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commits> {
     let cluster = start(dir)?;
     let port = leader(&cluster).await?;

@@ -231,7 +231,7 @@ async fn connections(
     Ok(median(&times))
 }
 
-/// Links, addresses, routes, rules and the resolver, side by side as the daemon does it.
+/// Links, addresses, routes, rules and the resolver, in parallel as the daemon does it.
 async fn connect(
     path: DataPath,
     names: NetdClient,

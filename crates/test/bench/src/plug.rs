@@ -31,7 +31,7 @@ const BASELINE: Duration = Duration::from_secs(60);
 /// `rounds` moves and losses.
 ///
 /// # Errors
-/// When data is missing, or the database does not come back.
+/// Fails if data is missing, or the database does not come back.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(3, 0)?;
     let mut bank = Bank::open(&lab, ACCOUNTS, &[])?;

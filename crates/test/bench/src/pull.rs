@@ -88,7 +88,7 @@ fn pull_in_subprocess(reference: &str, data: &Path) -> Result<(f64, f64)> {
 /// Pulls an image and prints the time and the peak memory; runs in a process of its own.
 ///
 /// # Errors
-/// When the image cannot be pulled.
+/// Fails if the image cannot be pulled.
 pub async fn pull(reference: &str, data: &Path) -> Result<()> {
     let runtime = open(data).await?;
     let started = Instant::now();

@@ -35,7 +35,7 @@ pub const PROPOSAL_BYTES: usize = 1_024;
 /// `clients` propose one after the other, each waiting for its answer, for `time`.
 ///
 /// # Errors
-/// When the cluster cannot be made in `dir`, or a proposal fails.
+/// Fails if the cluster cannot be made in `dir`, or a proposal fails.
 pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commits> {
     let cluster = Cluster::start(dir, 3).await?;
     let leader = cluster.leader().await?;
@@ -75,7 +75,7 @@ pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commi
 /// From the loss of the leader to the next stored proposal, `trials` times.
 ///
 /// # Errors
-/// When the cluster cannot be made in `dir`, or nobody takes over.
+/// Fails if the cluster cannot be made in `dir`, or nobody takes over.
 pub async fn failover(dir: &Path, trials: usize) -> Result<Vec<Duration>> {
     let mut waits = Vec::new();
     for trial in 0..trials {

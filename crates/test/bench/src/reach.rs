@@ -25,7 +25,7 @@ const ACCESS_METHODS: [&str; 3] = ["name", "virtual address", "mesh"];
 /// `trials` services of one task, each reached from five nodes.
 ///
 /// # Errors
-/// When a cluster cannot be made, or a service is not reached within half a minute.
+/// Fails if a cluster cannot be made, or a service is not reached within half a minute.
 pub fn measure(trials: usize) -> Result<Vec<Figure>> {
     let lab = joined(3, 2)?;
     let manager = lab.host(1);

@@ -19,7 +19,7 @@ const FILE_BYTES: usize = 12_000;
 const ROUNDS: usize = 3;
 
 /// # Errors
-/// When SeaweedFS is not installed, or a restore fails or differs.
+/// Fails if SeaweedFS is not installed, or a restore fails or differs.
 pub fn measure() -> Result<Vec<Figure>> {
     let lab = joined(1, 0)?;
     let host = lab.host(1);

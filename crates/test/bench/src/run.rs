@@ -22,7 +22,7 @@ type Cost = [f64; 2];
 /// Medians of `rounds`, a row for each peer; a round of `run --rm true` has `trials` containers.
 ///
 /// # Errors
-/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+/// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0 && trials > 0, "--rounds and --trials must be at least 1");
     let lab = Lab::new(EngineKind::RUNNERS.len())?;

@@ -20,8 +20,8 @@ use types::{
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRun {
     pub tasks: usize,
-    /// From snapshot to plan, all plans together; time of this thread on a processor, as are all
-    /// times here: what else the machine does is not the scheduler's.
+    /// From snapshot to plan, all plans together; time of this thread on a CPU, as are all times
+    /// here: what else the machine does is not the scheduler's.
     pub planning: Duration,
     pub applying: Duration,
     pub plans: usize,
@@ -101,7 +101,7 @@ fn place_into(mut view: Snapshot, placements_per_plan: usize) -> (Snapshot, Plac
     (view, placed)
 }
 
-/// Time that this thread has spent on a processor.
+/// Time that this thread has spent on a CPU.
 fn cpu_time() -> Duration {
     let clock = nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID;
     clock.now().map(Duration::from).expect("every Linux has this clock")

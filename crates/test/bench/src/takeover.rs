@@ -22,7 +22,7 @@ type Loss = fn(&Host) -> Result<()>;
 /// `trials` of each kind.
 ///
 /// # Errors
-/// When nobody takes over, or a manager does not come back.
+/// Fails if nobody takes over, or a manager does not come back.
 pub fn measure(trials: usize) -> Result<Vec<Figure>> {
     let lab = joined(3, 0)?;
     let args = ["service", "create", "-d", "--name", "written", "--replicas", "0", IMAGE];
@@ -57,7 +57,7 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
         if started.elapsed() > TIMEOUT {
             bail!("nobody took over from {name} within {} s", TIMEOUT.as_secs());
         }
-        // A refusal comes at once, and the ones that elect need the processors too.
+        // A refusal comes at once, and the ones that elect need the CPUs too.
         std::thread::sleep(RETRY_PERIOD);
     }
     let took = started.elapsed();

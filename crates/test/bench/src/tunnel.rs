@@ -166,7 +166,7 @@ fn rotation(rounds: usize) -> Result<Figure> {
     Ok(Figure { name, unit: "datagrams", ours: all.lost as f64, peer: None, rounds })
 }
 
-/// Measures the memory and processor time that 1,000 silent peers cost.
+/// Measures the memory and CPU time that 1,000 silent peers cost.
 fn many_peers() -> Result<Vec<Figure>> {
     let space = namespace::Namespace::new()?;
     let mut node = TunnelNode::start(&TunnelKind::Ours, &space, &space, 1)?;

@@ -27,7 +27,7 @@ fn every_target_survives_its_seeds_and_their_mutations() {
     }
 }
 
-/// One file for each input that once made a target fail, in a folder named as the target.
+/// One file for each input that once made a target fail, in a directory named as the target.
 #[test]
 fn crashes_found_by_a_fuzzer_stay_fixed() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");

@@ -150,7 +150,7 @@ impl Rules {
     }
 }
 
-/// `*` is everything, `core/*` one folder, anything else itself.
+/// `*` is everything, `core/*` one directory, anything else itself.
 fn matches(pattern: &str, place: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => place.starts_with(prefix),

@@ -160,7 +160,7 @@ fn request(dice: &mut Rng) -> (String, Request<Body>) {
     (format!("POST {path} {text}"), request.unwrap())
 }
 
-/// `true` if docker's daemon answers with such a status, too.
+/// `true` if Docker's daemon answers with such a status, too.
 fn docker_does_the_same(status: StatusCode, message: &str) -> bool {
     matches!(status.as_u16(), 501 | 503) || message.contains("update out of sequence")
 }

@@ -81,7 +81,7 @@ fn colours_are_used_only_on_terminals_that_allow_them() {
     assert!(!text(&piped.stdout).contains("\u{1b}["), "a pipe has none");
 }
 
-/// As docker's, but for the case that nobody can be asked.
+/// As Docker's, but for the case that nobody can be asked.
 #[test]
 fn removing_the_ingress_network_needs_confirmation() {
     let lab = joined(1, 0).unwrap();

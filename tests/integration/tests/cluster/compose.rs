@@ -239,7 +239,7 @@ fn prune_keeps_the_services_of_inactive_profiles() {
     assert_eq!(site.shoal("service ls --format {{.Name}}"), "shop_debug\nshop_web");
 }
 
-/// A resolved model with small images, health checks and folders; `None` if it needs a build.
+/// A resolved model with small images, health checks and directories; `None` if it needs a build.
 fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
     for service in model["services"].as_object_mut()?.values_mut() {
         if service.get("build").is_some() {

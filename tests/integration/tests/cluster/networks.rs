@@ -237,7 +237,7 @@ fn dns_and_traffic_work_without_the_daemon_and_deleted_rules_are_restored() {
     assert_eq!(third.resolve(&task.id, "a", "db").unwrap(), [vip]);
 }
 
-/// A stop is held back for a node that hangs, not for ever, and the node is named on the service.
+/// A stop is held back for a node that hangs, not forever, and the node is named on the service.
 #[test]
 fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     let lab = cluster();

@@ -25,7 +25,7 @@ impl Node {
         node
     }
 
-    /// A shell script in the lab's folder, whose `shoal` asks this node.
+    /// A shell script in the lab's directory, whose `shoal` asks this node.
     fn script(&self, line: &str) -> String {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap().canonicalize().unwrap();
         let dir = self.0.folder();

@@ -50,7 +50,7 @@ fn replicas_spread_scale_and_leave_nothing_behind() {
     assert!(first.shoal(&["service", "inspect", "web"]).unwrap().failure().is_ok());
 }
 
-/// Of a container, whose folder is named by its task's 25 characters; not of a daemon.
+/// Of a container, whose directory is named by its task's 25 characters; not of a daemon.
 fn is_of_task(path: &std::path::Path) -> bool {
     path.components().any(|part| {
         let text = part.as_os_str().to_string_lossy();

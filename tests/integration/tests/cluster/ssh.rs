@@ -73,7 +73,7 @@ fn is_dialled(host: &Host) -> anyhow::Result<bool> {
 struct Ssh {
     server: Child,
     log: PathBuf,
-    /// A folder whose `ssh` is the real one with our keys.
+    /// A directory whose `ssh` is the real one with our keys.
     path: PathBuf,
 }
 

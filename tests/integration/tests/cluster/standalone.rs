@@ -28,7 +28,7 @@ fn docker(host: &Host, line: &str) -> String {
     try_docker(host, line).ok().unwrap().trim().to_owned()
 }
 
-/// Runs a script in the background. It sees a folder of the host as `/out`.
+/// Runs a script in the background. It sees a directory of the host as `/out`.
 fn try_run(host: &Host, options: &str, script: &str) -> CommandOutput {
     let out = format!("{}:/out", host.folder().join("out").display());
     let mut args = vec!["run", "-d", "-v", "/bin/busybox:/bin/sh:ro", "-v", &out];

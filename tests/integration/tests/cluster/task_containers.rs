@@ -27,7 +27,7 @@ fn inside(host: &Host, container: &str, program: &[&str]) -> String {
     host.shoal(&args).unwrap().ok().unwrap()
 }
 
-/// Files below a folder that hold the text.
+/// Files below a directory that hold the text.
 fn files_containing(dir: &Path, text: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {

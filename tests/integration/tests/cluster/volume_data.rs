@@ -258,7 +258,7 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     restic(&["restore", "latest", "--path", "/data", "--target", out.to_str().unwrap()]);
     assert_eq!(fs::read_to_string(out.join("data/dump")).unwrap(), "two");
 
-    // Without a copy, a lost folder comes back from the backup.
+    // Without a copy, a lost directory comes back from the backup.
     fs::rename(home.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
     assert!(ok(manager, "volume start data --accept-loss").contains("began empty"));

@@ -119,7 +119,8 @@ fn choose_node(
 ) -> Result<NodeId, JobRefusal> {
     if !failover::is_stranded(input, volume) {
         let primary = volume.primary.ok_or(JobRefusal::NotReady)?;
-        // It will soon be heard again or count as down, and a restore works either way.
+        // The node will soon either reconnect or be marked as down, and a restore works in both
+        // cases.
         let is_in_doubt = input.silence(primary) >= SUSPICION_PERIOD
             && matches!(action, VolumeAction::Restore { .. });
         return if is_in_doubt { Err(JobRefusal::Busy) } else { Ok(primary) };

@@ -26,7 +26,7 @@ impl Scene {
         self.settle().loss_guard
     }
 
-    /// Lets time pass for a leader that keeps its timers, and hears these nodes.
+    /// Advances time for a leader that keeps its timers and gets heartbeats from these nodes.
     pub(super) fn pass(
         &mut self,
         memory: &mut VolumeTimers,

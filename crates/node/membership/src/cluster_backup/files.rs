@@ -14,7 +14,7 @@ use types::{BackupRetention, ClusterId};
 
 const PREFIX: &str = "swarm-";
 const SUFFIX: &str = ".shoal";
-/// Of one cluster, when looking for a file that opens.
+/// The number of files of one cluster to try when looking for one that can be decrypted.
 const TRIES_MAX: usize = 50;
 
 pub(super) struct Files {

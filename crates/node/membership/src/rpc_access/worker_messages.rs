@@ -188,7 +188,7 @@ async fn names(scene: &mut Scene, report: fn(v1::SharedImage) -> Report) {
         let _ = scene.attacker.report_image(report(claimed)).await;
     }
     assert!(scene.view().image_named("registry.example/new:1").is_none());
-    // Its own name is its own, whatever the report says about node and rank.
+    // A node's image is attributed to that node, whatever node and rank the report claims.
     let own = image("docker.io/attacker/app:1", 'e', ImageOrigin::Built);
     scene.attacker.report_image(report(own.clone())).await.unwrap();
     let stored = scene.view().image_named(&own.name).cloned().unwrap();

@@ -16,7 +16,7 @@ use node_network::set_conditions;
 const MANAGER_CONDITIONS: &[ConditionCode] =
     &[ConditionCode::DiskFull, ConditionCode::StoreStopped];
 
-/// Keeps `told` true until the manager stops; then nothing is wrong with it any more.
+/// Keeps the manager's conditions up to date, and clears them when it stops.
 pub(super) async fn run(
     store: ReplicatedStore,
     data_dir: PathBuf,

@@ -23,7 +23,7 @@ const PROGRAM: &str = "trap exit TERM; cd /data; \
 /// Watches 20 syncs for each of `rounds`.
 ///
 /// # Errors
-/// When there is no copy, or no automatic failover.
+/// Fails if there is no copy, or no automatic failover.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(1, 2)?;
     let primary = lab.host(2);

@@ -15,7 +15,7 @@ const RUN_SECONDS: &str = "20";
 /// Alternates `rounds` times between a run without replication and one with it.
 ///
 /// # Errors
-/// When pgbench is not installed or fails.
+/// Fails if pgbench is not installed or fails.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     find_program("pgbench").context("pgbench is needed: run tests/integration/servers")?;
     let lab = joined(1, 1)?;

@@ -15,7 +15,7 @@ const FILE_BYTES: u64 = 10_000_000;
 const PAGE_BYTES: u64 = 8_192;
 
 /// # Errors
-/// When the volume does not move, fail over, or get a new copy.
+/// Fails if the volume does not move, fail over, or get a new copy.
 pub fn measure() -> Result<Vec<Figure>> {
     let lab = joined(1, 2)?;
     let [manager, first, second] = [1, 2, 3].map(|number| lab.host(number));

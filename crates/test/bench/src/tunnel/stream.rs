@@ -19,7 +19,7 @@ use super::{TIMEOUT, in_path};
 pub(super) struct Flow {
     /// Gb/s.
     pub(super) rate: f64,
-    /// Gb for each second of processor time of the sender's daemon.
+    /// Gb for each second of CPU time of the sender's daemon.
     pub(super) per_core_sent: f64,
     pub(super) per_core_received: f64,
 }

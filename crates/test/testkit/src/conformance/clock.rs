@@ -6,7 +6,7 @@ use interfaces::Clock;
 /// Checks one clock, within a second of its time.
 ///
 /// # Panics
-/// Where it is not what the port says.
+/// Panics if the implementation violates the interface's contract.
 pub async fn check(clock: &impl Clock) {
     let begin = clock.monotonic();
     for wait in [0, 1, 7, 50] {

@@ -5,7 +5,7 @@ use interfaces::network::{ContainerNetwork, NodeNetworking};
 /// Checks a network that has no tasks; it has none afterwards.
 ///
 /// # Panics
-/// Where it is not what the port says.
+/// Panics if the implementation violates the interface's contract.
 pub async fn check(network: &impl NodeNetworking) {
     assert_eq!(network.list_attached().await, Ok(Vec::new()), "it begins empty");
     assert_eq!(network.detach("nobody").await, Ok(()), "what is not there is not an error");

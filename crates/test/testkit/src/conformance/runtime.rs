@@ -11,7 +11,7 @@ use interfaces::runtime::{
 /// and `exit N`.
 ///
 /// # Panics
-/// Where it is not what the port says.
+/// Panics if the implementation violates the interface's contract.
 pub async fn check<R: ContainerBackend>(
     runtime: &R,
     image: &str,
@@ -107,7 +107,7 @@ async fn removal_stops_the_container<R: ContainerBackend>(
     let config = shell("gone", "sleep 1000");
     runtime.create(&config).await.expect("create");
     runtime.start("gone").await.expect("start");
-    // Whoever waits for it does not wait for ever, whatever the answer is.
+    // Whoever waits for it does not wait forever, whatever the answer is.
     let (removed, _) = futures::join!(runtime.remove("gone"), runtime.wait("gone"));
     assert_eq!(removed, Ok(()));
     assert_eq!(state(runtime, "gone").await, None);

@@ -219,7 +219,7 @@ impl Scene {
     }
 
     /// Returns once everything that the attacker has sent is stored and acted on. The dispatcher
-    /// stores a session's messages in order, and its deciders see them in the round after.
+    /// stores a session's messages in order, and its deciders see them in their next pass.
     pub(super) async fn settle(&mut self) {
         for _ in 0..2 {
             self.settled += 1;
