@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{Mode, write_or_check};
 
-/// Directories of `.proto` files, and of the code that is made of them.
+/// The directories of the `.proto` files and of their generated code.
 pub(crate) const TARGETS: [(&str, &str); 2] = [
     ("proto", "crates/common/wire/src/generated"),
     ("proto/buildkit", "crates/images/buildkit/src/generated"),
@@ -50,7 +50,7 @@ fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
         .emit_rerun_if_changed(false)
         .bytes(".")
         .btree_map(".")
-        // What it carries is printed by no one; the crate writes a form without it.
+        // The contents must never be logged, so the crate implements `Debug` without them.
         .skip_debug([".shoal.v1.PullImageRequest"])
         .compile_fds(descriptors)
         .context("the generator failed")?;
@@ -64,7 +64,7 @@ fn generate(protos: &Path) -> Result<BTreeMap<String, String>> {
     Ok(files)
 }
 
-/// Generated files that no `.proto` file stands for any more.
+/// Returns the generated files that no longer have a `.proto` file.
 fn stale(dir: &Path, files: &BTreeMap<String, String>) -> Result<Vec<PathBuf>> {
     let mut found = with_extension(dir, "rs")?;
     found.retain(|path| {
@@ -105,7 +105,7 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // Nothing depends on it being gone: the system clears its temporary directory.
+        // Ignore errors, because the system cleans its temporary directory.
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         drop(std::fs::remove_dir_all(&self.0));
     }

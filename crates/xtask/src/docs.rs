@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{Mode, cargo, write_or_check};
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    // Without `--package`: other features would have most dependencies compiled anew.
+    // Don't pass `--package`, which would change features and recompile most dependencies.
     let output = cargo()
         .args(["run", "--quiet", "--example", "reference"])
         .current_dir(root)

@@ -86,7 +86,7 @@ fn run(chore: &Chore) -> Result<()> {
     }
 }
 
-/// Choice between writing generated files and only comparing them.
+/// Whether to write generated files or only compare them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Write,
@@ -116,7 +116,7 @@ fn write_or_check(path: &Path, text: &str, mode: Mode) -> Result<()> {
     Ok(())
 }
 
-/// Programs that the benchmarks of real hosts start: as users have them, so a release build too.
+/// Builds the binaries for the multi-host benchmarks in release mode, as users run them.
 fn build_programs(root: &Path) -> Result<()> {
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let builds: [(&str, &[&str], &str); 2] = [
@@ -154,11 +154,10 @@ fn bench(root: &Path, args: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// The cargo that runs us.
+/// Returns a command for the cargo that started this process.
 ///
-/// It runs below the cargo that started this program, and must not hear of its package: build
-/// scripts that look at `CARGO_PKG_NAME` and its like, such as ring's, would run anew for each of
-/// the two, and with them most of the workspace.
+/// The outer cargo's package variables are removed. Otherwise build scripts that read
+/// `CARGO_PKG_NAME`, such as ring's, would rerun and rebuild most of the workspace.
 fn cargo() -> Command {
     let program = std::env::var_os("CARGO").map_or_else(|| "cargo".into(), PathBuf::from);
     let mut cargo = Command::new(program);

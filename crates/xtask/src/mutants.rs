@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// The quick ones first: most faults go no further.
+/// The quick checks come first, because they catch most mutants.
 const CHECKS: &[&[&str]] = &[
     &["test", "--package", "orchestrator", "--package", "scheduler", "--package", "dispatch"],
     &["test", "--package", "sim", "--test", "fixpoint"],
@@ -57,7 +57,7 @@ pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
             }
         }
     }
-    // Last, because the build directory is shared and must not keep a fault.
+    // Run this last, so that the shared build directory doesn't keep a mutant.
     ensure!(failing_check(root, &tree, checks)?.is_none(), "the tests fail without any fault");
     println!("{} faults, {survivors} not found", chosen.len());
     if survivors * 100 > chosen.len() * (100 - CAUGHT_PERCENT_MIN) {
@@ -104,7 +104,7 @@ fn failing_check(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<
     Ok(None)
 }
 
-/// Copies the files that cargo needs, as they stand in the working copy.
+/// Copies the files that cargo needs from the working copy.
 fn copy_sources(root: &Path, tree: &Path) -> Result<()> {
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])

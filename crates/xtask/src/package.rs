@@ -29,18 +29,18 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         put(&tree, &format!("DEBIAN/{script}"), 0o755, &text)?;
     }
     let package = work.join(format!("shoal_{VERSION}_{architecture}.deb"));
-    // gzip: every dpkg reads it, and the one of Debian 11 no zstd.
+    // Use gzip, because Debian 11's dpkg can't read zstd.
     let build = ["--root-owner-group", "-Zgzip", "--build"];
     output_of(Command::new("dpkg-deb").args(build).arg(&tree).arg(&package))?;
     println!("{}", package.display());
     Ok(())
 }
 
-/// The program for production.
+/// Builds the production binary.
 fn build(root: &Path) -> Result<PathBuf> {
     let mut cargo = crate::cargo();
     cargo.args(["build", "--release", "--locked", "--bin", "shoal"]).current_dir(root);
-    // `shoal version` tells it; sources without git have none.
+    // `shoal version` shows the commit. Sources outside git have none.
     let head =
         Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(root).output();
     if let Some(head) = head.ok().filter(|output| output.status.success()) {

@@ -41,12 +41,12 @@ pub(crate) struct TestOptions {
 /// One test program.
 struct Program {
     name: String,
-    /// The directory of its package, where cargo runs it too.
+    /// The package's directory, which is the working directory under cargo too.
     folder: PathBuf,
     path: PathBuf,
 }
 
-/// How it ended.
+/// The result of one test program.
 struct Outcome {
     name: String,
     passed: bool,
@@ -86,9 +86,9 @@ fn take(waiting: &Mutex<VecDeque<Program>>) -> Option<Program> {
     waiting.lock().expect("no thread panics").pop_front()
 }
 
-/// Builds all test programs, whatever is run of them: a choice of packages would have other
-/// features, and so other builds of their dependencies. With them `shoal`, which integration tests
-/// start, and which `cargo test` would leave as it is.
+/// Builds all test programs, because selecting packages would change features and rebuild
+/// dependencies. Also builds `shoal`, which the integration tests start and `cargo test` wouldn't
+/// update.
 fn build(root: &Path) -> Result<Vec<Program>> {
     let mut cargo = crate::cargo()
         .args(["build", "--workspace", "--lib", "--bins", "--tests"])
@@ -110,7 +110,7 @@ fn build(root: &Path) -> Result<Vec<Program>> {
     Ok(programs)
 }
 
-/// The test program that a message of cargo's tells of.
+/// Returns the test program that a cargo message describes.
 fn program(message: &Value) -> Option<Program> {
     let path = message["executable"].as_str()?;
     if message["profile"]["test"] != true {
@@ -125,7 +125,7 @@ fn program(message: &Value) -> Option<Program> {
 
 fn run_program(root: &Path, program: &Program, options: &TestOptions) -> Outcome {
     let started = Instant::now();
-    // Before it runs: whatever changes meanwhile was not tested.
+    // Take the fingerprint first, because later changes aren't covered by this run.
     let mark = PassMarker::of(root, &program.name, &program.path, &program.folder);
     let mark = mark.ok().filter(|_| options.args.is_empty());
     if let Some(mark) = mark.as_ref().filter(|mark| options.changed && mark.is_current()) {
@@ -254,7 +254,7 @@ fn run_with_timeout(program: &Program, args: &[String], log: &Path) -> Result<(b
     Ok((status.is_some_and(|status| status.success()), text))
 }
 
-/// `12 passed; 0 failed; …` of the last line in which the program counts.
+/// Returns the `12 passed; 0 failed; …` part of the last summary line.
 fn counts(output: &str) -> String {
     let line = output.lines().rev().find_map(|line| line.strip_prefix("test result: "));
     let counts = line.and_then(|line| line.split_once(". ")).map(|(_, counts)| counts);
@@ -289,10 +289,10 @@ fn summarize(mut outcomes: Vec<Outcome>) -> Result<()> {
 /// These start first, so that none is left running alone at the end.
 const LONGEST: [&str; 5] =
     ["sim seeds", "runtime containers", "datapath", "netd process", "store managers"];
-/// More than any of them needs on two busy cores.
+/// Longer than any test program needs on two busy cores.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 const PERIOD: Duration = Duration::from_millis(20);
-/// Of each failed test.
+/// The number of lines to show for each failed test.
 const REASON_LINES: usize = 8;
 const REASON_WIDTH: usize = 500;
 

@@ -37,7 +37,7 @@ impl ClientTarget {
     /// The managers' port of `host`, called from `caller`.
     ///
     /// # Errors
-    /// Fails if the host's address is none.
+    /// Fails if the host's address is invalid.
     pub fn port(caller: &Host, host: &Host) -> Result<Self> {
         let namespace = PathBuf::from("/run/netns").join(caller.namespace());
         Ok(Self::Port { namespace, address: format!("{}:2377", host.address()).parse()? })
@@ -56,7 +56,7 @@ impl ClientTarget {
         let target = self.clone();
         thread::spawn(move || {
             if let Self::Port { namespace, .. } = &target {
-                // Only this thread moves; what it opens stays there.
+                // Only this thread enters the namespace. Its sockets stay there.
                 setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
             }
             call()
@@ -84,7 +84,7 @@ pub struct BadClients {
 }
 
 impl BadClients {
-    /// They say `words` at once and are silent from then on; without words they are idle.
+    /// Opens connections that send these bytes and then stay silent.
     ///
     /// # Errors
     /// Fails if the target takes no connections.
@@ -96,7 +96,7 @@ impl BadClients {
             let mut lines = Vec::new();
             for number in 0..count {
                 let mut line = of.connect().with_context(|| format!("caller {number}"))?;
-                // Being hung up on is an answer too.
+                // The server may close the connection.
                 drop(line.write_all(&words));
                 lines.push(line);
             }
@@ -143,7 +143,7 @@ impl BadClients {
         Self { end: ended, work: Some(work) }
     }
 
-    /// They finish their handshake, show no certificate and are silent from then on.
+    /// Opens connections that finish the handshake without a certificate and then stay silent.
     ///
     /// # Errors
     /// Fails if the target is no port or refuses them.
@@ -190,7 +190,7 @@ impl BadClients {
         let work = target.spawn(move || {
             let mut state = seed;
             while !end.load(Ordering::Relaxed) {
-                // A full queue of the listener passes.
+                // A full listen backlog is temporary.
                 if let Ok(mut line) = of.connect() {
                     let noise: Vec<u8> = (0..NOISE_BYTES).map(|_| next_byte(&mut state)).collect();
                     drop(line.write_all(&head).and_then(|()| line.write_all(&noise)));
@@ -222,13 +222,13 @@ impl Drop for BadClients {
 /// The first bytes of a client that means to join with this token.
 ///
 /// # Errors
-/// Fails if the token is none.
+/// Fails if the token is invalid.
 pub fn client_hello(token: &str) -> Result<Vec<u8>> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let uri: http::Uri = format!("http://{}", listener.local_addr()?).parse()?;
     let pinned = pinned(token)?;
     let dialled = thread::spawn(move || {
-        // Nobody answers it; it ends when the other side does.
+        // The handshake gets no response, and ends when the other side closes.
         runtime()?.block_on(async move { drop(pinned.connector().call(uri).await) });
         Ok(())
     });
@@ -260,7 +260,7 @@ fn raise_open_files() -> Result<()> {
     Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)
 }
 
-/// xorshift: noise that is the same each time.
+/// Generates reproducible noise with xorshift.
 fn next_byte(state: &mut u64) -> u8 {
     *state ^= *state << 13;
     *state ^= *state >> 7;

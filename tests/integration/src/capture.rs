@@ -43,14 +43,14 @@ pub struct FrameCounts {
     pub frames: usize,
     /// Datagrams from and to the ports of encrypted networks.
     pub encrypted: usize,
-    /// VXLAN in clear, by network identifier.
+    /// Unencrypted VXLAN frames, by VNI.
     pub clear: BTreeMap<u32, usize>,
-    /// Frames with each of the words, by the word's place; large frames are not looked through.
+    /// The number of frames that contain each marker, by index. Large frames aren't searched.
     pub with_word: Vec<usize>,
 }
 
 impl Capture {
-    /// Begins to listen on every port of the switch, for frames with one of `words` among others.
+    /// Starts capturing on every port of the switch, and searches the frames for these markers.
     ///
     /// # Errors
     /// Fails if the kernel refuses.
@@ -83,7 +83,7 @@ impl Capture {
             ensure!(failure.is_none(), "the capture ended: {}", failure.unwrap_or_default());
             Ok(state.counts.clone())
         };
-        // Its own thread may be behind; a wire on which something is always said is never quiet.
+        // The capture thread may lag behind, and a busy link never becomes quiet.
         let started = Instant::now();
         let mut before = look()?;
         loop {
@@ -96,10 +96,10 @@ impl Capture {
         }
     }
 
-    /// How often a word was heard.
+    /// Returns the number of frames that contained a marker.
     ///
     /// # Errors
-    /// As [`Capture::counts`], or when it is none of those that are listened for.
+    /// Fails like [`Capture::counts`], or if the marker isn't being searched for.
     pub fn occurrences(&self, word: &str) -> Result<usize> {
         let place = self.words.iter().position(|known| known == word.as_bytes());
         Ok(self.counts()?.with_word[place.context("a word that is listened for")?])
@@ -148,7 +148,7 @@ fn open() -> Result<OwnedFd> {
     let opened = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
     setsockopt(&opened, sockopt::ReceiveTimeout, &TimeVal::milliseconds(POLL.as_millis() as i64))?;
     setsockopt(&opened, sockopt::RcvBufForce, &BUFFER)?;
-    // The kernel says of each frame how many it could not keep before.
+    // With each frame, the kernel reports how many it has dropped.
     setsockopt(&opened, sockopt::RxqOvfl, &1)?;
     Ok(opened)
 }
@@ -191,7 +191,7 @@ fn lock(state: &Mutex<State>) -> parking_lot::MutexGuard<'_, State> {
 const VXLAN_PORT: u16 = 4789;
 const TUNNEL_PORTS: [u16; 2] = [4793, 4794];
 const UDP: u8 = 17;
-/// The largest piece that the kernel hands over for the link to cut.
+/// The largest frame that the kernel passes on before segmentation.
 const FRAME_MAX: usize = 70_000;
 const BUFFER: usize = 256 << 20;
 const POLL: Duration = Duration::from_millis(20);

@@ -25,7 +25,8 @@ pub(crate) fn remove_all_below(dir: &Path) {
             // It may have ended meanwhile.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
-        // On version 1 a frozen process does not die, and its shim thaws it no more.
+        // With cgroup v1, a frozen process can't be killed, and its shim is no longer there to thaw
+        // it.
         for state in
             cgroups.iter().map(|group| group.join("freezer.state")).filter(|at| at.exists())
         {
@@ -50,7 +51,7 @@ pub(crate) fn remove_all_below(dir: &Path) {
         drop(tool("unshare", &["-m", "sh", "-c", remove, "/sys/kernel/tracing", &id]));
         let pattern = format!("*/shoal/{id}*");
         let find = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &pattern];
-        // A cgroup that is in use stays and is reported by whoever uses it.
+        // A cgroup that is still in use is left for its user to report.
         drop(tool("find", &[&find[..], &["-exec", "rmdir", "{}", ";"]].concat()));
     }
 }
@@ -96,7 +97,7 @@ fn pids() -> Vec<i32> {
 
 fn parent_of(pid: i32) -> i32 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name in brackets may hold anything; the state and the parent follow it.
+    // The name in parentheses may contain anything. The state and the parent follow it.
     let rest = text.rsplit(')').next().unwrap_or_default();
     rest.split_whitespace().nth(1).and_then(|word| word.parse().ok()).unwrap_or(0)
 }

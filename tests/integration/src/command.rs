@@ -32,7 +32,7 @@ impl CommandOutput {
     /// Parses the output as JSON.
     ///
     /// # Errors
-    /// As [`CommandOutput::ok`], or when it is no JSON.
+    /// Fails like [`CommandOutput::ok`], or if the output isn't JSON.
     pub fn json(self) -> Result<Value> {
         let line = self.line.clone();
         let out = self.ok()?;
@@ -97,7 +97,7 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<CommandOutpu
 fn drain(mut from: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
-        // What was read until an error is what there is to show.
+        // After a read error, show the output so far.
         drop(from.read_to_end(&mut bytes));
         String::from_utf8_lossy(&bytes).into_owned()
     })

@@ -18,8 +18,8 @@ use crate::host::Host;
 /// The tasks whose containers have a process on the host, by their full ids.
 ///
 /// # Errors
-/// Fails if the host's daemon never began, so that its groups have no name, or the kernel does not
-/// say what runs.
+/// Fails if the host's daemon never started, so that its cgroups have no name, or if the cgroups
+/// can't be read.
 pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
     let path = host.data_dir().join("instance");
     let instance = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -28,7 +28,7 @@ pub fn containers(host: &Host) -> Result<BTreeSet<String>> {
         let group = hierarchy.join("shoal").join(instance.trim());
         for entry in subdirectories(&group)? {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            // The shims' own group stands beside those of the tasks.
+            // The shims' cgroup is next to those of the tasks.
             if name.len() == TASK_ID_CHARACTERS && has_process(&entry)? {
                 found.insert(name);
             }
@@ -73,7 +73,7 @@ fn subdirectories(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A group may go away while it is looked at.
+/// A cgroup may be removed while it is being read.
 fn still_there<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Ok(value) => Ok(Some(value)),
@@ -115,7 +115,7 @@ impl Sample {
     }
 }
 
-/// Writes down what runs on the hosts, all along, while `act` does something to them.
+/// Samples the running tasks on all hosts while `act` runs.
 ///
 /// # Errors
 /// Fails if the hosts cannot be looked at, or `act` fails.

@@ -21,14 +21,14 @@ use crate::{Host, LONG, Lab, cleanup, containers, in_namespace, wait_for, wait_u
 pub enum Loss {
     /// Its daemon, shims and containers are killed.
     Plug,
-    /// The same, after the holder's daemon was killed at a random instant and has come back.
+    /// Like `Plug`, after the standby's daemon was killed at a random time and restarted.
     PlugAfterStandby,
-    /// The holder's daemon restarts after the plug, and knows the copy's age no more: the task
-    /// waits until the loss is accepted.
+    /// The standby's daemon restarts after the primary is killed, and no longer knows the copy's
+    /// age. The task waits until the loss is accepted.
     PlugBeforeStandby,
-    /// Its link is cut, and it runs on.
+    /// Its link is cut, but it keeps running.
     Cut,
-    /// Home and holder are killed, and both come back: nothing may be lost.
+    /// The primary and the standby are killed and both come back. Nothing may be lost.
     Both,
     /// It is killed, and comes back at once without its volumes.
     Disk,
@@ -90,7 +90,7 @@ impl Host {
         Ok(lines.iter().filter_map(own).collect())
     }
 
-    /// The name of its kept volume, once it has one.
+    /// Waits for the host's retained volume and returns its name.
     ///
     /// # Errors
     /// Fails if it has none in time.
@@ -157,7 +157,7 @@ impl<'a> Bank<'a> {
         Ok(postgres::find(self.lab.hosts().iter())?.0)
     }
 
-    /// Waits for a copy that is younger than this call, and returns its holder.
+    /// Waits for a copy that is newer than this call, and returns its standby.
     ///
     /// # Errors
     /// Fails if there is none in time.
@@ -172,7 +172,7 @@ impl<'a> Bank<'a> {
         })
     }
 
-    /// Moves the volume, checks that nothing is lost, and returns the time without an answer.
+    /// Moves the volume, checks that nothing is lost, and returns the downtime.
     ///
     /// # Errors
     /// Fails if any step fails.
@@ -186,8 +186,8 @@ impl<'a> Bank<'a> {
         first.checked_sub(self.last_answer(home)).context("two databases took writes")
     }
 
-    /// Loses the database's host at a random instant, checks what is left, and brings it back.
-    /// Returns the time up to the first answer.
+    /// Fails the database's host at a random time, checks the remaining data, and brings the host
+    /// back. Returns the time until the first response.
     ///
     /// # Errors
     /// Fails if any step fails.
@@ -250,8 +250,8 @@ impl<'a> Bank<'a> {
         Ok(first - since)
     }
 
-    /// Loses the holder's host for longer than a lease, and brings it back. Returns the longest
-    /// time without an answer.
+    /// Takes the standby's host down for longer than a lease, and brings it back. Returns the
+    /// longest gap between responses.
     ///
     /// # Errors
     /// Fails if the database was restarted.
@@ -335,7 +335,7 @@ impl<'a> Bank<'a> {
 
 impl Drop for Bank<'_> {
     fn drop(&mut self) {
-        // A client that waits for an answer ends with the lab's databases.
+        // A client that is waiting for a response exits when the lab's databases stop.
         self.shared.is_over.store(true, Ordering::Relaxed);
     }
 }

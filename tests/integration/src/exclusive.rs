@@ -16,12 +16,12 @@ pub struct ExclusiveGuard(());
 
 struct Turns {
     labs: usize,
-    /// Tests that are alone or wait for it.
+    /// The number of tests that have or are waiting for exclusive access.
     alone: usize,
     is_taken: bool,
 }
 
-/// Waits until no other test has a lab, and keeps new ones waiting until the end of the value.
+/// Waits until no other test has a lab, and blocks new labs until the guard is dropped.
 #[must_use]
 pub fn alone() -> ExclusiveGuard {
     let mut turns = lock();
@@ -32,7 +32,7 @@ pub fn alone() -> ExclusiveGuard {
     ExclusiveGuard(())
 }
 
-/// Waits until no test is alone or wants to be.
+/// Waits until no test has or is waiting for exclusive access.
 pub(crate) fn shared() -> SharedGuard {
     if IS_ALONE.get() {
         return SharedGuard { counted: false };

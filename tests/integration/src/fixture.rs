@@ -17,7 +17,7 @@ use crate::wait::{LONG, SHORT, wait_for, wait_until};
 /// The image that every host of [`joined`] has.
 pub const IMAGE: &str = "shoal/whoami:latest";
 
-/// `count` hosts whose daemons answer, in no cluster.
+/// Starts `count` hosts whose daemons are running but not in a cluster.
 ///
 /// # Errors
 /// Fails if any step fails.
@@ -113,7 +113,7 @@ impl Host {
         self.join_with(manager, role, &["--advertise-addr", self.address()])
     }
 
-    /// The same with these options, which say where it is; without them it finds out.
+    /// Joins with these address options. Without any, the node detects its address.
     ///
     /// # Errors
     /// Fails with the command's output if the command fails.
@@ -173,7 +173,7 @@ impl Host {
         Ok(self.tasks(service)?.into_iter().filter(Task::is_running).collect())
     }
 
-    /// Waits until exactly so many tasks of a service run; gives them.
+    /// Waits until exactly this many tasks of a service are running, and returns them.
     ///
     /// # Errors
     /// Fails if they do not in time.

@@ -29,12 +29,11 @@ pub struct Host {
     /// Namespace and name of its link's other end.
     port: (String, String),
     daemon: Mutex<Option<Child>>,
-    /// Command that goes before the daemon's command line, such as `env NAME=value`. It becomes the
-    /// daemon.
+    /// A wrapper for the daemon's command line, such as `env NAME=value`. It must exec the daemon.
     prefix: Mutex<Vec<String>>,
     /// Options of the daemon beyond those that every one has.
     options: Mutex<Vec<String>>,
-    /// Another build than the one that is tested.
+    /// A binary to run instead of the one under test.
     build: Mutex<Option<PathBuf>>,
 }
 
@@ -137,8 +136,8 @@ impl Host {
 
     /// The next start uses a clock with this offset, such as `+2h`.
     pub fn set_clock_offset(&self, offset: &str) {
-        // The command `faketime` would stay above the daemon. It also refuses to start when a
-        // killed process of the same pid has left its semaphore; the library does not.
+        // The `faketime` command would remain as the daemon's parent. Unlike the library, it also
+        // refuses to start if a killed process with the same PID has left its semaphore.
         let library = "LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1";
         self.set_wrapper_command(&["env", library, &format!("FAKETIME={offset}")]);
     }
@@ -159,7 +158,7 @@ impl Host {
         other.map_or_else(|| program("shoal", "SHOAL_BIN", false), Ok)
     }
 
-    /// The next start is of another build: the same program, changed where nothing is read.
+    /// Makes the next start use a different binary: a copy that differs only in unused bytes.
     ///
     /// # Errors
     /// Fails if it cannot be copied.
@@ -171,7 +170,7 @@ impl Host {
         Ok(())
     }
 
-    /// The process that keeps names while the daemon is away.
+    /// Finds netd, which serves DNS while the daemon is down.
     ///
     /// # Errors
     /// Fails if there is none, or more than one.
@@ -196,7 +195,7 @@ impl Host {
         }
     }
 
-    /// kill -9 of that process, and waits until it has ended. A daemon that runs starts another.
+    /// Kills netd with SIGKILL and waits for it to exit. A running daemon restarts it.
     ///
     /// # Errors
     /// Fails if there is none, or it does not end in time.
@@ -206,7 +205,7 @@ impl Host {
         wait_until("the end of netd", SHORT, || Ok(self.netd().map_or(true, |now| now != pid)))
     }
 
-    /// How the daemon ended, when it did.
+    /// Returns the daemon's exit status, if it has exited.
     ///
     /// # Errors
     /// Fails if it cannot be asked.
@@ -217,7 +216,7 @@ impl Host {
         }
     }
 
-    /// kill -9.
+    /// Kills the daemon with SIGKILL.
     ///
     /// # Errors
     /// Fails if the daemon is not running.
@@ -229,7 +228,7 @@ impl Host {
         Ok(())
     }
 
-    /// SIGTERM, and waits until it has ended.
+    /// Sends SIGTERM and waits for the daemon to exit.
     ///
     /// # Errors
     /// Fails if it does not end in time.
@@ -240,7 +239,7 @@ impl Host {
         Ok(())
     }
 
-    /// SIGSTOP: it hangs, with all its connections open.
+    /// Sends SIGSTOP, so that the daemon hangs with its connections open.
     ///
     /// # Errors
     /// Fails if the daemon is not running.
@@ -248,7 +247,7 @@ impl Host {
         self.signal(Signal::SIGSTOP)
     }
 
-    /// SIGCONT.
+    /// Resumes the daemon with SIGCONT.
     ///
     /// # Errors
     /// Fails if the daemon is not running.
@@ -256,7 +255,7 @@ impl Host {
         self.signal(Signal::SIGCONT)
     }
 
-    /// Of its daemon.
+    /// Returns the daemon's PID.
     ///
     /// # Errors
     /// Fails if the daemon is not running.
@@ -295,7 +294,7 @@ impl Host {
         tool("ip", &["-n", switch, "link", "set", port, "down"]).map(drop)
     }
 
-    /// Mends its link.
+    /// Restores the host's link.
     ///
     /// # Errors
     /// Fails if the tool fails.
@@ -305,7 +304,7 @@ impl Host {
         tool("ip", &["-n", switch, "link", "set", port, "up"]).map(drop)
     }
 
-    /// Lets its link carry packets of so many bytes; larger ones vanish on the way.
+    /// Sets the link's MTU. Larger packets are dropped silently.
     ///
     /// # Errors
     /// Fails if the tool fails.
@@ -325,7 +324,7 @@ impl Host {
         run(Command::new(shoal).arg("-H").arg(url).args(args), COMMAND_TIMEOUT)
     }
 
-    /// Runs Docker's own command against this host's daemon, in a directory.
+    /// Runs the Docker CLI against this host's daemon, in the given directory.
     ///
     /// # Errors
     /// Fails if it is not there or does not end in time.
@@ -333,14 +332,14 @@ impl Host {
         self.docker_of(&docker_command()?, dir, args)
     }
 
-    /// The same with a docker command of one's choice.
+    /// Runs the given Docker CLI binary against this host's daemon.
     ///
     /// # Errors
     /// Fails if it does not end in time.
     pub fn docker_of(&self, program: &Path, dir: &Path, args: &[&str]) -> Result<CommandOutput> {
         let url = format!("unix://{}", self.socket().display());
         let mut command = Command::new(program);
-        // Whatever the user of this machine has configured stays out of it.
+        // Ignore the local user's Docker configuration.
         command.env("DOCKER_CONFIG", dir.join("docker")).env("DOCKER_HOST", url);
         run(command.current_dir(dir).args(args), COMMAND_TIMEOUT)
     }
@@ -379,12 +378,12 @@ impl Host {
         &self.folder
     }
 
-    /// Ends the daemon however it is.
+    /// Kills the daemon, whatever state it is in.
     pub(crate) fn kill_quietly(&self) {
         if let Some(mut child) = self.lock().take() {
             drop(child.kill());
             drop(child.wait());
-            // Of a clock that is off; the library removes them when its process ends by itself.
+            // libfaketime removes these files only when its process exits normally.
             for file in ["sem.faketime_sem", "faketime_shm"] {
                 drop(fs::remove_file(format!("/dev/shm/{file}_{}", child.id())));
             }
@@ -400,8 +399,8 @@ fn pid_of(child: &Child) -> Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(child.id())?))
 }
 
-/// Docker's command: that of `DOCKER_BIN`, else of the machine, else as `tests/clients/docker` has
-/// unpacked it.
+/// Finds the Docker CLI: `DOCKER_BIN`, then the installed one, then the one that
+/// `tests/clients/docker` has unpacked.
 fn docker_command() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("DOCKER_BIN") {
         return Ok(path.into());

@@ -59,7 +59,7 @@ fn add_json(blobs: &Path, value: &Value, kind: &str) -> Result<Value> {
     add_blob(blobs, &path, kind)
 }
 
-/// Moves a file to its place; its descriptor.
+/// Moves a file into the layout and returns its descriptor.
 fn add_blob(blobs: &Path, path: &Path, kind: &str) -> Result<Value> {
     let digest = digest(path)?;
     let size = path.metadata()?.len();

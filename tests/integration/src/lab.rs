@@ -22,7 +22,7 @@ pub struct Lab {
     /// A host on the same network that never has a daemon.
     client: Option<Host>,
     folder: TempDir,
-    /// Given back last.
+    /// Released last.
     _place: SharedGuard,
 }
 
@@ -101,7 +101,7 @@ impl Lab {
         Path::new("/run/netns").join(&self.switch)
     }
 
-    /// The host `number`, from one.
+    /// Returns the host with this number, starting at one.
     #[must_use]
     pub fn host(&self, number: usize) -> &Host {
         &self.hosts[number - 1]
@@ -112,7 +112,7 @@ impl Lab {
         &self.hosts
     }
 
-    /// The directory of everything that the hosts keep.
+    /// Returns the directory that contains all the hosts' data.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
@@ -157,7 +157,8 @@ impl Drop for Lab {
     }
 }
 
-/// The program `name`: named by the variable, or built into the directory of this program's build.
+/// Finds the binary `name` through the environment variable, or else in this build's target
+/// directory.
 ///
 /// # Errors
 /// Fails if it is not built.
@@ -187,7 +188,7 @@ pub fn v6_address(index: usize) -> String {
     format!("fd54:5348::{index}")
 }
 
-/// Of each host so many warnings are printed when a test has failed.
+/// The number of warnings to print for each host when a test fails.
 const WARNINGS: usize = 20;
 /// The number of the host outside of the cluster.
 const CLIENT: usize = 200;

@@ -11,7 +11,7 @@ use anyhow::Result;
 use crate::cleanup::{cgroups_of, mounts_below, processes_of};
 use crate::host::Host;
 
-/// Everything of a host that tasks add to.
+/// The resources that tasks create on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leftovers {
     pub processes: usize,
@@ -22,7 +22,7 @@ pub struct Leftovers {
 }
 
 impl Leftovers {
-    /// The measure for later: taken when no layer is on its way, as that of a spare copy may be.
+    /// Takes a baseline once no layer is being transferred, for example for an image replica.
     ///
     /// # Errors
     /// Fails if the host does not come to rest.

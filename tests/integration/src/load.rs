@@ -27,7 +27,7 @@ pub struct DatagramStream {
 pub struct DeliveryStats {
     pub sent: u64,
     pub received: u64,
-    /// The longest time in which nothing came.
+    /// The longest gap between datagrams.
     pub gap: Duration,
 }
 
@@ -59,7 +59,7 @@ impl DatagramStream {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Ends it; what is under way is waited for.
+    /// Stops sending, and waits for the datagrams in flight.
     ///
     /// # Errors
     /// Fails if a socket failed.
@@ -85,7 +85,7 @@ fn send(
         let due = (started.elapsed().as_secs_f64() * f64::from(rate)) as u64;
         while number < due {
             packet[..8].copy_from_slice(&number.to_be_bytes());
-            // A refusal of the one before is told here, and none of it is wanted.
+            // An ICMP error for the previous datagram is reported here.
             match socket.send(&packet) {
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => continue,
                 result => drop(result?),
@@ -137,6 +137,6 @@ fn mark(seen: &mut Vec<u64>, number: u64) -> bool {
 }
 
 const TICK: Duration = Duration::from_millis(1);
-/// As long as nothing comes, for the last ones to arrive.
+/// How long to wait for the last datagrams.
 const QUIET: Duration = Duration::from_millis(500);
 const BUFFER: usize = 16 << 20;

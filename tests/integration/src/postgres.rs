@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use crate::command::tool;
 use crate::{Host, LONG, Lab, in_namespace, wait_for};
 
-/// Has the programs of this machine when [`MACHINE_MOUNT`] is mounted.
+/// An image that runs this machine's binaries when [`MACHINE_MOUNT`] is mounted.
 pub const MACHINE_IMAGE: &str = "shoal/machine:latest";
 pub const MACHINE_MOUNT: &str = "--mount=type=bind,source=/usr,target=/usr,readonly";
 

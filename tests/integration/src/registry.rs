@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::lab::Lab;
 use crate::wait::{SHORT, wait_until};
 
-/// Where the hosts of a lab find it.
+/// The port on which the lab's hosts reach the registry.
 const PORT: u16 = 5000;
 const PROGRAM: &str = "/usr/bin/docker-registry";
 
@@ -25,8 +25,9 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// At `127.0.0.1:5000` of every host. `login` is a line of a file of passwords, with bcrypt.
-    /// It speaks TLS if the lab's `registry/tls.pem` has a certificate and its key.
+    /// Serves a registry at `127.0.0.1:5000` on every host. `login` is an htpasswd line with a
+    /// bcrypt hash. The registry uses TLS if the lab's `registry/tls.pem` has a certificate and its
+    /// key.
     ///
     /// # Errors
     /// Fails if it does not listen in time.
@@ -84,10 +85,10 @@ impl Registry {
         Ok(())
     }
 
-    /// Puts the first image of an OCI layout there as a push would; gives its digest.
+    /// Adds the first image of an OCI layout as a push would, and returns its digest.
     ///
     /// # Errors
-    /// Fails if the layout is none, or files cannot be written.
+    /// Fails if the layout is invalid or files cannot be written.
     pub fn add_image(&self, layout: &Path, repository: &str, tag: &str) -> Result<String> {
         let index: Value = serde_json::from_slice(&fs::read(layout.join("index.json"))?)?;
         let digest = index["manifests"][0]["digest"].as_str().context("no image")?.to_owned();

@@ -31,7 +31,7 @@ pub struct WhoamiResponse {
 /// Runs `work` in the network namespace at `path`.
 ///
 /// # Errors
-/// Fails if the namespace cannot be entered, or what `work` says.
+/// Fails if the namespace cannot be entered or `work` fails.
 pub fn in_namespace<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -52,15 +52,15 @@ pub fn whoami_tcp(to: SocketAddr) -> Result<WhoamiResponse> {
     whoami_with_marker(to, "whoami")
 }
 
-/// How many connections may not fail while something changes; `SHOAL_CONNECTIONS` says another
-/// number than that of the short version.
+/// Returns the number of connections that must succeed during a change. `SHOAL_CONNECTIONS`
+/// overrides the default.
 #[must_use]
 pub fn connections() -> u64 {
     let wanted = std::env::var("SHOAL_CONNECTIONS").ok().and_then(|text| text.parse().ok());
     wanted.unwrap_or(CONNECTIONS)
 }
 
-/// The same, with a word in the question that a capture can look for.
+/// Queries `whoami` over TCP, with a marker in the request that a capture can search for.
 ///
 /// # Errors
 /// Fails if there is no response in time.
@@ -97,7 +97,7 @@ pub fn connects_to(to: SocketAddr) -> bool {
     TcpStream::connect_timeout(&to, Duration::from_secs(1)).is_ok()
 }
 
-/// `true` if a datagram is turned back, as refused or unreachable.
+/// Returns `true` if a datagram is rejected as refused or unreachable.
 #[must_use]
 pub fn udp_refused(to: SocketAddr) -> bool {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
@@ -140,7 +140,7 @@ impl Host {
         SocketAddr::new(self.address().parse().expect("an address"), port)
     }
 
-    /// The same by IPv6.
+    /// Returns a port on this host's IPv6 address.
     ///
     /// # Panics
     /// Never: the addresses are the lab's own.
@@ -165,7 +165,7 @@ impl Host {
         in_namespace(&self.netns(), move || whoami_tcp(to))
     }
 
-    /// Asks the resolver of a task's container; gives the addresses, sorted.
+    /// Queries the resolver in a task's container and returns the sorted addresses.
     ///
     /// # Errors
     /// Fails if there is none.
@@ -189,7 +189,8 @@ impl Host {
         Ok(found)
     }
 
-    /// The first address of a name, as a task's container on this host is told; waits for it.
+    /// Waits until a name resolves in a task's container on this host, and returns its first
+    /// address.
     ///
     /// # Errors
     /// Fails if there is none in time.

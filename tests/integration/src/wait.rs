@@ -10,7 +10,7 @@ pub const SHORT: Duration = Duration::from_secs(30);
 /// Time limit for steps that take a down grace, an election or the pull of an image.
 pub const LONG: Duration = Duration::from_secs(120);
 
-/// Waits until `look` gives a value; an error that it gives is what was seen last.
+/// Polls until the closure returns a value. On a timeout, its last error is reported.
 ///
 /// # Errors
 /// Fails if the deadline has passed.
@@ -34,7 +34,7 @@ pub fn wait_for<T>(
     }
 }
 
-/// Waits until `look` says yes.
+/// Polls until the closure returns `true`.
 ///
 /// # Errors
 /// Fails if the deadline has passed.

@@ -40,7 +40,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
     let before = tasks(first);
     deploy(&lab, 0);
     let mut written = None;
-    // The leader comes last, as the manual says.
+    // Upgrade the leader last, as the manual recommends.
     for (step, at) in [3, 2, 1].into_iter().enumerate() {
         let host = lab.host(at);
         host.stop().unwrap();
@@ -62,7 +62,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
     let words = ["service", "update", "-q", "--env-add", "A=c", "web"];
     first.shoal(&words).unwrap().ok().unwrap();
     assert!(tasks(first).is_disjoint(&before));
-    // What nodes said of themselves before is known by now, too.
+    // By now, the descriptions that nodes reported earlier are known too.
     wait_until("another authority", LONG, || {
         first.shoal(&["swarm", "ca", "--rotate", "-q"])?.ok().map(|_| true)
     })

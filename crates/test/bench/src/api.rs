@@ -43,7 +43,7 @@ struct ListCost {
     mib: f64,
 }
 
-/// Both lists, with Docker's beside them when it is installed.
+/// Measures both list requests, and Docker's too if it is installed.
 ///
 /// # Errors
 /// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
@@ -167,7 +167,7 @@ impl Daemon {
         Ok(ListCost { ms, mib: self.status("VmHWM:")? })
     }
 
-    /// In MiB.
+    /// Returns the value in MiB.
     fn status(&self, key: &str) -> Result<f64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status.lines().find_map(|line| line.strip_prefix(key));

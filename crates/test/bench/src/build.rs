@@ -76,7 +76,7 @@ fn medians<const N: usize>(
         fs::write(dir.join("files/Dockerfile"), "FROM scratch\nCOPY . /")?;
         (0..FILES)
             .try_for_each(|at| fs::write(dir.join(format!("files/{at}")), format!("{id:1000}")))?;
-        // Else the first build would sync these files for us.
+        // Otherwise the first build would pay for flushing these files.
         nix::unistd::syncfs(fs::File::open(&dir)?)?;
         all.push(round(&dir)?);
     }

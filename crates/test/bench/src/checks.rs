@@ -15,7 +15,7 @@ use crate::figure::{Figure, MEBI};
 
 const CONTAINERS: u64 = 20;
 const SECONDS: u64 = 20;
-/// Of the peer's commands.
+/// The number of commands to run on the peer.
 const COMMANDS: u64 = 50;
 
 /// CPU time of one check, and memory of the process that makes it.
@@ -28,7 +28,7 @@ pub(crate) async fn measure(
         runtime.create(&checked(id)).await?;
         runtime.start(id).await?;
     }
-    // The first ones come early.
+    // The first checks run ahead of schedule.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let shims = shims(runtime).await?;
     let cpu = || shims.iter().map(|pid| cpu_ms(*pid)).sum::<Result<f64>>();
@@ -72,7 +72,7 @@ fn checked(id: &str) -> ContainerConfig {
     ContainerConfig { spec, ..plain }
 }
 
-/// The parents of what runs.
+/// Returns the shims, which are the parents of the running containers.
 async fn shims(runtime: &ContainerRuntime) -> Result<Vec<u32>> {
     let all = runtime.observe().await?;
     let pids = all.iter().filter_map(|item| match item.state {

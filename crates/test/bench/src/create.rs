@@ -18,23 +18,23 @@ use crate::figure::{Figure, MEBI, median};
 const SIZES: [usize; 2] = [1, 50];
 /// Containers that are started one after the other.
 const STARTS: usize = 20;
-/// Nothing that is measured may take longer.
+/// The time limit for each measured step.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The cost of polling counts on both sides.
 const POLL_PERIOD: Duration = Duration::from_millis(5);
 /// A daemon that has just started is still releasing memory.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Something that creates services of one image and lists them.
+/// An orchestrator that can create and list services.
 pub(crate) trait Swarm {
     /// Returns as soon as the service is stored.
     fn create(&self, name: &str, replicas: usize) -> Result<()>;
     fn running(&self, name: &str) -> Result<usize>;
-    /// Returns when nothing of it runs any more.
+    /// Returns once all of the service's tasks have stopped.
     fn remove(&self, name: &str) -> Result<()>;
 }
 
-/// All figures of one host, with Docker Swarm beside them when it is installed.
+/// Takes all single-host measurements, and Docker Swarm's too if it is installed.
 ///
 /// # Errors
 /// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
@@ -138,7 +138,7 @@ fn starts(host: &Host) -> Result<Figure> {
     let mut waits = Vec::new();
     for id in &ids {
         let wait = moment(id, "running")? - moment(id, "accepted")?;
-        // Midnight may lie between.
+        // The interval may span midnight.
         waits.push(wait.rem_euclid(24.0 * 3_600.0) * 1e3);
     }
     ours.remove("starts")?;

@@ -25,7 +25,7 @@ use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
 use crate::network::rig::{Host, Rig, address, id, network_part, open};
 
-/// All figures, with Docker's resolver beside ours when its daemon can be started.
+/// Takes all measurements, and those of Docker's resolver if its daemon can be started.
 ///
 /// # Errors
 /// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
@@ -70,7 +70,7 @@ const MEASUREMENTS: [(&str, &str, Measured); 3] = [
     }),
 ];
 
-/// Of sorted nanoseconds, in microseconds.
+/// Returns a percentile of sorted nanoseconds, in microseconds.
 fn percentile(times: &[u64], percent: usize) -> f64 {
     times[(times.len() - 1) * percent / 100] as f64 / 1e3
 }
@@ -97,7 +97,7 @@ impl ShoalResolver {
             ..ContainerNetwork::default()
         };
         let netns = host.path.attach(&wanted).await?.netns;
-        // This very program is netd too.
+        // This binary also acts as netd.
         let options = netd::NetdOptions::new(host.dir.path().to_owned(), "bench".into());
         let client = NetdClient::connect_or_start(options).await?;
         let port = client
@@ -185,7 +185,7 @@ fn service(number: u32) -> ServicePart {
 fn endpoint(number: u32, task: u32) -> EndpointPart {
     let service = number / TASKS;
     let slot = number % TASKS + 1;
-    // As long as real ones are.
+    // Use an ID of realistic length.
     let identity = u128::from(task + 1).wrapping_mul(SPREAD);
     let name = format!("service-{service}.{slot}.{}", id::<base::Id>(identity));
     EndpointPart {
@@ -253,7 +253,7 @@ fn pin_to_core(pid: u32, core: usize) -> Result<()> {
 /// Does nothing if that is not permitted. It avoids real-time priority, with which a Go program can
 /// starve the threads that it is waiting for.
 fn raise_priority(thread: &str) {
-    // Where each session is a group of its own, the group's place is what counts among others.
+    // With autogroup scheduling, the session's priority is the one that matters.
     drop(fs::write(format!("/proc/{thread}/autogroup"), "-20"));
     drop(Command::new("renice").args(["-n", "-20", "-p", thread]).output());
 }
@@ -274,7 +274,7 @@ const NETWORK: u128 = 1001;
 const SERVICE: u32 = 1_000_000;
 const SERVICES: u32 = 10_000;
 const TASKS: u32 = 10;
-/// Names that are asked for in turn.
+/// The names that are queried in turn.
 const NAMES: u32 = 1_000;
 const SWAPS: u32 = 1_000;
 /// It is odd, so that multiplying by it keeps different numbers different.

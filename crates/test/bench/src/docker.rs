@@ -18,7 +18,7 @@ use crate::create::{Swarm, poll_until};
 pub(crate) struct Docker {
     daemon: Child,
     folder: PathBuf,
-    /// Dropped last: it ends what is left and removes it.
+    /// Dropped last, because it kills and removes whatever is left.
     lab: Lab,
 }
 
@@ -99,7 +99,7 @@ fn spawn(host: &Host, dir: &Path) -> Result<Child> {
 /// Adds the options that keep a dockerd in `folder`.
 pub(crate) fn add_private_paths(command: &mut Command, dir: &Path) -> Result<()> {
     let config = dir.join("daemon.json");
-    // The machine's own /etc/docker/daemon.json is none of ours.
+    // Ignore the machine's /etc/docker/daemon.json.
     fs::write(&config, "{}")?;
     command.arg("--config-file").arg(config);
     command.arg("--data-root").arg(dir.join("data"));
@@ -107,7 +107,7 @@ pub(crate) fn add_private_paths(command: &mut Command, dir: &Path) -> Result<()>
     command.arg("--pidfile").arg(dir.join("pid"));
     command.arg("--host").arg(format!("unix://{}", dir.join("docker.sock").display()));
     command.arg("--cgroup-parent").arg(cgroup_parent());
-    // No rules: the namespace is its own, and nothing is published.
+    // No firewall rules are needed: the namespace is private and no port is published.
     command.args(["--iptables=false", "--ip6tables=false"]);
     Ok(())
 }
@@ -138,7 +138,7 @@ impl Swarm for Docker {
 impl Drop for Docker {
     fn drop(&mut self) {
         drop(self.docker(&["swarm", "leave", "--force"]));
-        // It ends its containerd itself when it is asked to end; the lab ends what does not.
+        // On SIGTERM, dockerd stops its own containerd. The lab kills anything that is left.
         let mut pid = String::new();
         let read = File::open(self.folder.join("pid")).and_then(|mut f| f.read_to_string(&mut pid));
         if read.is_ok() {

@@ -93,7 +93,7 @@ fn start(dir: &Path) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// The client port of the member that leads.
+/// Returns the leader's client port.
 async fn leader(cluster: &Cluster) -> Result<u16> {
     let deadline = Instant::now() + START_MAX;
     while Instant::now() < deadline {

@@ -19,7 +19,7 @@ use clap::Parser;
 use mimalloc::MiMalloc;
 use serde_json::json;
 
-/// The allocator of `shoal`, so that what is measured is what runs.
+/// Use the same allocator as `shoal`, so that the results apply to it.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -90,9 +90,9 @@ const BENCHMARKS: [&str; 20] = [
 ];
 
 fn main() -> Result<()> {
-    // The benchmark of names starts this program as the resolver.
+    // The DNS benchmark starts this binary as its resolver.
     netd::run_if_netd();
-    // That of containers starts it as their shim.
+    // The container benchmark starts this binary as its shim.
     shim::run_if_shim();
     let args = Args::parse();
     if args.bytes_per_task {
@@ -266,7 +266,7 @@ fn print_head() {
     );
 }
 
-/// As soon as they are known: a later benchmark may miss something that it needs.
+/// Prints results immediately, because a later benchmark may fail.
 fn show(rows: impl IntoIterator<Item = impl Into<Row>>) -> Result<()> {
     let rows: Vec<Row> = rows.into_iter().map(Into::into).collect();
     for row in &rows {
@@ -311,5 +311,5 @@ fn commit() -> String {
     text.unwrap_or_default()
 }
 
-/// Of the longest name.
+/// The width of the longest name.
 const NAME_WIDTH: usize = 78;

@@ -21,8 +21,8 @@ use types::{Attachment, EndpointPart, NetworkMapUpdate, ServicePart};
 use self::rig::{Host, Rig, address, id, network_part};
 use crate::figure::{Figure, median};
 
-/// Changes: a full load, one backend swapped, a service grown and shrunk, one remote endpoint, one
-/// container connected; beside some of them the least that makes the same packets pass, by hand.
+/// Measures network changes: a full load, swapping a backend, scaling a service, adding a remote
+/// endpoint and connecting a container. Some are compared with a minimal manual setup.
 pub async fn changes(rounds: usize) -> Result<Vec<Figure>> {
     let mut all: Vec<(Row, Vec<f64>, Vec<f64>)> = Vec::new();
     for _ in 0..rounds {
@@ -46,7 +46,7 @@ pub async fn changes(rounds: usize) -> Result<Vec<Figure>> {
     Ok(all.into_iter().map(figure).collect())
 }
 
-/// Of one round.
+/// One result of one round.
 #[derive(Debug, Clone, Copy)]
 struct Row {
     name: &'static str,
@@ -99,8 +99,7 @@ async fn one_round() -> Result<Vec<Row>> {
     ])
 }
 
-/// Returns the memory that the kernel has for itself and cannot give back at once, in MiB: sets are
-/// in it, and caches are not.
+/// Returns the kernel's unreclaimable memory in MiB. It includes nftables sets, but not caches.
 fn kernel_mebibytes() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/meminfo").context("/proc/meminfo")?;
     let kibibytes = |key: &str| -> Result<f64> {
@@ -185,7 +184,7 @@ async fn remotes(host: &Host) -> Result<f64> {
 
 /// Containers that come as a node starts them, and others one right after another.
 async fn containers(host: &Host) -> Result<[f64; 2]> {
-    // This very program is netd too.
+    // This binary also acts as netd.
     let options = netd::NetdOptions::new(host.dir.path().to_owned(), "bench".into());
     let names = NetdClient::connect_or_start(options).await?;
     let apart = connections(host, &names, 0..CONTAINERS, PROCESS_START).await?;
@@ -231,7 +230,7 @@ async fn connections(
     Ok(median(&times))
 }
 
-/// Links, addresses, routes, rules and the resolver, in parallel as the daemon does it.
+/// Sets up links, addresses, routes, rules and the resolver concurrently, as the daemon does.
 async fn connect(
     path: DataPath,
     names: NetdClient,
@@ -250,8 +249,8 @@ async fn connect(
     Ok(begin.elapsed())
 }
 
-/// Packets: an overlay beside a hand-made VXLAN bridge, the mesh beside a hand-made route and a
-/// mesh that hides the client, and many services beside one.
+/// Compares an overlay with a manual VXLAN bridge, the routing mesh with a manual route and with a
+/// mesh that hides the client's address, and many services with one.
 pub async fn packets(rounds: usize) -> Result<Vec<Figure>> {
     let rig = Rig::new()?;
     let lines = traffic::TrafficPaths::set_up(&rig).await?;
@@ -336,6 +335,6 @@ const BACKENDS: u32 = 10;
 const CHANGES: u32 = 60;
 const REMOTES: u32 = 1_000;
 const CONTAINERS: u32 = 50;
-/// Least time that the start of a container's process takes, before the next one is connected.
+/// The minimum time to start a container's process before the next container is connected.
 const PROCESS_START: Duration = Duration::from_millis(20);
 const CROWD: u32 = 5_000;

@@ -58,7 +58,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     figures.push(backup(home, &data, lab.folder())?);
     let mut moves = Vec::new();
     let mut losses = Vec::new();
-    // Else the first move waits for the disk behind the gigabytes of both backups.
+    // Otherwise the first move would wait for both backups to be flushed to disk.
     nix::unistd::sync();
     for _ in 0..rounds {
         moves.push(bank.move_to(bank.standby()?)?.as_secs_f64());

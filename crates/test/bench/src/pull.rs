@@ -17,7 +17,7 @@ use crate::figure::{Figure, MEBI, median};
 
 const LAYERS: usize = 8;
 const BYTES: u64 = 300_000_000;
-/// Programs and libraries, texts, pictures: what images are made of.
+/// Typical image contents: binaries, libraries, text and pictures.
 const SOURCES: [&str; 3] = ["/usr/lib", "/usr/share", "/usr/bin"];
 /// One file must not be most of a layer.
 const FILE_BYTES_MAX: u64 = 8_000_000;

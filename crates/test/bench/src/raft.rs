@@ -32,7 +32,7 @@ pub struct Commits {
 /// Bytes of each proposal.
 pub const PROPOSAL_BYTES: usize = 1_024;
 
-/// `clients` propose one after the other, each waiting for its answer, for `time`.
+/// Runs `clients` for `time`. Each waits for the response before it proposes again.
 ///
 /// # Errors
 /// Fails if the cluster cannot be made in `dir`, or a proposal fails.

@@ -19,7 +19,7 @@ use wire::v1::{ListTasksRequest, TaskState};
 use crate::dns::address_query;
 use crate::figure::Figure;
 
-/// Ways to a service, in the order of the figures.
+/// The ways to reach a service, in the order of the results.
 const ACCESS_METHODS: [&str; 3] = ["name", "virtual address", "mesh"];
 
 /// `trials` services of one task, each reached from five nodes.
@@ -80,7 +80,7 @@ fn one_trial(
     let name = format!("reached{trial}");
     let published = FIRST_PORT + trial as u16;
     let port = format!("{published}:{PORT}");
-    // It is known everywhere before it has a task.
+    // The service is known on every node before it has a task.
     let create = ["service", "create", "-d", "--name", &name, "--network", "back", "-p", &port];
     manager.shoal(&[&create[..], &["--replicas", "0", IMAGE]].concat())?.ok()?;
     let mut virtual_address = None;
@@ -140,7 +140,7 @@ fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
     socket.send(&address_query(name))?;
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).context("no answer of the resolver")?;
-    // The one answer that is looked at is the last of the message, and its address the last of it.
+    // The relevant answer is the last in the message, and ends with its address.
     let count = u16::from_be_bytes([answer[6], answer[7]]);
     match answer[..length].last_chunk::<4>() {
         Some(address) if count > 0 => Ok(Some(Ipv4Addr::from(*address))),

@@ -20,8 +20,8 @@ use types::{
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRun {
     pub tasks: usize,
-    /// From snapshot to plan, all plans together; time of this thread on a CPU, as are all times
-    /// here: what else the machine does is not the scheduler's.
+    /// The total time from snapshot to plan. Like all times here, it is this thread's CPU time, so
+    /// other load on the machine doesn't count.
     pub planning: Duration,
     pub applying: Duration,
     pub plans: usize,

@@ -57,7 +57,7 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
         if started.elapsed() > TIMEOUT {
             bail!("nobody took over from {name} within {} s", TIMEOUT.as_secs());
         }
-        // A refusal comes at once, and the ones that elect need the CPUs too.
+        // Requests fail immediately, so sleep to leave CPU time for the election.
         std::thread::sleep(RETRY_PERIOD);
     }
     let took = started.elapsed();
@@ -68,7 +68,7 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
         let well = |line: &&String| *line == "Ready Leader" || *line == "Ready Reachable";
         Ok(lines.iter().filter(well).count() == 3)
     })?;
-    // The one that was away may not know yet who leads.
+    // The manager that was down may not know the leader yet.
     wait_until("its own view of the leader", LONG, || Ok(lab.host(1).leader().is_ok()))?;
     Ok(took.as_secs_f64() * 1e3)
 }

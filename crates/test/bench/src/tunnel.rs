@@ -113,7 +113,7 @@ fn containers(rounds: usize, wire: Underlay, senders: &[StreamSender]) -> Result
     Ok(rates(senders, &flows, &[], &what))
 }
 
-/// Of what each sender did in each round.
+/// Computes the rates from each sender's results in each round.
 fn rates(
     senders: &[StreamSender],
     ours: &[Vec<Flow>],

@@ -148,7 +148,7 @@ fn super_packet(outer: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Splits a frame into the segments that it becomes on the way, each behind its length.
+/// Splits a frame into its on-the-wire segments, each prefixed with its length.
 fn segments(frame: &[u8]) -> Vec<u8> {
     let header = OffloadHeader::parse(frame, 24).expect("a header");
     let mut packet = frame[24..].to_vec();
@@ -161,7 +161,7 @@ fn segments(frame: &[u8]) -> Vec<u8> {
     all
 }
 
-/// From 10.0.0.1 to 10.0.0.2, with a pushed end; lengths are filled in.
+/// From 10.0.0.1 to 10.0.0.2, with PSH set. The lengths are filled in later.
 const IP_TCP: [u8; 40] = [
     0x45, 0, 0, 0, 0, 1, 0x40, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 0x9c, 0x40, 0, 80, 0, 0,
     0, 1, 0, 0, 0, 1, 0x50, 0x18, 1, 0, 0, 0, 0, 0,
@@ -215,8 +215,7 @@ pub(crate) fn checked_network() -> (Snapshot, Network) {
     (fixture(CLUSTER).view, network)
 }
 
-/// Returns the report of one of the network's nodes on its paths: to itself, to a node that is
-/// there, and to one that is unknown.
+/// Returns a node's report on its paths to itself, a known node and an unknown node.
 fn network_check() -> Vec<u8> {
     let (view, network) = checked_network();
     let tunnel = TunnelCheck {
@@ -291,7 +290,7 @@ fn shim_frames() -> Vec<u8> {
     .concat()
 }
 
-/// One network, a service with a virtual address and one by its tasks.
+/// One network, with one VIP service and one DNS round-robin service.
 pub(crate) fn network_map() -> NetworkMapUpdate {
     let id = |number| Id::from_u128(number).expect("a small number");
     let network = NetworkId(id(1));
@@ -394,7 +393,7 @@ fn layer() -> Vec<u8> {
         header.set_entry_type(kind);
         header.set_mode(0o755);
         header.set_size(content.len() as u64);
-        // Set by hand: the library refuses names that lead out.
+        // Set the name directly, because the library rejects paths that escape the archive.
         let field = &mut header.as_old_mut().name;
         field[..name.len()].copy_from_slice(name.as_bytes());
         header.as_old_mut().linkname[..link.len()].copy_from_slice(link.as_bytes());

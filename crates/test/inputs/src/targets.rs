@@ -61,7 +61,7 @@ pub const TARGETS: [Target; 34] = [
 /// The target of that name.
 ///
 /// # Panics
-/// When there is none.
+/// Panics if no target has that name.
 #[must_use]
 pub fn target(name: &str) -> Target {
     *TARGETS.iter().find(|target| target.name == name).expect("the name of a target")
@@ -107,7 +107,8 @@ fn compose_file(bytes: &[u8]) {
     }
 }
 
-/// The same bytes as a Dockerfile and as its ignore file. Inputs stand before their steps.
+/// Parses the bytes both as a Dockerfile and as its ignore file. A step's inputs must come before
+/// it.
 fn dockerfile(bytes: &[u8]) {
     use dockerfile::{
         Dockerfile, IgnorePatterns, PlanInputs, PlanOutcome, PlannerOptions, parse_ignore_file,
@@ -170,7 +171,7 @@ fn proposal(bytes: &[u8]) {
     let again = wire::encode_proposal(&proposal);
     let read = wire::decode_proposal(&again).expect("what was written is read");
     assert_eq!(wire::encode_proposal(&read), again);
-    // Any proposal may be applied to any state: it is refused, or the state is sound.
+    // Applying any proposal to any state must either fail or leave a valid state.
     let mut view = state::Snapshot::default();
     for atom in &proposal.change_sets {
         let stamp = state::EntryStamp { index: view.index() + 1, time: proposal.time };
@@ -189,7 +190,7 @@ fn snapshot(mut bytes: &[u8]) {
     wire::decode_snapshot(&mut again.as_slice()).expect("what was written is read");
 }
 
-/// Checks that a node's report on a network is bounded, and that it may be judged whatever it is.
+/// Checks that a node's network report is bounded, and that any report can be evaluated.
 fn network_check(bytes: &[u8]) {
     let Some(check) = wire::fuzzing::network_check(bytes) else { return };
     assert!(check.paths.len() <= limits::CHECK_PATHS_MAX);
@@ -231,7 +232,7 @@ fn backup_documents(bytes: &[u8]) {
 }
 
 fn shim_frames(bytes: &[u8]) {
-    // In two pieces: a frame may be cut anywhere.
+    // Feed it in two pieces, because a frame may be split anywhere.
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let mut requests = FrameDecoder::default();
     let mut reports = FrameDecoder::default();
@@ -253,11 +254,11 @@ fn netd_question(bytes: &[u8]) {
     resolver.apply(&network_map);
     let networks: Vec<_> = network_map.networks.iter().map(|part| part.id).collect();
     netd::fuzzing::query(bytes, &mut resolver, &networks);
-    // Nobody else's names are given to one that is on no network.
+    // A client that is on no network must not resolve other containers' names.
     netd::fuzzing::query(bytes, &mut resolver, &[]);
 }
 
-/// To the question that the seed answers.
+/// Parses a response to the query that the seed answers.
 fn netd_server_answer(bytes: &[u8]) {
     netd::fuzzing::upstream_response(bytes, &dns_query("www.example", 1));
 }
@@ -275,7 +276,7 @@ fn layer(bytes: &[u8]) {
     images::fuzzing::layer(bytes, &first, &[]);
     let count = |path: &Path| std::fs::read_dir(path).expect("it is there").count();
     let before = count(&first);
-    // On top of itself, as its own names are what it can say something about.
+    // Apply the layer on top of itself, so that its entries refer to existing paths.
     images::fuzzing::layer(bytes, &second, std::slice::from_ref(&first));
     assert_eq!(count(&first), before, "a layer changed the one below");
     assert_eq!((count(dir.path()), count(&beside)), (3, 0), "a layer left its folder");

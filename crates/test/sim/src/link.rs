@@ -31,7 +31,7 @@ struct Inner {
     /// The managers that each host has dialled.
     dialled: BTreeMap<usize, Vec<usize>>,
     random: IdGenerator,
-    /// Of each host; those of the managers come first.
+    /// One per host, with the managers first.
     gates: Vec<SuspendGate>,
 }
 
@@ -62,7 +62,7 @@ impl SimNetwork {
         }
     }
 
-    /// A manager's dispatcher has begun, or (`None`) its daemon has died.
+    /// Registers a manager's dispatcher, or removes it (`None`) when its daemon dies.
     pub(crate) fn set_manager(&self, manager: usize, handle: Option<DispatcherHandle>) {
         let mut inner = self.lock();
         match handle {
@@ -74,7 +74,7 @@ impl SimNetwork {
         }
     }
 
-    /// A host's daemon has died: its links end.
+    /// Closes the links of a host whose daemon has died.
     pub(crate) fn close_host(&self, host: usize) {
         self.lock().close(|(other, _)| other == host);
     }
@@ -97,7 +97,7 @@ impl SimNetwork {
 
     fn delay(&self) -> Duration {
         let mut inner = self.lock();
-        // Mostly quick, now and then slow.
+        // Delays are usually short and occasionally long.
         let wait = match inner.random.random_below(50) {
             0 => inner.random.random_below(1_500),
             _ => 1 + inner.random.random_below(15),
@@ -146,7 +146,7 @@ impl Inner {
     }
 }
 
-/// One host's way to the managers.
+/// Connects one host to the managers.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub net: SimNetwork,
@@ -185,7 +185,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
             inner.open.push((self.host, manager, down.abort_handle()));
         }
         handle.attach(self.node, format!("10.0.0.{}", self.host + 1), manager_end).await;
-        // A follower's redirect and the end of its link may be there before the node has spoken.
+        // A follower may redirect and close the link before the node has sent anything.
         sleep(self.net.delay()).await;
         Ok(node_end)
     }

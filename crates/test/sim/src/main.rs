@@ -33,7 +33,7 @@ struct Args {
     log: Option<String>,
 }
 
-/// The time of the simulated world, as its first node has it.
+/// The simulated time on the first node.
 struct VirtualTime;
 
 impl FormatTime for VirtualTime {
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     let next = AtomicU64::new(args.seed);
     let failed = AtomicU64::new(0);
     let end = args.seed.saturating_add(args.count);
-    // A log of several worlds at once could not be read.
+    // Interleaved logs of several simulations would be unreadable.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = if args.log.is_some() { 1 } else { cores };
     std::thread::scope(|scope| {
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 fn run_seed(plan: SimPlan) -> bool {
     let outcome = run(plan);
     let verdict = outcome.violation.as_deref().unwrap_or("ok");
-    // A reader that has gone away does not end the run.
+    // A closed pipe doesn't stop the run.
     let _ = write!(
         std::io::stdout().lock(),
         "seed {}: {verdict} (digest {:016x}, {} entries, {} events)\n{}",

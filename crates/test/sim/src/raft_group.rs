@@ -26,7 +26,7 @@ const TICK: Duration = Duration::from_millis(10);
 struct Member {
     alive: bool,
     gate: SuspendGate,
-    /// Has stood still, or did a moment ago: it has not heard who leads since then.
+    /// The manager is or was recently suspended, and hasn't learned the current leader since.
     deaf_for: Millis,
     applied: usize,
     view: Snapshot,
@@ -41,7 +41,7 @@ struct Inner {
     leader: Option<usize>,
     term: u64,
     lost_for: Millis,
-    /// Pairs of managers that do not hear each other.
+    /// Pairs of managers that can't reach each other.
     cut: BTreeSet<(usize, usize)>,
     random: IdGenerator,
     /// Running digest of everything that was applied.
@@ -115,7 +115,7 @@ impl RaftGroup {
         let mut inner = self.lock();
         inner.seats[seat].alive = alive;
         if alive {
-            // A restarted daemon reads its log anew; watchers of the old one are gone.
+            // A restarted daemon replays its log, and the old daemon's watchers are gone.
             inner.seats[seat].changes = ChangeLog::default();
             inner.seats[seat].deaf_for = Millis::ZERO;
             inner.publish_leadership();
@@ -263,7 +263,7 @@ impl Inner {
         AppliedProposal { index, results }
     }
 
-    /// Appends when a majority can hear the leader.
+    /// Appends an entry if the leader can reach a majority.
     fn append(
         &mut self,
         seat: usize,
@@ -317,9 +317,9 @@ impl Store for SimStore {
         };
         sleep(Duration::from_millis(wait)).await;
         let applied = self.group.lock().append(self.seat, term, &proposal);
-        // Whoever stood still when the answer came hears it late.
+        // A suspended caller gets the response only after it resumes.
         gate.wait_until_resumed().await;
-        // Now and then the answer is lost: the entry is in the log all the same.
+        // Occasionally the response is lost although the entry is in the log.
         if unlucky && applied.is_ok() { Err(ProposeError::TimedOut) } else { applied }
     }
 

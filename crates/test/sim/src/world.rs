@@ -46,17 +46,17 @@ pub struct SimPlan {
     pub kind: Scenario,
     /// Simulated time with faults.
     pub chaos: Millis,
-    /// Of maintenance: the entry of the log after which the leader is lost, once.
+    /// In the maintenance scenario, the log entry after which the leader fails once.
     pub leader_lost_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// Everything fails now and then.
+    /// Every component fails occasionally.
     Faults,
-    /// Nothing does but the leader, while all is changed.
+    /// Only the leader fails, while the user keeps changing the cluster.
     Maintenance,
-    /// A database with copied volumes, among hosts that fail and whose clocks differ by 5 %.
+    /// A database with replicated volumes, on hosts that fail and whose clocks differ by 5%.
     Volumes,
 }
 
@@ -82,11 +82,11 @@ pub struct SimOutcome {
     /// Entries of the log.
     pub entries: u64,
     pub faults: u64,
-    /// Copies of volumes that were opened: after a failover, and after a move.
+    /// The number of promotions after a failover, and after a move.
     pub openings: (u64, u64),
     /// The first violation.
     pub violation: Option<String>,
-    /// Services and tasks as they stood then.
+    /// The services and tasks at the time of the violation.
     pub state: String,
 }
 
@@ -374,7 +374,7 @@ impl World {
     /// Waits until every update has finished, repairs the services that cannot run, and waits for
     /// convergence.
     async fn settle(&mut self) -> Result<(), String> {
-        // What they mend may fail once more, and be rolled back to what was wrong.
+        // A repair may fail too, and be rolled back to the broken version.
         for _ in 0..REPAIR_ATTEMPTS_MAX {
             self.wait_for(|world, _| check_updates(&world.group.committed())).await?;
             if !self.repair().await {
@@ -513,7 +513,7 @@ impl World {
                 self.start_daemon(number);
             }
         }
-        // A mended host may have been the other end of a cut that still stands.
+        // A repaired host may be the other end of a partition that is still in place.
         for number in 0..self.plan.hosts {
             if self.hosts[number].cut_until.is_some() {
                 self.cut(number, true);

@@ -4,7 +4,7 @@
 
 use sim::{Scenario, SimPlan, run};
 
-/// Each half in a test of its own, so that both cores work.
+/// The seeds are split across two tests, so that they use two cores.
 fn run_seed(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let outcome = run(SimPlan::new(seed));
@@ -31,7 +31,7 @@ fn a_seed_is_replayed_bit_for_bit() {
     assert_ne!(first.digest, run(SimPlan::new(8)).digest);
 }
 
-/// Updates, rollbacks and drains go on where the old leader stopped, wherever that was.
+/// Updates, rollbacks and drains continue wherever the old leader stopped.
 #[test]
 fn maintenance_survives_the_loss_of_its_leader_after_each_entry() {
     for seed in [4, 12] {
@@ -59,7 +59,7 @@ fn volumes_never_have_two_writers() {
     assert!(failovers >= 12 && moves >= 6, "too little has happened");
 }
 
-/// The leader is stopped, and is elected again before its loops hear that another one has led.
+/// The leader is suspended, and is re-elected before its loops learn that another manager has led.
 #[test]
 fn a_leader_that_was_held_up_does_not_fail_over_on_old_silences() {
     assert_eq!(run(SimPlan::for_volumes(69)).violation, None);

@@ -68,7 +68,7 @@ fn number_of(kind: u128, name: &str) -> Id {
 /// Builds the snapshot that `text` describes.
 ///
 /// # Panics
-/// On a line that makes no sense.
+/// Panics on an invalid line.
 #[must_use]
 pub fn fixture(text: &str) -> Fixture {
     let mut builder = Builder::default();
@@ -434,7 +434,7 @@ fn set_task(task: &mut TaskSpec, key: &str, value: &str) -> Option<()> {
             .device_requests
             .push(DeviceRequest { device_ids: vec![value.to_owned()], ..DeviceRequest::default() }),
         "image" => value.clone_into(&mut task.container.image),
-        // Words of a fixture have no blanks.
+        // Fixture tokens can't contain spaces.
         "constraint" => task.placement.constraints.push(value.replace("soft:", "prefer ")),
         "spread" => task.placement.spread.push(value.to_owned()),
         "max" => task.placement.max_replicas = value.parse().ok()?,

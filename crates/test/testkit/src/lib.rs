@@ -18,7 +18,7 @@ pub use harness::{Test, run_tests};
 pub use print::print_plan;
 pub use skip::skip;
 
-/// Compares two texts line by line, blanks at the ends of lines and comments (`#`) aside.
+/// Compares two texts line by line, ignoring trailing spaces and `#` comments.
 ///
 /// # Panics
 /// When they differ, with both printed in full.

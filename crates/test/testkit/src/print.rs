@@ -25,7 +25,7 @@ pub fn print_plan(view: &Snapshot, plan: &Plan) -> String {
     name_tasks(view, &out)
 }
 
-/// Puts the names of tasks in place of their identities.
+/// Replaces task IDs with task names.
 fn name_tasks(view: &Snapshot, text: &str) -> String {
     let word = |word: &str| word.parse().map_or_else(|_| word.to_owned(), |id| task_name(view, id));
     let line = |line: &str| line.split(' ').map(word).collect::<Vec<_>>().join(" ");
@@ -74,7 +74,7 @@ fn print_change(out: &mut String, view: &Snapshot, change: &Change) {
     out.push('\n');
 }
 
-/// Changes that remember something of a service.
+/// Prints the changes that store state about a service.
 fn print_service_change(view: &Snapshot, change: &Change) -> String {
     match change {
         Change::SetRestartHistory { service, slot, tally } => {
@@ -153,7 +153,7 @@ fn node_name(view: &Snapshot, id: NodeId) -> String {
     view.node(id).map_or_else(|| decode(id.0.as_u128()), |n| n.hostname().to_owned())
 }
 
-/// The name that a fixture's identity was made of.
+/// Returns the name that a fixture's ID was derived from.
 fn decode(number: u128) -> String {
     let bytes = number.to_be_bytes();
     bytes[2..].iter().take_while(|b| **b != 0).map(|b| char::from(*b)).collect()

@@ -58,7 +58,7 @@ fn is_listed(entry: &str, edge: &Edge<'_>, to: &str) -> bool {
 struct Edge<'a> {
     from: &'a str,
     name: &'a str,
-    /// Its path when the dependency is a crate of ours.
+    /// The dependency's path, if it is a workspace crate.
     to: Option<&'a str>,
     is_dev: bool,
 }
@@ -150,7 +150,7 @@ impl Rules {
     }
 }
 
-/// `*` is everything, `core/*` one directory, anything else itself.
+/// `*` matches everything, `core/*` matches one directory, and anything else matches literally.
 fn matches(pattern: &str, place: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => place.starts_with(prefix),
@@ -175,7 +175,7 @@ fn table(text: &str, name: &str) -> Result<Vec<Vec<String>>> {
     Ok(rows)
 }
 
-/// `a, b` in a cell; a dash stands for nothing.
+/// Splits a cell like `a, b`. A dash means none.
 fn items(cell: &str) -> Vec<String> {
     cell.split(',')
         .map(|item| item.trim().trim_matches('`'))

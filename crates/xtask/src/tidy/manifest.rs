@@ -24,7 +24,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
         used.extend(sections(&table).flat_map(|(_, table)| table.keys().cloned()));
         let stand_in = path.starts_with(root.join("crates/patches"));
         let found = violations(&table).into_iter();
-        // What stands in for a crate has that crate's version.
+        // A patched crate has the version of the crate that it replaces.
         let found = found.filter(|text| !(stand_in && text.starts_with("`version.workspace ")));
         findings.extend(found.map(|text| Finding::whole(file, text)));
     }

@@ -65,7 +65,7 @@ fn follow(path: &Path, is_root: bool, reached: &mut BTreeSet<PathBuf>) -> Result
     Ok(())
 }
 
-/// Files that the module in `path` may name, existing or not.
+/// Returns the files that the module in `path` may refer to, whether or not they exist.
 fn children(path: &Path, text: &str, is_root: bool) -> Vec<PathBuf> {
     let code = blank(text);
     let dir = path.parent().unwrap_or(Path::new("")).to_path_buf();

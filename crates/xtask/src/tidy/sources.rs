@@ -220,7 +220,7 @@ const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 /// A table of cases may be longer than code, within reason.
 const TEST_LINES_MAX: usize = 140;
-/// The only crates that may call into the kernel or C directly.
+/// The only code that may use `unsafe`.
 const UNSAFE_ALLOWED: &[&str] = &[
     "crates/containers/logs/src/driver",
     "crates/containers/runtime",

@@ -76,8 +76,8 @@ impl Rng {
     }
 }
 
-/// Returns request bodies and the paths that they may be sent to, before they are bent. Nothing
-/// here leaves the host.
+/// Returns valid request bodies and their paths, before mutation. None of them reaches beyond the
+/// host.
 fn bodies() -> Vec<(&'static str, Value)> {
     let service = json!({
         "Name": "any", "Labels": { "a": "b" },
@@ -160,7 +160,7 @@ fn request(dice: &mut Rng) -> (String, Request<Body>) {
     (format!("POST {path} {text}"), request.unwrap())
 }
 
-/// `true` if Docker's daemon answers with such a status, too.
+/// Returns `true` if the Docker daemon responds with this status too.
 fn docker_does_the_same(status: StatusCode, message: &str) -> bool {
     matches!(status.as_u16(), 501 | 503) || message.contains("update out of sequence")
 }
@@ -182,7 +182,7 @@ fn every_request_gets_a_response_with_a_reason() {
             let answer = responded.unwrap_or_else(|_| panic!("no answer: {shown}")).unwrap();
             let status = answer.status();
             if status.is_success() {
-                // Some lists go on until their reader leaves.
+                // Some endpoints stream until the client disconnects.
                 line = open(host).await;
                 continue;
             }

@@ -2,7 +2,7 @@
 
 use integration::{CommandOutput, Host, IMAGE, LONG, containers, joined, program, wait_until};
 
-/// As a script would give it.
+/// Passes the unlock key as a script would.
 fn unlock(host: &Host, key: &str) -> CommandOutput {
     let program = program("shoal", "SHOAL_BIN", false).unwrap();
     let program = program.display();
@@ -60,7 +60,7 @@ fn a_locked_manager_waits_for_its_key_while_containers_keep_running() {
     shoal(&["swarm", "unlock-key", "--rotate"]);
     let second = shoal(&["swarm", "unlock-key", "-q"]).trim().to_owned();
     assert_ne!(first, second);
-    // Both open it until the files have the new one alone.
+    // Both keys work until the files have been re-encrypted with the new one.
     wait_until("the first key to be of no use", LONG, || {
         restart();
         let opened = unlock(host, &first).code == 0;

@@ -161,7 +161,8 @@ fn compose_builds_what_is_missing_or_asked_for() {
     let mut watch = Command::new(program).args(args).current_dir(&site.dir).spawn().unwrap();
     let mut round = 0;
     let rebuilt = wait_until("the new container, and files in it", LONG, || {
-        // Written again now and then: nothing says when the command has begun to look.
+        // Rewrite the file periodically, because there is no signal that the command has started
+        // watching.
         if round % 20 == 0 {
             site.write("src/skipped.tmp", "");
             site.write("src/page", "5");

@@ -40,7 +40,8 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     let old = token(first);
     let before = shoal(&["swarm", "ca"]);
 
-    // A node that is away would be locked out: it is waited for, and both authorities count.
+    // The rotation waits for a node that is down, which would otherwise be locked out. Both CAs are
+    // trusted meanwhile.
     away.kill().unwrap();
     assert_eq!(shoal(&["swarm", "ca", "--rotate", "-d"]), "");
     wait_until("the nodes that are there to follow", LONG, || {
@@ -75,7 +76,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     let kept: Vec<_> = first.wait_for_running("web", 4, LONG).unwrap();
     assert!(tasks.iter().all(|task| kept.iter().any(|now| now.id == task.id)), "{kept:?}");
 
-    // Docker's own command waits until it is done, and shows the next one.
+    // The Docker CLI waits for the rotation to finish and prints the new CA.
     let between = shoal(&["swarm", "ca"]);
     let dir = lab.folder();
     let shown = first.docker(dir, &["swarm", "ca", "--rotate"]).unwrap().ok().unwrap();

@@ -61,12 +61,12 @@ fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
     };
     let before = expires().unwrap();
     worker.stop().unwrap();
-    // The manager renews its own certificate while the worker is away.
+    // The manager renews its own certificate while the worker is down.
     restart_at(manager, "+50m");
     wait_until("the manager's new certificate", LONG, || Ok(expires()? > before)).unwrap();
     restart_at(manager, "+65m");
 
-    // By its own clock, which is late, the worker's certificate is good.
+    // The worker's clock is behind, so it still considers its certificate valid.
     worker.start().unwrap();
     wait_until("the managers' refusal", LONG, || {
         anyhow::ensure!(worker.log().contains("CertificateExpired"), "{}", worker.log_tail(3));
@@ -79,7 +79,7 @@ fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
     })
     .unwrap();
 
-    // With the right time it says itself what is wrong and what to do, and that helps.
+    // With the correct time, the worker reports the problem and a fix that works.
     restart_at(worker, "+65m");
     wait_until("the reason on the worker", LONG, || {
         let info = worker.shoal(&["info", "--format", "{{.Swarm.Error}}"])?.ok()?;

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use integration::{joined, program};
 
-/// No daemon is here.
+/// A socket path on which no daemon listens.
 const NOWHERE: &str = "unix:///nonexistent/shoal.sock";
 
 fn shoal(args: &[&str]) -> Output {
@@ -81,7 +81,7 @@ fn colours_are_used_only_on_terminals_that_allow_them() {
     assert!(!text(&piped.stdout).contains("\u{1b}["), "a pipe has none");
 }
 
-/// As Docker's, but for the case that nobody can be asked.
+/// The behaviour matches Docker's, except when there is no terminal to ask on.
 #[test]
 fn removing_the_ingress_network_needs_confirmation() {
     let lab = joined(1, 0).unwrap();

@@ -25,7 +25,7 @@ pub(crate) enum Tool {
 const PLUGIN: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/compose/bin/docker-compose");
 
-/// Docker's plugin, or Shoal once more where that is not installed.
+/// Returns Docker's Compose plugin, or Shoal if the plugin isn't installed.
 fn other_tool() -> Tool {
     if Path::new(PLUGIN).is_file() {
         return Tool::Plugin;
@@ -102,7 +102,8 @@ impl<'a> Project<'a> {
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let inside = || self.run(Tool::Shoal, "exec shop-web-1 ls /src").out;
         self.write("src/skipped.tmp", "");
-        // Written again and again: nothing says when the command has begun to look.
+        // Keep rewriting the file, because there is no signal that the command has started
+        // watching.
         let copied = wait_until("the file to come", SHORT, || {
             self.write("src/page", "new");
             Ok(inside() == "page\n")

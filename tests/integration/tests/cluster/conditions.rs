@@ -3,7 +3,7 @@
 use integration::{Host, LONG, Lab, booted, wait_for, wait_until};
 use serde_json::Value;
 
-/// The conditions of the node named `name`, as `asked` knows them.
+/// Returns the conditions of the node `name`, as seen by the given host.
 fn conditions(requested: &Host, name: &str) -> anyhow::Result<String> {
     let args = ["node", "ls", "--format", "{{.Hostname}}|{{.Conditions}}"];
     let lines = requested.shoal(&args)?.lines()?;
@@ -65,7 +65,7 @@ fn a_leader_whose_clock_is_ahead_is_marked_and_another_leads() {
     wait_until("the other one to lead", LONG, || Ok(third.leader()? == third.name())).unwrap();
     second.start().unwrap();
 
-    // A clock that is right again is marked no more.
+    // The condition is cleared once the clock is correct again.
     lab.host(1).stop().unwrap();
     lab.host(1).set_wrapper_command(&[]);
     lab.host(1).start().unwrap();
@@ -90,10 +90,11 @@ fn a_full_disk_is_named_on_the_managers_node() {
     full.start().unwrap();
     init(&lab);
     let filler = full.data_dir().join("filler");
-    // The write fails when the disk is full, which is what it is for.
+    // The write is meant to fill the disk, so it fails.
     drop(std::fs::write(&filler, vec![1; 512 << 20]));
     let text = format!("disk full below {}", full.data_dir().display());
-    // The full one leads no more, and says itself what the others say of it.
+    // The manager with the full disk is no longer the leader, and all managers report its
+    // condition.
     for requested in lab.hosts().iter().rev() {
         wait_for_condition(requested, "h1", &text);
     }

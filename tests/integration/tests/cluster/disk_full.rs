@@ -6,7 +6,7 @@ use std::process::Command;
 
 use integration::{Host, IMAGE, LONG, Lab, wait_until};
 
-/// A small file system below a host's data directory, gone with the test.
+/// A small file system under a host's data directory, which is removed with the test.
 struct SmallDisk<'a>(&'a Host);
 
 impl<'a> SmallDisk<'a> {
@@ -21,7 +21,7 @@ impl<'a> SmallDisk<'a> {
     /// Fills it to the last byte.
     fn fill(&self) {
         let path = self.0.data_dir().join("filler");
-        // The write fails when the disk is full, which is what it is for.
+        // The write is meant to fill the disk, so it fails.
         drop(fs::write(path, vec![1; 512 << 20]));
     }
 

@@ -79,7 +79,7 @@ fn addresses(message: &Message) -> BTreeSet<IpAddr> {
     message.answers.iter().filter_map(address).collect()
 }
 
-/// Of a name that must be there, with the seconds for which they may be kept.
+/// Returns the addresses of a name that must exist, with their TTL.
 fn found(netns: &Path, name: &str, kind: RecordType) -> Result<(BTreeSet<IpAddr>, u32)> {
     let answer = send_query(netns, name, kind)?;
     let code = answer.metadata.response_code;
@@ -106,7 +106,7 @@ impl UpstreamServer {
             Ok((UdpSocket::bind((address, 53))?, TcpListener::bind((address, 53))?))
         });
         let (udp, tcp) = sockets.unwrap();
-        // They end with this program.
+        // The threads end with the test process.
         std::thread::spawn(move || {
             let mut buffer = [0; 4_096];
             while let Ok((length, from)) = udp.recv_from(&mut buffer) {
@@ -188,7 +188,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
         assert!(text.lines().any(|line| line == "options ndots:0"), "{text}");
     }
 
-    // Applications on all addresses, by both protocols, are no one's hindrance.
+    // Applications can still listen on all addresses, with both TCP and UDP.
     let netns = lab.host_of(&tasks[0]).task_netns(&tasks[0].id);
     let own = found(&netns, &format!("{}.{}", tasks[0].name, tasks[0].id), RecordType::A).unwrap();
     let own = *own.0.first().unwrap();
@@ -208,7 +208,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
     assert_eq!(udp.recv(&mut output).unwrap(), b"to the application".len());
     tcp.accept().unwrap();
 
-    // Cut off, a node says what it last knew.
+    // A partitioned node responds with the last records that it knew.
     let third = lab.host(3);
     let there = tasks.iter().find(|task| task.node == "h3").expect("they are spread");
     let netns = third.task_netns(&there.id);
@@ -250,7 +250,7 @@ fn answers_of(netns: &Path, tasks: &[Task], of_its_own: bool) {
     assert!(whole("tasks.db", RecordType::AAAA).0.iter().all(IpAddr::is_ipv6));
     let (turns, ttl) = found(netns, "turns", RecordType::A).unwrap();
     assert!(turns.len() == 2 && ttl == 1, "{turns:?} for {ttl} s");
-    // The name is there, the type is not.
+    // The name exists, but has no record of this type.
     let none = send_query(netns, "db", RecordType::MX).unwrap();
     assert_eq!((none.metadata.response_code, none.answers.len()), (ResponseCode::NoError, 0));
 
@@ -309,7 +309,7 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     assert_eq!(server.count(), 1);
     let by_tcp = query_over_tcp(&netns, "tcp.example.org", RecordType::A).unwrap();
     assert_eq!((addresses(&by_tcp), server.count()), (others(), 2));
-    // What the server said is remembered.
+    // The upstream server's response is cached.
     let (again, ttl) = found(&netns, "WWW.example.org", RecordType::A).unwrap();
     assert!(again == others() && ttl <= 300 && server.count() == 2, "{again:?} for {ttl} s");
 
@@ -320,7 +320,8 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     }
     assert_eq!(server.count(), 2, "nobody was asked");
 
-    // Connected while nobody says which networks are internal: it stays as it was, also then.
+    // A container that is connected while it is unknown which networks are internal keeps its
+    // previous behaviour.
     let host = lab.host(2);
     host.cut().unwrap();
     host.kill().unwrap();
@@ -333,7 +334,7 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     manager.wait_for_nodes(2, LONG).unwrap();
     assert_eq!(code(&inside, "n3.example.org", RecordType::A), ResponseCode::NXDomain);
 
-    // Another server for the same service: its containers are new, and ask that one.
+    // Changing the DNS server replaces the containers, and the new ones use that server.
     let change = ["--dns-rm", client.address(), "--dns-add", manager.address()];
     let change = [&["service", "update", "--wait-timeout", "1m"], &change[..], &["web"]].concat();
     let second = UpstreamServer::start(manager, manager.address().parse().unwrap());
@@ -344,7 +345,7 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     assert_eq!(second.count(), 1);
 }
 
-/// Its first process; for hosts whose mounts are not to be seen from here.
+/// Returns the container's first process, for hosts whose mounts aren't visible from here.
 fn process_of(task: &Task) -> Option<PathBuf> {
     std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).find(|process| {
         let read = |name: &str| std::fs::read_to_string(process.join(name)).unwrap_or_default();
@@ -376,7 +377,7 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     assert_eq!(text, "nameserver 127.0.0.11\nsearch lab.example\noptions ndots:0\n");
 }
 
-/// A client that asks for `tasks.db` and goes where it is sent, without a pause.
+/// A client that keeps resolving `tasks.db` and connecting to the result.
 struct Follower {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<(usize, Vec<String>)>,
@@ -416,7 +417,8 @@ impl Follower {
     }
 }
 
-/// A node that has learned that a task leaves gives its address no more, long before it is gone.
+/// Once a node learns that a task is stopping, it stops returning its address, well before the task
+/// exits.
 #[test]
 fn no_name_resolves_to_a_task_that_has_stopped() {
     let lab = joined(1, 2).unwrap();

@@ -11,7 +11,7 @@ use integration::{CommandOutput, IMAGE, LONG, Lab, joined, wait_until};
 const LINES: &str = include_str!("docker.txt");
 const STACK: &str = include_str!("stack.yml");
 
-/// One command and what follows from it.
+/// A command and its expected result.
 #[derive(Debug, Default)]
 struct Case {
     host: usize,
@@ -41,7 +41,7 @@ fn read(text: &str) -> Vec<Case> {
         }
     }
     for case in &mut cases {
-        // An empty line before the next part of the file is none of the output.
+        // A blank line before the next section isn't part of the output.
         while case.out.last().is_some_and(String::is_empty) {
             case.out.pop();
         }
@@ -100,8 +100,8 @@ fn differences(case: &Case, answer: &CommandOutput) -> String {
     text
 }
 
-/// The current command, as `tests/clients/docker` has installed it. `None`: there is none, or
-/// `DOCKER_BIN` names the one that is wanted.
+/// Returns the latest Docker CLI, as installed by `tests/clients/docker`. Returns `None` if it is
+/// missing or `DOCKER_BIN` is set.
 fn current() -> Option<PathBuf> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
     let path = Some(PathBuf::from(path)).filter(|path| path.is_file());
@@ -129,7 +129,7 @@ fn the_docker_cli_drives_a_cluster() {
         settle(&lab, case);
         let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
         let host = lab.host(case.host);
-        // Both ask, and change things by turns.
+        // Both clients run the read-only commands, and take turns with the others.
         let asks = only_reads(case);
         let turn = number % 2 == 0;
         let old = current.is_none() || asks || turn;
@@ -189,8 +189,7 @@ fn a_node_outside_a_cluster_returns_dockers_error() {
     assert_eq!(docker(&["swarm", "leave", "--force"]).ok().unwrap(), "Node left the swarm.\n");
 }
 
-/// Checks the behaviour that a current docker command, or a program with its library, meets on one
-/// node.
+/// Checks what the latest Docker CLI, or a program that uses its library, sees on one node.
 #[test]
 fn the_latest_docker_cli_works() {
     let Some(program) = current() else {
@@ -207,7 +206,7 @@ fn the_latest_docker_cli_works() {
     let output = |line: &str| docker(line).ok().unwrap().trim().to_owned();
     let ip = host.address();
     output(&format!("swarm init --advertise-addr {ip}"));
-    // Settings count for a cluster that begins anew, too.
+    // The settings also apply when a new cluster is forced.
     output(&format!("swarm init --force-new-cluster --autolock --advertise-addr {ip}"));
     assert!(output("swarm unlock-key -q").starts_with("SWMKEY-"));
     std::fs::write(lab.folder().join("file"), "x").unwrap();

@@ -11,7 +11,7 @@ use integration::{
     joined, load_image, wait_until, whoami_with_marker,
 };
 
-/// Word that is sent on the encrypted network; `PLAIN` is the one for the network beside it.
+/// The marker that is sent on the encrypted network. `PLAIN` is sent on the unencrypted one.
 const SECRET: &str = "word-of-the-encrypted-network";
 const PLAIN: &str = "word-of-the-plain-network";
 
@@ -120,7 +120,7 @@ fn address_on(lab: &Lab, task: &Task) -> IpAddr {
     net.split('/').next().unwrap().parse().unwrap()
 }
 
-/// Network namespace that a host's node has for a network, and the device in it that leads out.
+/// A node's network namespace for one network, and its outbound device.
 struct Sandbox {
     path: PathBuf,
     vni: u32,
@@ -152,8 +152,8 @@ impl Sandbox {
         words.nth(1).unwrap().to_owned()
     }
 
-    /// Makes the device anew, as it should never be: in the namespace of the host, and with its
-    /// routes; it leads to the addresses of `others`.
+    /// Re-creates the device in the host's namespace, where it bypasses encryption, with routes to
+    /// the addresses of `others`.
     fn recreate_unencrypted(&self, host: &Host, others: &[(&Self, &Host)]) {
         let hardware = self.mac_address();
         let routes = self.run("ip route show table all dev vx");
@@ -199,7 +199,7 @@ fn on_host(host: &Host, line: &str) -> String {
     host.inside(words[0], &words[1..]).unwrap().ok().unwrap()
 }
 
-/// A VXLAN packet in clear with a datagram from one task to port 9 of another.
+/// Builds an unencrypted VXLAN packet with a datagram from one task to port 9 of another.
 fn forged(vni: u32, hardware: [&str; 2], ends: [IpAddr; 2]) -> Vec<u8> {
     let [_, a, b, c] = vni.to_be_bytes();
     let mut packet = vec![8, 0, 0, 0, a, b, c, 0];
@@ -228,10 +228,10 @@ fn an_encrypted_network_leaks_nothing_while_daemons_and_netd_die() {
     let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
     nets.assert_no_cleartext(&capture);
-    // The daemon alone: the tunnel goes on.
+    // The tunnel keeps working if only the daemon is killed.
     third.kill().unwrap();
     nets.all_cross();
-    // Nobody encrypts: the plain network goes on.
+    // Without netd nothing is encrypted, but the plain network keeps working.
     third.kill_netd().unwrap();
     for (from, to) in [(1, 3), (3, 1), (2, 3), (3, 2)] {
         nets.crosses("secret", from, to).unwrap_err();
@@ -254,7 +254,7 @@ fn a_wrong_forwarding_entry_leaks_nothing_and_is_repaired() {
     let vni = nets.vnis.0;
     let here = Sandbox::new(second, vni);
     let there = Sandbox::new(third, vni);
-    // Nobody mends it meanwhile.
+    // Freeze the daemon, so that it can't repair the device.
     second.freeze().unwrap();
     let to = there.mac_address();
     here.run(&format!("bridge fdb replace {to} dev vx dst {} self permanent", third.address()));
@@ -267,7 +267,7 @@ fn a_wrong_forwarding_entry_leaks_nothing_and_is_repaired() {
     nets.assert_no_cleartext(&capture);
 }
 
-/// Control for the other tests: shows that they would hear something.
+/// A control for the other tests, which shows that the capture would detect a leak.
 #[test]
 fn the_capture_sees_an_unencrypted_device_until_it_is_recreated() {
     let nets = Nets::new();
@@ -280,7 +280,7 @@ fn the_capture_sees_an_unencrypted_device_until_it_is_recreated() {
     for host in hosts {
         host.freeze().unwrap();
     }
-    // Both in the wrong namespace, and without the belt.
+    // Put both devices in the wrong namespace, and remove the firewall safeguard.
     for (own, other) in [(0, 1), (1, 0)] {
         on_host(hosts[own], "nft flush ruleset");
         sandboxes[own].recreate_unencrypted(hosts[own], &[(&sandboxes[other], hosts[other])]);
@@ -331,7 +331,7 @@ fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
     let send = |from: &Host, packet: &[u8]| {
         let packet = packet.to_vec();
         let to = third.port_v4(4789);
-        // The belt says to the sender that it may not.
+        // The firewall safeguard makes the send fail.
         let _ = in_namespace(&from.netns(), move || {
             Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(&packet, to)?)
         });
@@ -346,10 +346,10 @@ fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
         }
     }
     secret.recv(&mut [0; 16]).unwrap_err();
-    // It is the network that makes the difference: a member's packet of the plain one is taken.
+    // The network makes the difference: a member's packet for the plain network is accepted.
     send(second, &of_plain);
     plain.recv(&mut [0; 16]).unwrap();
-    // A stranger's is not.
+    // A packet from outside the cluster is dropped.
     send(nets.lab.client(), &of_plain);
     plain.recv(&mut [0; 16]).unwrap_err();
     wait_until("the condition", LONG, || {
@@ -387,11 +387,11 @@ fn keys_rotate_under_load_without_packet_loss() {
             wait_until("datagrams", LONG, || Ok(streams[0].sent() > count)).unwrap();
         };
         sent(u64::from(RATE) / 2);
-        // One node is told 300 ms after the others.
+        // One node gets the new keys 300 ms after the others.
         third.freeze().unwrap();
         let rotate = ["swarm", "rotate-network-key", "--detach"];
         manager.shoal(&rotate).unwrap().ok().unwrap();
-        // Meanwhile there is no other one.
+        // A second rotation is rejected meanwhile.
         let rejected = manager.shoal(&rotate).unwrap().failure().unwrap();
         assert!(rejected.contains("h3"), "{rejected}");
         std::thread::sleep(Duration::from_millis(300));
@@ -422,7 +422,7 @@ const DATAGRAM: usize = 1_300;
 /// Of [`DATAGRAM`] bytes: 20 Mb/s, which a debug build carries.
 const RATE: u32 = 1_923;
 
-/// It does not know that it is none any more, and goes on sending.
+/// The node doesn't know that it was removed, and keeps sending.
 #[test]
 fn a_removed_node_stops_being_a_peer_at_once() {
     let nets = Nets::new();
@@ -446,7 +446,7 @@ fn a_removed_node_stops_being_a_peer_at_once() {
 
 #[test]
 fn a_peer_is_followed_to_another_address() {
-    // It names no address of its own.
+    // The node doesn't specify its own address.
     let lab = booted(3).unwrap();
     let manager = lab.host(1);
     manager.shoal(&["swarm", "init", "--advertise-addr", manager.address()]).unwrap().ok().unwrap();
@@ -459,7 +459,7 @@ fn a_peer_is_followed_to_another_address() {
     let third = nets.lab.host(3);
     let capture = Capture::start(&nets.lab, &[SECRET, PLAIN]).unwrap();
     nets.all_cross();
-    // With the first address its network's others go, too.
+    // Removing the first address also removes the others in its subnet.
     on_host(third, "ip addr add 10.254.0.33/24 dev eth0");
     on_host(third, &format!("ip addr del {}/24 dev eth0", third.address()));
     on_host(third, "ip addr replace 10.254.0.33/24 dev eth0");
@@ -467,7 +467,7 @@ fn a_peer_is_followed_to_another_address() {
     nets.assert_no_cleartext(&capture);
 }
 
-/// The others take its handshakes for repeated ones.
+/// The other nodes treat its handshakes as replays.
 #[test]
 fn a_node_whose_clock_is_set_back_an_hour_is_reached_again() {
     let nets = Nets::new();
@@ -532,7 +532,7 @@ fn network_check_reports_a_closed_port() {
     .unwrap();
     let backend = encryption_status(manager, "h2");
     assert_eq!(backend["Backend"], "user-space", "{backend}");
-    // Of which no rule of ours can know: a firewall on the way.
+    // Simulate a firewall between the nodes, which Shoal's rules can't detect.
     on_host(third, "nft add table netdev closed");
     let chain = "{ type filter hook ingress device eth0 priority 0 ; }";
     on_host(third, &format!("nft add chain netdev closed in {chain}"));
@@ -551,7 +551,8 @@ fn network_check_reports_a_closed_port() {
     nets.all_cross();
 }
 
-/// As at a home's router: it reaches the others, and they do not reach it first.
+/// As behind a home router, the node can reach the others, but they can't initiate connections to
+/// it.
 #[test]
 fn a_node_behind_nat_joins_encrypted_networks() {
     let mut lab = booted(3).unwrap();

@@ -12,7 +12,8 @@ fn hosts_reach_each_other_until_a_link_is_cut() {
     let b = lab.host(2);
     let reaches = || {
         let listener = format!("exec 3<>/dev/tcp/{}/1", b.address());
-        // Nobody listens: a reachable host refuses, an unreachable one lets the time run out.
+        // Nothing is listening, so a reachable host refuses the connection and an unreachable one
+        // times out.
         let answer = a.inside("timeout", &["2", "bash", "-c", &listener]).unwrap();
         answer.err.contains("refused")
     };

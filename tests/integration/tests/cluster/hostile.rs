@@ -10,12 +10,12 @@ use integration::{
     load_image, wait_until,
 };
 
-/// A command while hostile callers are at work, in a debug build on a loaded machine.
+/// The time limit for a command under hostile load, in a debug build on a busy machine.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
 /// Memory that callers may cost, in bytes: two thousand connections at 32 KiB, and room for
 /// allocators.
 const MEMORY_MAX: u64 = 128 << 20;
-/// Connections that come and go by themselves: sessions, commands of this test.
+/// Allows for unrelated connections, such as sessions and this test's commands.
 const FILES_SLACK: usize = 40;
 /// The greeting of an HTTP/2 client.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -30,7 +30,7 @@ fn only_the_managers_and_the_data_paths_ports_listen() {
         let ports = lines.iter().filter_map(address).filter_map(port);
         ports.collect::<BTreeSet<String>>()
     };
-    // VXLAN's socket is the kernel's, and takes packets of members only.
+    // The VXLAN socket belongs to the kernel, and accepts packets only from members.
     assert_eq!(listening(lab.host(1)), ["2377", "4789"].map(str::to_owned).into());
     assert_eq!(listening(lab.host(2)), ["4789"].map(str::to_owned).into());
 }
@@ -97,7 +97,7 @@ fn manager_worker_joiner() -> Lab {
     lab
 }
 
-/// Reads, a join and a service that comes to run on all nodes, each in its time.
+/// Checks that reads, a join and a service on all nodes each finish in time.
 fn cluster_works(lab: &Lab) {
     let manager = lab.host(1);
     for args in [&["node", "ls", "-q"][..], &["info"], &["service", "ls"]] {
@@ -116,7 +116,8 @@ fn cluster_works(lab: &Lab) {
     println!("joined after {joined:?}, running after {:?}", started.elapsed() - joined);
 }
 
-/// Memory is bounded while the callers are there, and their files are given back when they go.
+/// Checks that memory is bounded while the clients are connected, and that their file descriptors
+/// are released afterwards.
 fn check_usage(host: &Host, before: Usage, callers: Vec<BadClients>) {
     assert_eq!(host.exit_status().unwrap(), None);
     let during = host.usage().unwrap();

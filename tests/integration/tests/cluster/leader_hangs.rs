@@ -12,10 +12,10 @@ use integration::{
 };
 use parking_lot::Mutex;
 
-/// Longer than every election and than the grace of a node that is silent.
+/// Longer than any election, and than the grace period for a silent node.
 const HANG: Duration = Duration::from_secs(30);
-/// From going on until nothing runs twice: a new session and its first report, with time for a
-/// loaded machine; a heartbeat has 5 s.
+/// The time from resuming until no duplicate task runs. It covers a new session and its first
+/// report on a busy machine, with 5 s heartbeats.
 const SURPLUS_MAX: Duration = Duration::from_secs(8);
 
 #[test]
@@ -54,7 +54,7 @@ fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
         lab.hosts().iter().find(|host| host.name() != hung.name()).expect("three hosts");
     let writers = Writers::default();
     let (from, to) = thread::scope(|scope| {
-        // One asks the leader itself, before, while and after it hangs.
+        // One client calls the leader itself, before, during and after the hang.
         for host in lab.hosts() {
             scope.spawn(|| writers.write(host));
         }
@@ -72,7 +72,7 @@ fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
                 let spread = requested.spread("web")?;
                 Ok(!spread.contains_key(hung.name()) && spread.values().sum::<usize>() == 6)
             })?;
-            // The time is the point.
+            // The test needs this time to pass.
             thread::sleep((from + HANG).saturating_duration_since(Instant::now()));
             hung.thaw()?;
             let to = Instant::now();
@@ -108,7 +108,7 @@ impl Writers {
         while !self.end.load(Ordering::Relaxed) {
             let name = format!("w{}", self.number.fetch_add(1, Ordering::Relaxed));
             let args = ["service", "create", "-d", "--name", &name, "--replicas", "0", IMAGE];
-            // A refusal says that nothing is promised.
+            // A failed request guarantees nothing.
             if host.shoal(&args).is_ok_and(|answer| answer.code == 0) {
                 self.acknowledged.lock().insert(name);
             }
@@ -159,7 +159,8 @@ fn check_others_undisturbed(samples: &[Sample], before: &[Task], hung: &Host) {
     }
 }
 
-/// Every manager, the one that hung too, has what was acknowledged, and not what was removed.
+/// Checks that every manager, including the one that hung, has all acknowledged services and none
+/// of the removed ones.
 fn check_kept(lab: &Lab, acknowledged: &BTreeSet<String>) {
     for host in lab.hosts() {
         let what = format!("all that was acknowledged on {}", host.name());

@@ -21,7 +21,7 @@ fn listed(host: &Host) -> Vec<String> {
     host.shoal(&["network", "ls", "--format", format]).unwrap().lines().unwrap()
 }
 
-/// Asks from within a task's container, until it is answered.
+/// Sends a request from a task's container, and retries until it gets a response.
 fn ask_from(host: &Host, task: &Task, to: IpAddr) -> anyhow::Result<WhoamiResponse> {
     in_namespace(&host.task_netns(&task.id), move || whoami_tcp(SocketAddr::new(to, 80)))
 }
@@ -92,7 +92,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     done(manager, &["network", "create", "mine"]);
     let words = ["service", "create", "--network", "mine", IMAGE];
     refused(manager, &words, "The network mine cannot be used with services");
-    // A network of this node alone, which the manager knows nothing of.
+    // Create a local network, which the manager doesn't know about.
     done(worker, &["network", "create", "--subnet", "10.77.0.0/24", "lan"]);
     assert!(!listed(manager).contains(&"lan bridge local".to_owned()));
     refused(manager, &["network", "connect", "lan", &container(item)], "No such container");
@@ -110,7 +110,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     assert_eq!(there["IPv4Address"], "10.77.0.40/24");
     assert_eq!(there["Name"], container(two).as_str());
 
-    // What is connected outlives the daemon; what a hand removes comes back.
+    // Connections survive a daemon restart, and manually removed state is restored.
     worker.kill().unwrap();
     assert_eq!(ask_from(worker, item, connected).unwrap().task, two.name);
     worker.start().unwrap();
@@ -135,7 +135,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     wait_until("the way to be closed", SHORT, || Ok(ask_from(worker, item, connected).is_err()))
         .unwrap();
     assert!(worker.resolve(&two.id, "a", "db").is_err(), "its names are gone");
-    // What is connected goes with its container.
+    // The connection is removed with its container.
     done(manager, &["service", "rm", "web"]);
     wait_until("the network to be free", LONG, || {
         Ok(worker.shoal(&["network", "rm", "lan"])?.ok().is_ok())
@@ -182,7 +182,7 @@ fn each_node_creates_a_network_from_its_own_configuration() {
         ],
     );
 
-    // The manager has no configuration: that is said where a user looks for it.
+    // The manager has no configuration, and the error appears where a user would look for it.
     wait_until("the reason", LONG, || {
         let format = ["--no-trunc", "--format", "{{.Node}} {{.Error}}"];
         let all = manager.shoal(&[&["service", "ps", "web"], &format[..]].concat())?.ok()?;
@@ -292,7 +292,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     refused(manager, &["network", "rm", "side"], "is in use by container");
     refused(second, &["network", "rm", "side"], "is the cluster's");
 
-    // It outlives the daemons, also a manager that starts anew.
+    // The connection survives restarts of the daemons, including the manager.
     for host in [second, manager] {
         host.kill().unwrap();
         works();

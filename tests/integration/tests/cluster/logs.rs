@@ -56,7 +56,7 @@ fn following_logs_continues_after_a_daemon_restart() {
         .unwrap();
     let followed = |text: &str| {
         let lines = std::fs::read_to_string(&path).unwrap();
-        // Each question is in the log, too.
+        // Each request is logged too.
         lines.lines().filter(|line| line.contains(text) && !line.contains("/log")).count()
     };
     write("before");

@@ -18,7 +18,7 @@ fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
     for host in [first, second] {
         host.kill().unwrap();
     }
-    // Alone it has no quorum, and still knows what it knew.
+    // On its own it has no quorum, but still has its previous state.
     second.start().unwrap();
     assert_eq!(second.shoal(&name).unwrap().ok().unwrap().trim(), "web");
 }
@@ -42,9 +42,9 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     .unwrap();
     left.shoal(&["swarm", "init", "--force-new-cluster"]).unwrap().ok().unwrap();
     left.shoal(&["service", "scale", "-d", "web=3"]).unwrap().ok().unwrap();
-    // The worker follows, though it was told by a leader that is gone.
+    // The worker follows, although its assignments came from a leader that is gone.
     left.wait_for_running("web", 3, LONG).unwrap();
-    // One that comes back is a worker of it.
+    // A manager that comes back rejoins as a worker.
     lost.reconnect().unwrap();
     lost.start().unwrap();
     wait_until("the lost manager to be a worker", LONG, || {
@@ -70,7 +70,7 @@ fn only_a_manager_can_force_a_new_cluster() {
     let rejected = lab.host(2).shoal(&force).unwrap().failure().unwrap();
     assert!(rejected.contains("this node is a worker"), "{rejected}");
     lab.host(2).shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
-    // Outside of a cluster it begins one, as with docker.
+    // Outside a cluster the command creates one, as in Docker.
     lab.host(2).shoal(&force).unwrap().ok().unwrap();
     assert_eq!(lab.host(2).shoal(&["node", "ls", "-q"]).unwrap().lines().unwrap().len(), 1);
 }

@@ -106,7 +106,7 @@ fn hosts_without_ipv4_become_a_cluster() {
     let address = integration::v6_address(1);
     first.shoal(&["swarm", "init", "--advertise-addr", &address]).unwrap().ok().unwrap();
     let token = first.shoal(&["swarm", "join-token", "-q", "worker"]).unwrap().ok().unwrap();
-    // The port is the usual one for IPv6, too.
+    // IPv6 uses the default port too.
     let join = ["swarm", "join", "--token", token.trim(), &format!("[{address}]")];
     second.shoal(&join).unwrap().ok().unwrap();
     first.wait_for_nodes(2, LONG).unwrap();
@@ -155,7 +155,7 @@ fn a_host_whose_udp_ports_are_in_use_cannot_join() {
         assert!(rejected.contains(&own), "{rejected}");
         drop(taken);
     }
-    // Nothing is left of it, and those that the cluster does not use are nobody's.
+    // Nothing is left behind, and ports that the cluster doesn't use stay free.
     assert_eq!(first.shoal(&["node", "ls", "-q"]).unwrap().lines().unwrap().len(), 1);
     let other = take(second, 4_793);
     second.join(first, "worker").unwrap();

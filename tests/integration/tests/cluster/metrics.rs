@@ -30,7 +30,7 @@ fn send_request(from: &Host, to: SocketAddr, request: &str) -> Result<String> {
 pub(crate) struct Scrape(String);
 
 impl Scrape {
-    /// Of a host, over the wire from another one.
+    /// Scrapes a host from another host.
     pub(crate) fn of(from: &Host, host: &Host) -> Result<Self> {
         let to = SocketAddr::new(host.address().parse()?, PORT);
         let head = format!("GET /metrics HTTP/1.1\r\nHost: x\r\nAccept: {OPEN_METRICS}\r\n\r\n");
@@ -87,7 +87,7 @@ fn inspect(host: &Host, network: &str) -> Value {
     shown[0].clone()
 }
 
-/// A network with a task on each node, which have spoken to each other.
+/// Creates a network with a task on each node, and sends traffic between them.
 fn connected(lab: &Lab) -> Vec<Task> {
     let manager = lab.host(1);
     run(manager, &["network", "create", "-d", "overlay", "-o", "encrypted", "back"]);
@@ -171,7 +171,7 @@ fn a_scrape_has_tunnel_and_cluster_metrics() {
     }
 }
 
-/// VXLAN of a network, as nobody may send it in clear.
+/// Builds an unencrypted VXLAN packet for a network that requires encryption.
 fn clear_packet(vni: u32) -> Vec<u8> {
     let mut packet = vec![8, 0, 0, 0];
     packet.extend((vni << 8).to_be_bytes());
@@ -182,7 +182,7 @@ fn clear_packet(vni: u32) -> Vec<u8> {
 fn send(from: &Host, to: SocketAddr, packet: Vec<u8>) {
     in_namespace(&from.netns(), move || {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
-        // One that the host's own rules drop is refused here and there.
+        // The send can fail when the host's own rules drop the packet.
         let _ = socket.send_to(&packet, to);
         Ok(())
     })
@@ -230,7 +230,7 @@ fn network_inspect_shows_the_tunnels_of_the_local_node() {
     for (own, peer) in [(1, 2), (2, 1)] {
         let own = lab.host(own);
         let peer = lab.host(peer);
-        // Nodes look at their paths to each other by themselves.
+        // Nodes probe their paths to each other automatically.
         let shown = wait_for("bytes are counted", SHORT, || {
             let shown = inspect(own, "back");
             let count = |field: &str| shown["Tunnels"][0][field].as_u64();

@@ -7,8 +7,8 @@ use std::os::unix::net::UnixDatagram;
 use integration::{IMAGE, LONG, Lab, SHORT, load_image, program, wait_for};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
-/// The number of the socket that the daemon leaves with systemd, whose part the test plays.
-/// Programs that the test starts from then on have it, too.
+/// Returns the descriptor of the socket that the daemon stores with systemd, which the test
+/// impersonates. Processes that the test starts later inherit it.
 fn left_with(manager: &UnixDatagram) -> RawFd {
     manager.set_read_timeout(Some(SHORT)).unwrap();
     loop {

@@ -51,7 +51,7 @@ impl Poller {
                     longest = longest.max(last.elapsed());
                     last = Instant::now();
                 }
-                // It must not be what slows down the one that it waits for.
+                // Sleep, so that polling doesn't slow down the process that it waits for.
                 std::thread::sleep(Duration::from_millis(5));
             }
             longest.max(last.elapsed())
@@ -65,7 +65,7 @@ impl Poller {
     }
 }
 
-/// Names and new connections of one container, and published ports of its node.
+/// Checks DNS and new connections from one container, and its node's published ports.
 fn check_connectivity(lab: &Lab, host: &Host, task: &Task) -> Vec<(&'static str, Poller)> {
     let vip = SocketAddr::new(host.address_of(task, "db").unwrap(), 80);
     let inside = host.task_netns(&task.id);
@@ -83,7 +83,7 @@ fn check_connectivity(lab: &Lab, host: &Host, task: &Task) -> Vec<(&'static str,
     ]
 }
 
-/// One question for `db`, with an answer within a tenth of a second.
+/// Resolves `db` once, with a timeout of 100 ms.
 fn look_up() -> anyhow::Result<()> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
     socket.connect("127.0.0.11:53")?;
@@ -109,7 +109,7 @@ fn another_build_of_the_daemon_takes_over_without_a_gap() {
     third.start().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
     wait_until("another process that keeps names", SHORT, || Ok(third.netd()? != before)).unwrap();
-    // The one before may have been asked until now.
+    // The previous process may have been serving queries until now.
     std::thread::sleep(Duration::from_secs(1));
     for (what, asking) in ways {
         let gap = asking.end();
@@ -136,7 +136,7 @@ fn netd_that_is_killed_is_back_within_a_second() {
         let gap = asking.end();
         assert!(gap < Duration::from_secs(1), "{what} were away for {gap:?}");
     }
-    // By ::1, too: its forwarder is a part of the same process.
+    // Check ::1 too, because its forwarder runs in the same process.
     let loopback: SocketAddr = "[::1]:8080".parse().unwrap();
     wait_until("an answer by ::1", SHORT, || Ok(third.whoami(loopback).is_ok())).unwrap();
 }
@@ -147,7 +147,7 @@ fn a_node_is_reached_when_its_host_has_another_address() {
     let manager = lab.host(1);
     let third = lab.host(3);
     manager.shoal(&["swarm", "init", "--advertise-addr", manager.address()]).unwrap().ok().unwrap();
-    // One names a link, the other nothing at all; the third keeps its address.
+    // One node specifies an interface, another specifies nothing, and the third keeps its address.
     third.join_with(manager, "worker", &["--data-path-addr", "eth0"]).unwrap();
     lab.host(2).join_with(manager, "worker", &[]).unwrap();
     load_image(&lab).unwrap();
@@ -166,7 +166,7 @@ fn change_address(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
     let reaches = move |to| in_namespace(&inside, move || whoami_tcp(to)).is_ok();
     assert!(reaches(far));
     let old = format!("{}/24", third.address());
-    // With the first one its network's others go, too.
+    // Removing the first address also removes the others in its subnet.
     for words in [["add", address], ["del", &old], ["replace", address]] {
         let args = [&["addr"], &words[..], &["dev", "eth0"]].concat();
         third.inside("ip", &args).unwrap().ok().unwrap();

@@ -48,7 +48,7 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
         (0..count).map(|_| Ok(lab.whoami_from(client, vip)?.task)).collect()
     };
     wait_until("every task is reached", SHORT, || Ok(reached(client, 20)?.len() == 3)).unwrap();
-    // The managers are away for it, the other nodes are not.
+    // The node can't reach the managers, but can reach the other nodes.
     let rule = ["pref", "1", "ipproto", "tcp", "dport", API, "blackhole"];
     cut.inside("ip", &[&["rule", "add"], &rule[..]].concat()).unwrap().ok().unwrap();
     // The managers' packets still arrive, and say whom to spare.
@@ -82,7 +82,7 @@ fn problems(host: &Host) -> String {
     host.shoal(&words).unwrap().ok().unwrap().trim().to_owned()
 }
 
-/// Returns the reason that stands on a service, as `service ls` shows it.
+/// Returns the service's reason, as `service ls` shows it.
 fn reason(host: &Host, service: &str) -> String {
     let format = "{{.Name}} {{.Reason}}";
     let all = host.shoal(&["service", "ls", "--format", format]).unwrap().ok().unwrap();
@@ -101,7 +101,7 @@ fn network_check_explains_problems_between_nodes() {
     let manager = lab.host(1);
     let (code, table, error) = check(manager, &[]);
     assert_eq!(code, 0, "{table}\n{error}");
-    // Two networks, three nodes, two peers each, and the head.
+    // Two networks, three nodes, two peers each, plus the header.
     assert_eq!(table.lines().count(), 13, "{table}");
     assert!(table.lines().skip(1).all(|line| line.ends_with("ok")), "{table}");
     assert_eq!(check(manager, &["-q"]), (0, String::new(), String::new()));
@@ -117,7 +117,7 @@ fn network_check_explains_problems_between_nodes() {
     assert!(error.contains("4 things are not as they should be"), "{error}");
     let bad: Vec<&str> = json.lines().filter(|line| line.contains("wrong MTU")).collect();
     assert_eq!(bad.len(), 4, "{json}");
-    // A bridge lets pass four bytes more than its port's, for a VLAN's tag.
+    // A bridge accepts four bytes more than its port's MTU, for a VLAN tag.
     assert!(bad.iter().all(|line| line.contains("packets over 1354 bytes do not pass")), "{json}");
     narrow.limit_mtu(1_500).unwrap();
 
@@ -181,7 +181,8 @@ fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
         lab.client().whoami(manager.port_v4(8080)).map(|_| true)
     })
     .unwrap();
-    // The program goes away: it is published within seconds, and nothing is said any more.
+    // Once the process releases the port, it is published within seconds and the warning
+    // disappears.
     drop(held);
     wait_until("the node answers", LONG, || {
         Ok(lab.client().whoami(taken.port_v4(8080)).is_ok()

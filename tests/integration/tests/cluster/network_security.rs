@@ -50,7 +50,8 @@ fn a_container_reaches_only_what_it_may() {
     let servers = manager.wait_for_running("server", 3, LONG).unwrap();
     let friends = manager.wait_for_running("friend", 3, LONG).unwrap();
 
-    // Who is on the network reaches it, on every node: what follows is not for want of a path.
+    // Members of the network reach it on every node, so the failures below aren't caused by a
+    // missing route.
     for friend in &friends {
         for server in &servers {
             let address = addresses(&lab, server)["eth0"];

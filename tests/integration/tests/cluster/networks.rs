@@ -51,7 +51,8 @@ fn services_find_and_reach_each_other_by_name_across_nodes() {
             lab.host_of(client).address_of(client, "db.1").unwrap().is_ipv4(),
             each[0].is_ipv4()
         );
-        // The virtual address leads to every task in the end, and each sees the client itself.
+        // The virtual address eventually reaches every task, and each sees the client's real
+        // address.
         let own = lab.host_of(client).address_of(client, &client.name).unwrap();
         let mut seen = BTreeSet::new();
         wait_until("every task behind the virtual address", SHORT, || {
@@ -116,7 +117,7 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
     wait_until("an answer", SHORT, || lab.client().whoami(target).map(|_| true)).unwrap();
     let started = Instant::now();
     let asking = Clients::begin(&lab, target);
-    // One update may not be long enough for so many.
+    // A single update may finish before this many connections have been made.
     let mut updates = 0;
     while updates == 0 || (asking.answered() < connections() && !asking.is_over()) {
         updates += 1;
@@ -237,7 +238,7 @@ fn dns_and_traffic_work_without_the_daemon_and_deleted_rules_are_restored() {
     assert_eq!(third.resolve(&task.id, "a", "db").unwrap(), [vip]);
 }
 
-/// A stop is held back for a node that hangs, not forever, and the node is named on the service.
+/// A hung node delays a stop only for a limited time, and the service's status names that node.
 #[test]
 fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     let lab = cluster();
@@ -253,8 +254,8 @@ fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
         let text = reasons()?;
         Ok(text.contains("still-sent-to") && text.contains(hangs.name()))
     };
-    // On a busy machine the command may come so late that the node is known to be silent: nobody
-    // waits for it then.
+    // On a busy machine the command may arrive after the node is known to be silent. In that case
+    // nothing waits for it.
     wait_until("the node's name on the service", LONG, || {
         hangs.freeze()?;
         manager.shoal(&["service", "scale", "-d", "web=1"])?.ok()?;
@@ -275,7 +276,7 @@ fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     wait_until("the reason to go", LONG, || Ok(!reasons()?.contains("still-sent-to"))).unwrap();
 }
 
-/// A port that its node chooses is shown on the task, and leads there.
+/// A host port that the node chooses is shown on the task, and reaches it.
 #[test]
 fn chosen_host_ports_are_shown_on_their_tasks() {
     let lab = cluster();
@@ -305,7 +306,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
             port
         })
         .collect();
-    // They are the same after the daemon's death, and gone with the task.
+    // The ports survive a daemon crash, and are released with the task.
     let third = lab.host(3);
     let (at, task) = tasks.iter().enumerate().find(|(_, task)| task.node == "h3").unwrap();
     third.kill().unwrap();
@@ -322,7 +323,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
     manager.wait_for_running("web", 3, LONG).unwrap();
 }
 
-/// A task that has what it needs already is not replaced for a port more.
+/// Publishing another port doesn't replace a task that is already on the required network.
 #[test]
 fn adding_a_port_replaces_no_task_and_adding_a_network_only_its_services() {
     let lab = cluster();
@@ -348,7 +349,7 @@ fn adding_a_port_replaces_no_task_and_adding_a_network_only_its_services() {
     })
     .unwrap();
     assert_eq!(ids("web"), first, "they are reached by the mesh already");
-    // A network is an interface more.
+    // Adding a network adds an interface.
     update(&["--network-add", "back"], "web");
     let second = ids("web");
     assert!(first.is_disjoint(&second), "{first:?} {second:?}");

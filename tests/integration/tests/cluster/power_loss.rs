@@ -9,7 +9,7 @@ use integration::{Bank, Loss, joined};
 #[test]
 fn a_database_survives_a_power_cut() {
     let lab = joined(3, 0).unwrap();
-    // On a busy machine a round may take longer than the default allows.
+    // On a busy machine a sync may take longer than the default allows.
     let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=5m"]).unwrap();
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let losses = [

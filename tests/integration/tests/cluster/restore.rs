@@ -93,7 +93,7 @@ fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     .unwrap();
     run(manager, "swarm unknown --remove unwanted");
     run(manager, "service adopt later");
-    // A worker's word alone doesn't change a service.
+    // A worker's report alone doesn't change a service.
     assert!(!run(manager, "service inspect changed").contains("AFTER=file"));
     let differences = run(manager, "service adopt --dry-run changed");
     assert!(differences.contains(r#"Env: + "AFTER=file""#), "{differences}");
@@ -148,7 +148,7 @@ fn a_node_follows_only_one_of_two_restores() {
     let rejected = worker.shoal(&["swarm", "rejoin", &second]).unwrap().failure().unwrap();
     assert!(rejected.contains("follows the leader at"), "{rejected}");
 
-    // A third one at the very address that the worker calls.
+    // Restore a third time, at the address that the worker is already calling.
     first.kill().unwrap();
     #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(first.data_dir().join("swarm")).unwrap();
@@ -160,7 +160,7 @@ fn a_node_follows_only_one_of_two_restores() {
     wait_until("the worker", SHORT, || Ok(run(first, "swarm unknown").is_empty())).unwrap();
     assert_eq!(containers(worker).unwrap(), before);
 
-    // A manager that was not lost after all comes as a worker, and can be promoted.
+    // A manager that wasn't lost after all rejoins as a worker, and can be promoted.
     follower.start().unwrap();
     run(follower, &format!("swarm rejoin {}", first.address()));
     wait_until("a worker", SHORT, || {

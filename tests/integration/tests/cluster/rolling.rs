@@ -38,7 +38,7 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
                 let netns = lab.client().netns();
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
-                        // A thread in the namespace for a hundred connections.
+                        // Use one thread in the namespace for every hundred connections.
                         let to = ports.clone();
                         let requested = in_namespace(&netns, move || {
                             (0..100)
@@ -103,7 +103,7 @@ fn an_update_that_fails_is_rolled_back_and_says_why() {
         Ok(manager.shoal(&state)?.ok()? == "rollback_completed\n")
     })
     .unwrap();
-    // None of the old ones had to go.
+    // None of the old tasks had to be stopped.
     assert_eq!(manager.running_tasks("web").unwrap(), before);
     let reason = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
     assert!(reason.contains("rollback completed"), "{reason}");

@@ -152,7 +152,7 @@ fn signals_and_keys_reach_the_program_and_detach_keys_leave_it_running() {
     let attach = in_terminal("shoal attach shell");
     keyboard.write_all(b"4\r").unwrap();
     assert_eq!((exit_code(attach), mode()), (Some(4), usual));
-    // The mark ends the reading, whatever was shown.
+    // The marker ends the read, whatever was printed before it.
     File::from(terminal).write_all(b"\0").unwrap();
     let shown = std::io::BufReader::new(keyboard).bytes().map_while(Result::ok);
     let shown: String = shown.take_while(|byte| *byte != 0).map(char::from).collect();

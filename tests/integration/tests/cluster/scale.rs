@@ -50,7 +50,8 @@ fn replicas_spread_scale_and_leave_nothing_behind() {
     assert!(first.shoal(&["service", "inspect", "web"]).unwrap().failure().is_ok());
 }
 
-/// Of a container, whose directory is named by its task's 25 characters; not of a daemon.
+/// Matches a container's directory, which is named after its 25-character task ID, but not a
+/// daemon's.
 fn is_of_task(path: &std::path::Path) -> bool {
     path.components().any(|part| {
         let text = part.as_os_str().to_string_lossy();

@@ -96,7 +96,7 @@ fn an_image_outlives_the_node_that_made_it() {
     assert_eq!(manager.spread("web").unwrap().len(), 3);
     assert!(run(manager, "service inspect web").contains(&format!("{APP}:latest@{id}")));
 
-    // The name moves on, and the service keeps the image that it has pinned.
+    // The tag moves to a new image, and the service keeps the one that it has pinned.
     run(manager, &format!("create --name source {APP}"));
     let newer = run(manager, &format!("commit source {APP}"));
     builder.cut().unwrap();
@@ -143,7 +143,7 @@ fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
     let lab = cluster(3, 3);
     let manager = lab.host(1);
     let loader = lab.host(2);
-    // So that the other worker keeps the spare copy.
+    // This makes the other worker keep the image replica.
     run(manager, "node update --availability drain h1");
     let wall = "add table inet wall; add chain inet wall in { type filter hook input \
                 priority 0; }; \

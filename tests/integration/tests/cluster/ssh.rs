@@ -25,7 +25,7 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     let near = lab.host(2);
     let ssh = Ssh::start(&lab, far);
 
-    // Everything goes over it: writes, texts, and an image's megabytes.
+    // Everything works over SSH: writes, text output and a large image.
     ssh.shoal(near, PORT, &["swarm", "init", "--advertise-addr", far.address()]).ok().unwrap();
     let archive = lab.folder().join("whoami.tar");
     let whoami = program("whoami", "WHOAMI_BIN", true).unwrap();
@@ -40,7 +40,7 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     assert!(link.starts_with("http://127.0.0.1:"), "{link}");
     assert_eq!(far.running_tasks("web").unwrap().len(), 2, "the page's visitor has scaled it");
 
-    // What goes wrong on the way keeps its exit code and its words.
+    // Failures keep their exit code and message.
     let rejected = ssh.shoal(near, PORT, &["service", "inspect", "nosuch"]);
     assert_eq!(rejected.code, 1, "{rejected:?}");
     assert!(rejected.err.contains("nosuch"), "{rejected:?}");
@@ -69,7 +69,7 @@ fn is_dialled(host: &Host) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// A server on a host and the way to it.
+/// An SSH server on a host, and the client configuration for it.
 struct Ssh {
     server: Child,
     log: PathBuf,
@@ -81,7 +81,7 @@ impl Ssh {
     fn start(lab: &Lab, far: &Host) -> Self {
         let folder = lab.folder().join("ssh");
         fs::create_dir_all(&folder).unwrap();
-        // Separation of privileges wants it; the package's unit makes it at boot.
+        // sshd needs this directory for privilege separation. Its systemd unit normally creates it.
         fs::create_dir_all("/run/sshd").unwrap();
         for name in ["host", "user"] {
             let key = folder.join(name);

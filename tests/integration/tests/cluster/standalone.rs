@@ -9,9 +9,9 @@ use integration::{
 
 use crate::storm::below;
 
-/// Kills of the short version; `SHOAL_ROUNDS` says another number.
+/// The default number of kills. `SHOAL_ROUNDS` overrides it.
 const ROUNDS: u64 = 8;
-/// A program that ends at its stop signal.
+/// A process that exits on its stop signal.
 const SERVER: &str = "trap 'exit 0' TERM; /bin/sh -c 'sleep 600' & wait";
 
 fn lab() -> Lab {
@@ -79,7 +79,7 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
     assert_eq!(field(host, "keep", ".State.Pid"), pid);
     docker(host, "restart keep");
     wait_until("the layer of both runs", LONG, || Ok(written(host, "runs") == "x\nx\n")).unwrap();
-    // Damaged settings cost neither the process nor its files.
+    // Damaged settings affect neither the process nor its files.
     let dir = std::path::PathBuf::from(field(host, "keep", ".HostsPath"));
     host.kill().unwrap();
     std::fs::File::options()
@@ -97,7 +97,7 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
 fn containers_stop_and_start_in_dependency_order() {
     let lab = lab();
     let host = lab.host(1);
-    // Without the order, the quicker one of each step would come first.
+    // Without ordering, the faster container in each step would come first.
     let script = |name: &str, (start, stop): (f32, f32)| {
         format!(
             "trap 'sleep {stop}; echo -n -{name} >>/out/order; exit' TERM; sleep {start}; \
@@ -143,7 +143,7 @@ fn a_restart_that_fails_is_tried_again() {
     until_field(host, "db", ".State.Status", "running");
 }
 
-/// A life of commands until the first one fails. Returns how many were acknowledged.
+/// Runs a container's lifecycle commands until one fails, and returns how many succeeded.
 fn live(host: &Host) -> usize {
     let lines = ["restart -t 0 one", "rename one two", "stop -t 0 two", "start two", "rm -f two"];
     // A second process of the same container would find the port taken.

@@ -70,7 +70,7 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     done(worker, "rename db cache");
     found("cache").unwrap();
 
-    // One goes while no manager hears of it, and no daemon remembers.
+    // Remove one while no manager is reachable and no daemon remembers it.
     run(worker, "--name brief --network shop --ip 10.7.0.98");
     manager.kill().unwrap();
     done(worker, "restart cache");

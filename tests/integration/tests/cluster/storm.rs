@@ -11,7 +11,7 @@ use integration::{
 
 const LARGE: &str = "127.0.0.1:5000/large:1";
 const BUSYBOX: &str = "/bin/busybox";
-/// Kills of the short version; `SHOAL_ROUNDS` says another number.
+/// The default number of kills. `SHOAL_ROUNDS` overrides it.
 const ROUNDS: u64 = 8;
 
 /// A pseudo-random number below `limit`, the same in every run.
@@ -63,14 +63,14 @@ fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled(
         manager.shoal(&["service", "update", "-d", "--force", "stays"]).unwrap().ok().unwrap();
         let pause = Duration::from_millis(below(&mut random, 500));
         std::thread::scope(|scope| {
-            // Cut off in the middle, as often as not.
+            // About half of the pulls are interrupted.
             scope.spawn(|| manager.shoal(&["exec", "grows.1", BUSYBOX, "sleep", "0.3"]));
             scope.spawn(|| worker.shoal(&["image", "pull", LARGE]));
             std::thread::sleep(pause);
             worker.kill().unwrap();
             worker.start().unwrap();
         });
-        // The next pull begins anew, wherever this one was.
+        // The next pull starts from scratch, however far this one got.
         worker.shoal(&["image", "rm", LARGE]).unwrap();
     }
     worker.shoal(&["image", "pull", LARGE]).unwrap().ok().unwrap();
@@ -109,7 +109,7 @@ fn another_build_takes_over_fifty_containers_and_what_was_started_in_them() {
     };
     std::thread::scope(|scope| {
         let long = "/bin/busybox touch /begun; /bin/busybox sleep 8; echo ended > /proof";
-        // The command's own connection ends with the daemon, the program does not.
+        // The command's connection closes with the daemon, but the process keeps running.
         let session = scope.spawn(|| inside(long));
         wait_until("the program to begin", LONG, || {
             Ok(inside("/bin/busybox test -e /begun")?.code == 0)

@@ -21,7 +21,7 @@ fn create(host: &Host, name: &str, options: &[&str]) {
     host.shoal(&args).unwrap().ok().unwrap();
 }
 
-/// Runs a program in a container; what it prints.
+/// Runs a command in a container and returns its output.
 fn inside(host: &Host, container: &str, program: &[&str]) -> String {
     let args = [&["exec", container, BUSYBOX], program].concat();
     host.shoal(&args).unwrap().ok().unwrap()

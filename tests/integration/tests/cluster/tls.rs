@@ -62,7 +62,7 @@ fn clients_over_tcp_need_a_certificate_from_the_administrators_ca() {
     assert!(rejected.contains(&url), "{rejected}");
     let missing = ask(&lab, &shoal, &lab.folder().join("none"), &version).failure().unwrap();
     assert!(missing.contains("ca.pem") && missing.contains("DOCKER_CERT_PATH"), "{missing}");
-    // In clear nobody is answered.
+    // Plaintext requests get no response.
     let clear = ["-sS", "--max-time", "5", &format!("http://{}:2376/_ping", host.address())];
     assert!(host.inside("curl", &clear).unwrap().failure().is_ok());
 }

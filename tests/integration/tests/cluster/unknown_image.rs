@@ -31,7 +31,7 @@ fn a_host_without_ca_certificates_is_told_which_package_is_missing() {
     host.stop().unwrap();
     host.set_wrapper_command(&["env", "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR=/dev/null"]);
     host.start().unwrap();
-    // Not on loopback, so that it has to speak TLS; nobody listens.
+    // The address isn't loopback, so TLS is required. Nothing listens there.
     let image = format!("{}:5000/a/b:1", host.address());
     let rejected = host.shoal(&["image", "pull", &image]).unwrap().failure().unwrap();
     assert!(rejected.contains("package ca-certificates"), "{rejected}");

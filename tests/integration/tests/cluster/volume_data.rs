@@ -41,13 +41,13 @@ fn wait_for_starts(host: &Host, count: usize) {
     .unwrap();
 }
 
-/// The leader learns a moment later that an obstacle is gone.
+/// Retries the move, because the leader learns with a delay that an obstacle is gone.
 fn move_when_allowed(manager: &Host, to: &Host) {
     let moved = || manager.shoal(&["volume", "move", "data", to.name()])?.ok().map(|_| true);
     wait_until("the move", LONG, moved).unwrap();
 }
 
-/// Starts the service `app` where its volume `data` is made.
+/// Starts the service `app` on the node where its volume `data` is created.
 fn create(lab: &Lab, home: &Host, labels: &[&str]) {
     import_machine(lab).unwrap();
     ok(home, "volume create data");

@@ -49,7 +49,7 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
         Ok(run(manager, "explain service db").contains("two: on h3"))
     })
     .unwrap();
-    // By its end the deciders have looked at everything.
+    // By the time this returns, the deciders have seen every change.
     run(manager, &format!("{CREATE} --name probe --mode global {IMAGE}"));
     assert_eq!(manager.spread("parts").unwrap().len(), 2);
     assert!(

@@ -14,7 +14,7 @@ fn a_wait_returns_when_its_condition_is_met() {
     shoal(&["service", "create", "-q", "--name", "web", "--constraint", here, IMAGE]);
     shoal(&["service", "update", "-q", "--replicas", "3", "--constraint-rm", here, "web"]);
     assert_eq!(first.running_tasks("web").unwrap().len(), 3);
-    // What is done once is done when it has ended.
+    // A job counts as done once it has finished.
     let once = ["service", "create", "--name", "once", "--restart-condition", "none", IMAGE];
     shoal(&[&once[..], &["image", "/archive"]].concat());
     let fails = ["service", "create", "--name", "fails", "--restart-condition", "none", IMAGE];
@@ -45,7 +45,7 @@ fn a_node_leaves_within_the_time_of_its_slowest_task() {
     let lab = joined(1, 1).unwrap();
     let first = lab.host(1);
     let leaving = lab.host(2);
-    // A signal that ends nothing: each of them takes its whole grace.
+    // The process ignores this signal, so each task uses its whole grace period.
     let args = ["service", "create", "-d", "--name", "slow", "--replicas", "8", "--constraint"];
     let slow = ["node.hostname==h2", "--stop-signal", "CONT", "--stop-grace-period", "3s", IMAGE];
     first.shoal(&[&args[..], &slow[..]].concat()).unwrap().ok().unwrap();
@@ -79,7 +79,7 @@ fn following_logs_shows_tasks_that_start_later() {
         .stdout(std::fs::File::create(&path).unwrap())
         .spawn()
         .unwrap();
-    // A task that is made before the follower has asked is no later one.
+    // A task that is created before the follower connects doesn't count as a later task.
     wait_until("the follower to listen", LONG, || {
         shoal(&["exec", "web.1", "/sh", "-c", "echo probe >/proc/1/fd/1"]);
         Ok(std::fs::metadata(&path)?.len() > 0)

@@ -54,7 +54,7 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     failure(other, "create --pull never docker.io/worker/app");
     assert!(failure(other, "image rm worker/app").contains("remove it on a manager"));
 
-    // A pinned service keeps the image, but its name stops meaning it.
+    // A pinned service keeps the image, but the tag no longer points to it.
     run(manager, &format!("{CREATE} --name web --constraint node.hostname==h1 worker/app"));
     run(manager, "swarm update --worker-images off");
     wait_until("the name to end", SHORT, || Ok(!has(manager, "worker/app"))).unwrap();

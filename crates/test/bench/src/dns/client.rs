@@ -70,7 +70,7 @@ pub(super) fn rate(namespace: &File, requested: &Queries, core: usize) -> Result
     })
 }
 
-/// Sorted nanoseconds from each question to its answer.
+/// Returns the sorted query latencies in nanoseconds.
 pub(super) fn latencies(namespace: &File, requested: &Queries, core: usize) -> Result<Vec<u64>> {
     let requested = requested.clone();
     enter(namespace, move || {
@@ -101,7 +101,7 @@ fn begin(core: usize) -> Result<UdpSocket> {
     set.set(core)?;
     let thread = gettid();
     sched_setaffinity(thread, &set).with_context(|| format!("core {core}"))?;
-    // As the one that answers.
+    // Use the same priority as the resolver.
     raise_priority(&thread.to_string());
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect("127.0.0.11:53")?;
@@ -127,7 +127,7 @@ fn send(
     Ok(())
 }
 
-/// As many as there are, at least one.
+/// Receives all pending responses, and waits for at least one.
 fn receive(
     socket: &UdpSocket,
     headers: &mut MultiHeaders<SockaddrIn>,

@@ -21,7 +21,7 @@ pub(crate) struct Rig {
     pub(super) wire: File,
 }
 
-/// One host with a data path of ours.
+/// A host with Shoal's data path.
 pub(crate) struct Host {
     pub(super) namespace: File,
     pub(crate) dir: tempfile::TempDir,
@@ -51,7 +51,7 @@ impl Rig {
 impl Host {
     pub(crate) async fn open(rig: &Rig, number: u32) -> Result<Self> {
         let namespace = rig.add_namespace(number)?;
-        // As `/run` is: in memory.
+        // Use a tmpfs, like `/run`.
         let in_memory = Path::new("/dev/shm");
         let dir = match in_memory.is_dir() {
             true => tempfile::tempdir_in(in_memory)?,
@@ -128,7 +128,7 @@ pub(crate) const fn address(a: u8, b: u8, c: u8, d: u8) -> u32 {
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// Of a number that is not zero.
+/// Returns an ID for a non-zero number.
 pub(crate) fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number.max(1)).unwrap_or_else(|| unreachable!("it is not zero")))
 }

@@ -140,7 +140,7 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
         });
         reported.endpoints.push(endpoint(network, 2, backend, Some(service)));
     }
-    // The client, so that there is a way back to it.
+    // Add the client, so that replies can be routed to it.
     reported.endpoints.push(endpoint(id(1001), 1, [10, 9, 0, 1], None));
     for number in [1, 2] {
         let network = id(1000 + u128::from(PLAIN));
@@ -188,7 +188,7 @@ async fn connect(
     open(&host.path.attach(&wanted).await?.netns)
 }
 
-/// A bridge and a VXLAN device in each host, made by hand: what answers at each end.
+/// Sets up a bridge and a VXLAN device on each host manually.
 fn bridge(hosts: &[Host; 2]) -> Result<(File, File)> {
     let mut ends = Vec::new();
     for (number, host) in (1..).zip(hosts) {
@@ -258,7 +258,7 @@ impl Server {
         let thread = std::thread::spawn(move || {
             while !flag.load(Ordering::Relaxed) {
                 let Ok((mut stream, _)) = listener.accept() else { continue };
-                // A peer that goes away is not the server's matter.
+                // The server ignores clients that disconnect.
                 let _ = serve(&mut stream);
             }
         });
@@ -267,7 +267,7 @@ impl Server {
 }
 
 impl Drop for Server {
-    /// The thread ends with the program: it waits for a connection that does not come.
+    /// The thread stays blocked in accept until the process exits.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.take());
@@ -309,7 +309,7 @@ fn fetch(to: SocketAddr, bytes: u64) -> Result<()> {
             count => left -= count as u64,
         }
     }
-    // Ends with a reset: a port that waits for late packets would be in the way of a later one.
+    // Close with a reset, because ports in TIME_WAIT would block later connections.
     setsockopt(&stream, Linger, &nix::libc::linger { l_onoff: 1, l_linger: 0 })?;
     Ok(())
 }
@@ -332,7 +332,7 @@ pub(super) fn microseconds_per_connection(line: &TrafficPath) -> Result<f64> {
     .with_context(|| format!("{}:{}", line.to, line.port))
 }
 
-/// Over one open connection, there and back.
+/// Measures round trips over one open connection.
 pub(super) fn microseconds_per_round_trip(line: &TrafficPath) -> Result<f64> {
     let to = SocketAddr::from((line.to, line.port));
     enter(&line.from, move || {

@@ -92,7 +92,7 @@ impl Engine {
             }
             EngineKind::Docker => {
                 add_private_paths(&mut command, &self.dir)?;
-                // Without it containers end with the daemon.
+                // Without this option, containers stop with the daemon.
                 command.arg("--live-restore");
             }
             EngineKind::Podman | EngineKind::Runc | EngineKind::Buildah => return Ok(()),
@@ -238,7 +238,7 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // The lab ends what is left.
+        // The lab kills anything that is left.
         drop(self.remove_all());
         drop(self.stop_daemon());
         let own = format!(".*{}\\(/.*\\)?", cgroup_parent());

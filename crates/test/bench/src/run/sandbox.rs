@@ -32,7 +32,7 @@ impl Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        // Closes its input, at which it ends.
+        // The process exits when its stdin is closed.
         drop(self.0.wait());
     }
 }

@@ -29,7 +29,7 @@ impl Namespace {
         rig::run_in(&self.0, line)
     }
 
-    /// Does something inside, in a thread of its own.
+    /// Runs a closure in the namespace, on its own thread.
     pub(super) fn enter<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

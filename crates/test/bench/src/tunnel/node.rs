@@ -33,7 +33,7 @@ pub(super) struct TunnelNode {
     pub(super) link: String,
     number: u8,
     generation: u8,
-    /// Made from both numbers.
+    /// Derived from both numbers.
     key: PrivateKey,
 }
 
@@ -185,8 +185,9 @@ impl Drop for TunnelNode {
     }
 }
 
-/// Our daemon: `NUMBER,GENERATION,LINK,NAMESPACE`; a line `KEY ENDPOINT ADDRESS` for each peer, an
-/// empty one that makes those since the last the peers, and `sessions` to wait for theirs.
+/// Runs a node's daemon, given `NUMBER,GENERATION,LINK,NAMESPACE`. On stdin, `KEY ENDPOINT ADDRESS`
+/// adds a peer, an empty line applies the peers added since the last one, and `sessions` waits for
+/// their sessions.
 pub fn run(arguments: &str) -> Result<()> {
     let mut words = arguments.splitn(4, ',');
     let mut word = || words.next().context("NUMBER,GENERATION,LINK,NAMESPACE");

@@ -27,10 +27,10 @@ pub(super) struct Flow {
 /// Program that sends the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamSender {
-    /// A loop of ours with Linux's own congestion control, cubic: the timers of one that paces are
-    /// charged to whoever runs, and would be measured too.
+    /// A built-in loop that uses cubic. A pacing congestion control would charge its timers to
+    /// whichever process is running, and distort the result.
     Builtin,
-    /// The program that is known for it, with the congestion control of this host.
+    /// iperf3, with this host's congestion control.
     Iperf,
 }
 
@@ -67,7 +67,7 @@ impl StreamSender {
     }
 }
 
-/// New namespaces begin with it.
+/// Returns the congestion control that new namespaces inherit.
 fn hosts_congestion_control() -> String {
     let read = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control");
     read.map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())
@@ -88,7 +88,7 @@ fn builtin_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) ->
                 &OsString::from(DEFAULT_CONGESTION_CONTROL),
             )?;
             let chunk = vec![7; 1 << 20];
-            // Until the receiver goes.
+            // Write until the receiver disconnects.
             while stream.write_all(&chunk).is_ok() {}
             Ok(())
         })
@@ -146,7 +146,7 @@ fn iperf_flow(spaces: &[Namespace; 2], to: IpAddr, nodes: &[TunnelNode; 2]) -> R
     Ok(flow(number("bytes")? * BITS / GIGA, number("seconds")?, before, after))
 }
 
-/// Ends when it is dropped.
+/// The server is stopped on drop.
 struct Server(Child);
 
 impl Server {
@@ -189,7 +189,7 @@ const IPERF: &str = "iperf3";
 /// Output of the iperf3 server when it takes connections.
 const READY: &str = "Server listening";
 const TIME: Duration = Duration::from_secs(3);
-/// Until the window has grown.
+/// The time for the TCP window to grow.
 const WARM: Duration = Duration::from_millis(500);
 const BITS: f64 = 8.0;
 const GIGA: f64 = 1e9;

@@ -49,7 +49,7 @@ impl Hosts {
             TunnelNode::start(&TunnelKind::Ours, &spaces[at], &spaces[at], at as u8 + 1)
         };
         let mut nodes = [start(0)?, start(1)?];
-        // The cable's own first packet is not meant.
+        // Leave out the first packet on the underlying link.
         round_trips(&spaces, [192, 0, 2, 2].into(), 1)?;
         nodes[1].add_peer(1)?;
         let (echo, client) = echo(&spaces, inner(2).into())?;
@@ -128,7 +128,7 @@ fn container(sandbox: &Namespace, own: u8) -> Result<Namespace> {
     Ok(space)
 }
 
-/// Milliseconds of one, on average.
+/// Returns the average round-trip time in milliseconds.
 fn round_trips(spaces: &[Namespace; 2], to: IpAddr, count: u32) -> Result<f64> {
     let (_echo, client) = echo(spaces, to)?;
     trip(&client)?;

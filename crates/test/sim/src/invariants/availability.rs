@@ -16,12 +16,13 @@ impl AvailabilityCheck {
         view: &Snapshot,
         running: &[(usize, String)],
     ) -> Result<(), String> {
-        // What runs on a node that nobody has heard of for a while counts for nothing.
+        // Ignore tasks on a node that has been silent for a while.
         if view.nodes().any(|node| node.is_lost()) {
             self.0.clear();
             return Ok(());
         }
-        // A slot counts once, also while its task is replaced; what is told to stop does not.
+        // A slot counts once, even while its task is being replaced. Tasks that should stop don't
+        // count.
         let mut slots: BTreeMap<ServiceId, BTreeSet<SlotKey>> = BTreeMap::new();
         for (_, id) in running {
             let task = id.parse().ok().and_then(|id| view.task(id));

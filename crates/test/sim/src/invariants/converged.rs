@@ -16,7 +16,7 @@ pub(crate) fn check_updates(view: &Snapshot) -> Result<(), String> {
     }
 }
 
-/// `running` and `left`: what the hosts really have.
+/// `running` and `left` describe the hosts' actual state.
 pub(crate) fn check_converged(
     view: &Snapshot,
     known: &BTreeSet<ServiceId>,
@@ -52,7 +52,7 @@ pub(crate) fn check_converged(
     }
 }
 
-/// How many tasks run in the end: none of a job, which has done its work.
+/// Returns the number of tasks that should be running at the end. A finished job has none.
 fn replicas(view: &Snapshot, service: &Service) -> Result<u64, String> {
     let nodes = view.nodes().filter(|node| node.is_schedulable()).count() as u64;
     let total = match service.spec.mode {

@@ -8,7 +8,7 @@ pub(crate) fn check_jobs(view: &Snapshot) -> Result<(), String> {
         let (ServiceMode::ReplicatedJob(job), Some(run)) = (service.spec.mode, &service.run) else {
             continue;
         };
-        // What was given up with its node may have been completed there all the same.
+        // A task that was abandoned with its node may still have completed there.
         let tasks = || {
             let of_run = view.tasks_of_service(service.id).filter(|t| t.revision == run.revision);
             of_run.filter(|t| t.desired == TaskState::Running)

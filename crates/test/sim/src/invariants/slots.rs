@@ -9,8 +9,8 @@ use types::{ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateConfig, Upda
 /// A node may be back for this long before its surplus tasks are told to stop.
 const RECONNECT_GRACE: Millis = Millis::from_secs(5);
 
-/// In the store, a slot has at most one task that is wanted to run; or two, where the older one
-/// does the work until the other runs. Those on lost nodes do not count.
+/// Checks that a slot has at most one task that should run, or two during a start-first update.
+/// Tasks on lost nodes don't count.
 pub(crate) fn check_slots(view: &Snapshot) -> Result<(), String> {
     let mut slots: BTreeMap<(ServiceId, SlotKey), Vec<&Task>> = BTreeMap::new();
     for task in view.tasks().filter(|task| task.desired <= TaskState::Running) {
@@ -24,7 +24,7 @@ pub(crate) fn check_slots(view: &Snapshot) -> Result<(), String> {
     }
     for ((service, slot), mut tasks) in slots.into_iter().filter(|(_, tasks)| tasks.len() > 1) {
         tasks.sort_by_key(|task| (task.meta.spec_version, task.id));
-        // Those of a removed service are about to go.
+        // The tasks of a removed service are about to be deleted.
         let starts_first =
             view.service(service).is_none_or(|service| may_start_first(&service.spec));
         if tasks.len() > 2 || !starts_first {
@@ -44,7 +44,8 @@ fn is_unreachable(view: &Snapshot, task: &Task) -> bool {
     node.is_some_and(|node| node.is_lost() || node.status.since + RECONNECT_GRACE > view.time())
 }
 
-/// Its tasks may have their successors beside them, if only when a node is drained.
+/// Returns `true` if the service's tasks may overlap with their successors, even if only during a
+/// drain.
 fn may_start_first(spec: &ServiceSpec) -> bool {
     let stops = |config: &Option<UpdateConfig>| {
         config.as_ref().is_some_and(|config| config.order == UpdateOrder::StopFirst)
@@ -53,7 +54,7 @@ fn may_start_first(spec: &ServiceSpec) -> bool {
         && spec.task.container.isolation_stop().is_none()
 }
 
-/// On hosts that have been in touch for a while, no container runs that is not wanted.
+/// Checks that no unwanted container runs on a host that has been connected for a while.
 pub(crate) fn check_running(
     view: &Snapshot,
     running: &[(usize, String)],

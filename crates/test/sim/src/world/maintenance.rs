@@ -59,7 +59,8 @@ impl World {
         self.known.insert(id);
     }
 
-    /// Another image, or one that does not even start where the old one goes on until it does.
+    /// Updates to another image. Where the old task keeps running until the new one starts, the
+    /// image may be broken.
     async fn update_image(&mut self) {
         let Some(id) = self.any_service() else { return };
         let Some(service) = self.group.committed().service(id).cloned() else { return };
@@ -73,7 +74,7 @@ impl World {
         self.write(Change::UpdateService { id, expect, spec: Arc::new(spec) }).await;
     }
 
-    /// Now and then, or at the entry of the log that the plan names.
+    /// Replaces the leader occasionally, or at the log entry that the plan specifies.
     async fn replace_leader_when_due(&mut self) {
         let is_due = match self.plan.leader_lost_at {
             Some(entry) => self.faults == 0 && self.group.committed().index() >= entry,

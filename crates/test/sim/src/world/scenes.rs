@@ -82,7 +82,7 @@ pub fn a_leader_forgets_the_silences_of_an_earlier_term() {
     });
 }
 
-/// The loops decide on what they knew, since the news of the term has not reached them yet.
+/// The loops decide on stale state, because they haven't seen the new term yet.
 pub fn decisions_of_an_earlier_term_are_not_stored() {
     in_virtual_time(async {
         let mut world = World::new(SimPlan::new(4)).await;

@@ -20,7 +20,7 @@ const UPDATE_DEADLINE: &str = "60s";
 const ISOLATION_STOP: &str = "15s";
 
 impl World {
-    /// A write of a user needs a majority; without one there is nothing to do.
+    /// A user's write needs a quorum.
     fn can_write(&self) -> bool {
         self.group.leader().is_some()
     }
@@ -103,7 +103,7 @@ impl World {
         self.known.iter().nth(nth).copied().filter(|_| self.can_write())
     }
 
-    /// Another image, now and then one that does not run; another number of replicas.
+    /// Changes the image, occasionally to a broken one, or the number of replicas.
     pub(super) async fn change_service(&mut self) {
         let Some(id) = self.any_service() else { return };
         let Some(service) = self.group.committed().service(id).cloned() else { return };

@@ -40,7 +40,7 @@ impl World {
             }
         }
         let end = Millis(self.clock.monotonic().0 + CONVERGENCE_TIMEOUT.0);
-        // Rounds go on in a calm cluster, and must leave nothing in the log.
+        // Syncs continue in a stable cluster, and must not write to the Raft log.
         while self.clock.monotonic() < end {
             self.scale(1);
             let before = self.group.committed().index();
@@ -105,7 +105,7 @@ impl World {
                 return Err(format!("two writers at {now:?}: {writers:?}"));
             }
             for volume in self.group.committed().volumes() {
-                // Without a lease, a task that is cut off writes on to data that is retained later.
+                // Without a lease, a partitioned task keeps writing to data that is later retained.
                 let counts =
                     |node: NodeId| !self.has_backups_only() || volume.primary == Some(node);
                 let counted: Vec<_> = writers.iter().filter(|(node, _)| counts(*node)).collect();
@@ -190,7 +190,7 @@ impl World {
                 self.hosts[host].down_until = Some(until);
             }
             fault @ 2..=5 => {
-                // From the managers, from the other keeper, or from both.
+                // Cut the node off from the managers, from the volume's other node, or from both.
                 if fault != 2 {
                     self.cut(host, true);
                     self.hosts[host].cut_until = Some(until);

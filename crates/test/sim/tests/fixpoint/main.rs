@@ -14,7 +14,7 @@ use state::{
 use testkit::fixture;
 use types::{ServiceMode, TaskState};
 
-/// Keys decided at one moment before it counts as endless.
+/// The number of decisions at one instant that counts as an endless loop.
 const DECISIONS_MAX: usize = 5_000;
 /// Moments that are looked at: the first, and the next ones that a plan asked for.
 const MOMENTS_MAX: usize = 12;
@@ -32,7 +32,7 @@ fn the_deciders_reach_a_fixpoint() {
     assert!(moments > 600, "time went on in {moments} cases only: nothing is asked for later");
 }
 
-/// Lets time go on to where the plans asked for it; gives how often.
+/// Advances time to each wake-up that the plans request, and returns their number.
 fn run_seed(text: &str) -> Result<usize, String> {
     let found = fixture(text);
     let mut board = Board::new(found.view, found.now);
@@ -80,7 +80,7 @@ impl<D: Decider> Queue<D> {
         self.dirty.extend(self.wakes.extract_if(.., |_, at| *at <= now).map(|(key, _)| key));
     }
 
-    /// Looks at every key once more; an error names the first that still has something to decide.
+    /// Decides every key again, and fails with the first that still produces changes.
     fn left(&self, view: &Snapshot, now: Timestamp, ids: &mut IdGenerator) -> Result<(), String> {
         let mut keys = BTreeSet::new();
         D::mark_all(view, &mut keys);
@@ -100,7 +100,7 @@ impl<D: Decider> Queue<D> {
     }
 }
 
-/// The state and those who decide about it.
+/// The state and its deciders.
 struct Board {
     view: Snapshot,
     now: Timestamp,
@@ -246,8 +246,8 @@ fn check_placed(view: &Snapshot, change: &Change) -> Result<(), String> {
     Ok(())
 }
 
-/// Each service has as many slots as it should, each with one task that is wanted; or two, where
-/// the older one does the work until the other runs.
+/// Checks that each service has the right number of slots, each with one task that should run, or
+/// two during a start-first update.
 fn check_counts(view: &Snapshot) -> Result<(), String> {
     for service in view.services() {
         let mut slots: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -259,7 +259,7 @@ fn check_counts(view: &Snapshot) -> Result<(), String> {
         for (slot, tasks) in &mut slots {
             tasks.sort_by_key(|task| (task.meta.spec_version, task.id));
             let state = |at: usize| tasks[at].status.state;
-            // What a node has may run there before anybody hears of it.
+            // An assigned task may be running before its node has reported that.
             let works = |at| (TaskState::Assigned..=TaskState::Running).contains(&state(at));
             let is_pair = tasks.len() == 2 && works(0) && state(1) != TaskState::Running;
             if tasks.len() > 1 && !is_pair {

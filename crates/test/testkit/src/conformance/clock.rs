@@ -15,7 +15,7 @@ pub async fn check(clock: &impl Clock) {
         let now = clock.monotonic();
         assert!(now >= at, "woke at {now:?}, before {at:?}");
     }
-    // What has passed is not waited for.
+    // A deadline in the past returns immediately.
     clock.sleep_until(Millis::ZERO).await;
     let copy = clock.clone();
     assert!(copy.monotonic() >= begin, "copies tell one time");

@@ -107,7 +107,7 @@ async fn removal_stops_the_container<R: ContainerBackend>(
     let config = shell("gone", "sleep 1000");
     runtime.create(&config).await.expect("create");
     runtime.start("gone").await.expect("start");
-    // Whoever waits for it does not wait forever, whatever the answer is.
+    // Waiting for it must return, whatever the result is.
     let (removed, _) = futures::join!(runtime.remove("gone"), runtime.wait("gone"));
     assert_eq!(removed, Ok(()));
     assert_eq!(state(runtime, "gone").await, None);

@@ -54,7 +54,7 @@ pub struct SimClock {
     gate: SuspendGate,
 }
 
-/// True time.
+/// Returns a clock without skew or drift.
 impl Default for SimClock {
     fn default() -> Self {
         Self {

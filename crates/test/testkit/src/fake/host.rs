@@ -29,10 +29,9 @@ use super::{SimClock, SuspendGate};
 
 struct Inner {
     containers: BTreeMap<String, ContainerState>,
-    /// Programs that end by themselves: with which code, and after how long.
+    /// Processes that exit on their own, with their exit code and run time.
     exits: BTreeMap<String, (i32, Millis)>,
-    /// Until when containers may run without a word of the managers, and how long they take to
-    /// stop.
+    /// Each container's lease expiry and stop grace period.
     leases: BTreeMap<String, (Millis, Millis)>,
     /// Times at which containers are paused and killed, for their volumes.
     kills: BTreeMap<String, VolumeLease>,
@@ -51,9 +50,9 @@ struct Inner {
 pub struct FakeHost {
     inner: Arc<Mutex<Inner>>,
     changed: watch::Sender<u64>,
-    /// Begins with the host.
+    /// Starts when the host boots.
     clock: SimClock,
-    /// Of the daemon; containers go on while it stands still.
+    /// Suspends the daemon. Containers keep running meanwhile.
     gate: SuspendGate,
 }
 
@@ -350,14 +349,14 @@ impl ContainerBackend for FakeHost {
         self.gate.wait_until_resumed().await;
         let now = self.clock.monotonic();
         if let Some((until, _)) = self.lock().leases.get_mut(id) {
-            // One that has been told to stop does stop.
+            // A container that has been told to stop always stops.
             let may_run = *until == Millis::ZERO || *until > now;
             *until = if may_run { new } else { *until };
         }
     }
 
     async fn stop(&self, id: &str, grace: Millis) -> Result<(), RuntimeError> {
-        // Some programs end at once, some wait for the kill.
+        // Some processes exit immediately, and others have to be killed.
         self.work(grace.0.clamp(1, 2_000)).await;
         let mut inner = self.lock();
         if inner.random.random_below(50) == 0 && inner.is_flaky {
