@@ -45,7 +45,7 @@ pub struct JoinOptions {
     pub availability: Availability,
 }
 
-/// Membership that has joined.
+/// The result of joining a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinedNode {
     pub node: NodeId,

@@ -140,7 +140,7 @@ impl Pass<'_, '_> {
         let before = std::mem::replace(&mut self.due, due);
         let mut thaw_at = now().0.saturating_add(frozen_read_limit_ms(before, due));
         // The estimates cannot foresee a cold cache or a busy disk. If reading turns out to be
-        // slow, it goes on while the writers run, and the next pass has little left to do.
+        // slow, it continues while the writers run, so the next pass has little left to do.
         let can_read_ahead = due.always == 0 && scanners.iter().all(|item| item.can_read_ahead());
         if number < EARLY_PASSES && can_read_ahead {
             thaw_at = thaw_at.min(budget_end);

@@ -14,7 +14,7 @@ fn a_wait_returns_when_its_condition_is_met() {
     shoal(&["service", "create", "-q", "--name", "web", "--constraint", here, IMAGE]);
     shoal(&["service", "update", "-q", "--replicas", "3", "--constraint-rm", here, "web"]);
     assert_eq!(first.running_tasks("web").unwrap().len(), 3);
-    // A job counts as done once it has finished.
+    // A service that is never restarted counts as done once its task has exited.
     let once = ["service", "create", "--name", "once", "--restart-condition", "none", IMAGE];
     shoal(&[&once[..], &["image", "/archive"]].concat());
     let fails = ["service", "create", "--name", "fails", "--restart-condition", "none", IMAGE];
