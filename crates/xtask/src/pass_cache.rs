@@ -82,21 +82,21 @@ mod tests {
     #[test]
     fn a_program_counts_as_passed_until_one_of_its_files_changes() {
         let dir = std::env::temp_dir().join(format!("shoal-passed-{}", std::process::id()));
-        let folder = dir.join("crate");
-        fs::create_dir_all(folder.join("tests")).unwrap();
+        let directory = dir.join("crate");
+        fs::create_dir_all(directory.join("tests")).unwrap();
         fs::create_dir_all(dir.join("proto")).unwrap();
         for name in ["program", "crate/tests/data"] {
             fs::write(dir.join(name), name).unwrap();
         }
         let mark = || {
-            let mut mark = PassMarker::of(&dir, "a b", &dir.join("program"), &folder).unwrap();
+            let mut mark = PassMarker::of(&dir, "a b", &dir.join("program"), &directory).unwrap();
             mark.file = dir.join("marks/a-b");
             mark
         };
         assert!(!mark().is_current());
         mark().set(true, LONG).unwrap();
         assert!(mark().is_current());
-        fs::write(folder.join("tests/data"), "longer than before").unwrap();
+        fs::write(directory.join("tests/data"), "longer than before").unwrap();
         assert!(!mark().is_current());
         mark().set(true, LONG).unwrap();
         mark().set(false, LONG).unwrap();

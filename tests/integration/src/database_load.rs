@@ -177,13 +177,13 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// Fails if any step fails.
     pub fn move_to(&mut self, host: &Host) -> Result<Duration> {
-        let home = self.primary()?;
+        let primary = self.primary()?;
         let since = now();
-        self.first_answer(home, since)?;
+        self.first_answer(primary, since)?;
         self.lab.host(1).shoal(&["volume", "move", "data", host.name()])?.ok()?;
         let first = self.first_answer(host, since)?;
         self.check(host, None)?;
-        first.checked_sub(self.last_answer(home)).context("two databases took writes")
+        first.checked_sub(self.last_answer(primary)).context("two databases took writes")
     }
 
     /// Fails the database's host at a random time, checks the remaining data, and brings the host
@@ -192,60 +192,60 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// Fails if any step fails.
     pub fn lose(&mut self, loss: Loss) -> Result<Duration> {
-        let home = self.primary()?;
-        let holder = self.standby()?;
+        let primary = self.primary()?;
+        let standby = self.standby()?;
         let some_time = || sleep(Duration::from_millis(u64::from(now().subsec_micros()) % 4_000));
         if loss == Loss::PlugAfterStandby {
             some_time();
-            holder.kill().and_then(|()| holder.start())?;
+            standby.kill().and_then(|()| standby.start())?;
             self.standby()?;
         }
         some_time();
         let since = now();
         if loss == Loss::Cut {
-            home.cut()?
+            primary.cut()?
         } else {
-            home.pull_plug()?
+            primary.pull_plug()?
         }
         if loss == Loss::Both {
-            holder.pull_plug()?;
+            standby.pull_plug()?;
             let dead = now();
-            [home, holder]
+            [primary, standby]
                 .iter()
                 .try_for_each(|host| host.reconnect().and_then(|()| host.start()))?;
-            let first = self.first_answer(home, dead)?;
-            return self.check(home, None).map(|()| first - since);
+            let first = self.first_answer(primary, dead)?;
+            return self.check(primary, None).map(|()| first - since);
         }
         if loss == Loss::Disk {
-            home.start_without_volumes()?;
+            primary.start_without_volumes()?;
         }
-        let is_there = |host: &&Host| host.name() != home.name();
+        let is_there = |host: &&Host| host.name() != primary.name();
         let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
         if loss == Loss::PlugBeforeStandby {
-            holder.kill().and_then(|()| holder.start())?;
+            standby.kill().and_then(|()| standby.start())?;
             wait_until("the reason of the wait", LONG, || {
                 Ok(manager.shoal(&["explain", "service", "db"])?.ok()?.contains("is not known"))
             })?;
-            ensure!(self.last_answer(holder) < since, "it was started unasked");
+            ensure!(self.last_answer(standby) < since, "it was started unasked");
             manager.shoal(&["volume", "start", "data", "--accept-loss"])?.ok()?;
         }
-        let first = self.first_answer(holder, since)?;
+        let first = self.first_answer(standby, since)?;
         let words = manager.shoal(&["explain", "service", "db"])?.ok()?;
         let named =
             words.split("the copy of ").nth(1).and_then(|rest| rest.split_inclusive('Z').next());
         let moment = named.and_then(base::time::parse_rfc3339_ns).context(words.clone())?;
-        self.check(holder, Some(Duration::from_nanos(moment))).context(words)?;
-        home.reconnect()?;
+        self.check(standby, Some(Duration::from_nanos(moment))).context(words)?;
+        primary.reconnect()?;
         if ![Loss::Cut, Loss::Disk].contains(&loss) {
-            home.start()?;
+            primary.start()?;
         }
         if loss != Loss::Disk {
-            let kept = home.retained_volume()?;
-            let dir = home.data_dir().join("volumes").join(&kept);
+            let kept = primary.retained_volume()?;
+            let dir = primary.data_dir().join("volumes").join(&kept);
             ensure!(dir.join("_data/pg/PG_VERSION").exists());
-            home.shoal(&["volume", "rm", &kept])?.ok()?;
+            primary.shoal(&["volume", "rm", &kept])?.ok()?;
         }
-        ensure!(self.last_answer(home) < first, "two databases took writes");
+        ensure!(self.last_answer(primary) < first, "two databases took writes");
         manager.wait_for_nodes(self.lab.hosts().len(), LONG)?;
         Ok(first - since)
     }
@@ -256,20 +256,20 @@ impl<'a> Bank<'a> {
     /// # Errors
     /// Fails if the database was restarted.
     pub fn lose_standby(&mut self) -> Result<Duration> {
-        let home = self.primary()?;
-        let holder = self.standby()?;
-        let tasks = containers(home)?;
+        let primary = self.primary()?;
+        let standby = self.standby()?;
+        let tasks = containers(primary)?;
         let since = now();
-        holder.pull_plug()?;
+        standby.pull_plug()?;
         sleep(TWO_LEASES);
-        self.first_answer(home, now())?;
-        ensure!(containers(home)? == tasks, "the database was restarted");
+        self.first_answer(primary, now())?;
+        ensure!(containers(primary)? == tasks, "the database was restarted");
         let all = self.shared.transactions().clone();
         let answers: Vec<Duration> =
             all.iter().filter_map(|item| item.confirmed).filter(|at| *at > since).collect();
-        holder.reconnect().and_then(|()| holder.start())?;
-        home.wait_for_nodes(self.lab.hosts().len(), LONG)?;
-        self.check(home, None)?;
+        standby.reconnect().and_then(|()| standby.start())?;
+        primary.wait_for_nodes(self.lab.hosts().len(), LONG)?;
+        self.check(primary, None)?;
         let gaps = answers.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
         gaps.max().context("no answer")
     }
@@ -280,20 +280,20 @@ impl<'a> Bank<'a> {
     /// Fails if any step fails.
     pub fn back_up_and_restore(&mut self) -> Result<()> {
         let manager = self.lab.host(1);
-        let home = self.primary()?;
+        let primary = self.primary()?;
         manager.shoal(&["volume", "backup", "data"])?.ok()?;
         let times =
             manager.shoal(&["volume", "backups", "data", "--format", "{{.Time}}"])?.lines()?;
         let moment = times.last().and_then(|time| base::time::parse_rfc3339_ns(time));
         let moment = Duration::from_nanos(moment.context("no backup is listed")?);
-        self.first_answer(home, now())?;
+        self.first_answer(primary, now())?;
         self.shared.is_over.store(true, Ordering::Relaxed);
         wait_until("the clients' end", LONG, || {
             Ok(self.clients.iter().all(JoinHandle::is_finished))
         })?;
         self.shared.transactions().iter_mut().for_each(|item| item.host = "the old data".into());
         manager.shoal(&["volume", "restore", "data"])?.ok()?;
-        self.check(home, Some(moment))
+        self.check(primary, Some(moment))
     }
 
     fn first_answer(&self, host: &Host, since: Duration) -> Result<Duration> {

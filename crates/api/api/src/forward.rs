@@ -44,13 +44,14 @@ pub(crate) async fn handle_locally(
         true => cluster.read().await?,
         false => (cluster.snapshot(), Freshness::CURRENT),
     };
-    let mut turn = cluster.request(view, caller_of(request.extensions()));
+    let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
     if let Some(address) = older.filter(|_| !found.is_read()) {
-        turn = turn.with_legacy_leader(Arc::new(OlderLeader::connect(cluster, address)?));
+        cluster_request =
+            cluster_request.with_legacy_leader(Arc::new(OlderLeader::connect(cluster, address)?));
     }
     let none = || Fault::new(ErrorCode::NotFound, "page not found");
     let handler = found.route.leader.as_ref().ok_or_else(none)?;
-    let mut response = handler(turn, found.request(request)).await?;
+    let mut response = handler(cluster_request, found.request(request)).await?;
     if !freshness.leader_known || freshness.behind.0 > 0 {
         let leader = if older.is_some() { "older" } else { "none" };
         response.headers_mut().insert("shoal-leader", HeaderValue::from_static(leader));

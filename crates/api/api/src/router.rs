@@ -70,7 +70,7 @@ where
     R: Future<Output = ApiResult> + Send + 'static,
 {
     fn into_handlers(self) -> Handlers {
-        (None, Some(Box::new(move |turn, request| Box::pin(self(turn, request)))))
+        (None, Some(Box::new(move |cluster, request| Box::pin(self(cluster, request)))))
     }
 }
 

@@ -113,8 +113,8 @@ fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeMetrics> {
     let view = cluster.snapshot();
     let all = cluster.volumes().into_iter();
     all.filter(|(item, _)| item.followed || item.copied || item.backup_target.is_some())
-        .map(|(item, home)| {
-            let round = home.and_then(|home| Some((home.pause?.0, home.sync_bytes)));
+        .map(|(item, primary)| {
+            let round = primary.and_then(|primary| Some((primary.pause?.0, primary.sync_bytes)));
             metrics::VolumeMetrics {
                 loss: view.volume(&item.name).and_then(|volume| Some(volume.handover?.loss?.0)),
                 name: item.name,

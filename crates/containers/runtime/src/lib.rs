@@ -381,8 +381,8 @@ impl Inner {
         &self,
         id: &str,
     ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
-        let turn = Arc::clone(&self.existing(id)?.shared.operation_lock).lock_owned().await;
-        Ok((self.existing(id)?, turn))
+        let guard = Arc::clone(&self.existing(id)?.shared.operation_lock).lock_owned().await;
+        Ok((self.existing(id)?, guard))
     }
 
     /// Returns the container's latest run. No run starts while the guard is held.

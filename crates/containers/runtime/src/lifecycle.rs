@@ -32,7 +32,7 @@ pub(crate) async fn start(
     // The layer lock is always taken first. It keeps a start from mounting the layer while a copy
     // or a commit has it mounted.
     let (_, layer) = inner.lock_layer(id).await?;
-    let (container, turn) = inner.lock_container(id).await?;
+    let (container, guard) = inner.lock_container(id).await?;
     if container.record.standalone().is_some_and(|own| own.run == 0) {
         return Err(refused(step, "no run of it has been prepared"));
     }
@@ -40,7 +40,7 @@ pub(crate) async fn start(
     // Keeps running if the caller is cancelled, so that the shim is always monitored.
     let started = tokio::spawn(async move {
         let _layer = layer;
-        launch(&container, &binary, clients.len(), turn).await?;
+        launch(&container, &binary, clients.len(), guard).await?;
         let mut attached = Vec::new();
         for client in clients {
             attached.push(
@@ -56,14 +56,14 @@ pub(crate) async fn launch(
     container: &Arc<Container>,
     binary: &Arc<ShimBinary>,
     readers: usize,
-    turn: OwnedMutexGuard<()>,
+    guard: OwnedMutexGuard<()>,
 ) -> Result<(), RuntimeError> {
     let own_start = container.phase() == Phase::Created;
     if own_start {
         container.launch(binary, readers).await?;
         log_driver::start_forwarding(container);
     }
-    drop(turn);
+    drop(guard);
     let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
     let phase = tokio::time::timeout(START_TIMEOUT, container.wait_for(settled))
         .await
@@ -87,14 +87,14 @@ fn last_shim_message(container: &Container) -> String {
 /// Sends the stop signal, and kills the container after the grace period.
 pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<(), RuntimeError> {
     // Not held during the grace period, which can be unlimited.
-    let turn = container.shared.operation_lock.lock().await;
+    let guard = container.shared.operation_lock.lock().await;
     if !container.phase().is_alive() {
         return Ok(());
     }
     container.request(ShimRequest::Signal(container.record.stop_signal)).await;
     // A frozen process does not handle signals until it is thawed.
     container.thaw()?;
-    drop(turn);
+    drop(guard);
     let ended = container.wait_for(Phase::has_ended);
     if tokio::time::timeout(grace.as_duration(), ended).await.is_ok() {
         return Ok(());
@@ -121,7 +121,7 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
 
 /// Kills the container and removes everything that belongs to it.
 pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeError> {
-    let Ok((container, turn)) = inner.lock_container(id).await else { return Ok(()) };
+    let Ok((container, guard)) = inner.lock_container(id).await else { return Ok(()) };
     if container.phase() != Phase::Created {
         kill(&container).await?;
     }
@@ -132,7 +132,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
     let this = Arc::clone(&container);
     let owner = Arc::clone(inner);
     blocking("remove the container", move || {
-        let _turn = turn;
+        let _guard = guard;
         this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
         this.kill_cgroup()?;
         // Remove the record first: a run directory without a record is cleaned up at the next

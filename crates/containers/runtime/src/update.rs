@@ -107,10 +107,10 @@ impl ContainerRuntime {
         id: &str,
         work: impl FnOnce(&Arc<Inner>, &Container) -> Result<(), RuntimeError> + Send + 'static,
     ) -> Result<(), RuntimeError> {
-        let (container, turn) = self.inner.lock_container(id).await?;
+        let (container, guard) = self.inner.lock_container(id).await?;
         let inner = Arc::clone(&self.inner);
         blocking(step, move || {
-            let _turn = turn;
+            let _guard = guard;
             work(&inner, &container)
         })
         .await

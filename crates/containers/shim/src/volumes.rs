@@ -315,8 +315,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("shoal-half-{}", std::process::id()));
         let image = dir.join("image");
         let volume = dir.join("volume/_data");
-        for folder in [image.join("srv"), volume.join(COPYING).join("part")] {
-            fs::create_dir_all(folder).unwrap();
+        for directory in [image.join("srv"), volume.join(COPYING).join("part")] {
+            fs::create_dir_all(directory).unwrap();
         }
         for name in ["a", "b"] {
             fs::write(image.join("srv").join(name), "of the image").unwrap();

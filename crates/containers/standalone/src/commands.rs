@@ -66,7 +66,7 @@ impl Supervisor {
         &self,
         container: &'a StandaloneContainer,
     ) -> Result<ContainerGuard<'a>, Fault> {
-        let turn = self.catch_up(container).await;
+        let guard = self.catch_up(container).await;
         match container.snapshot() {
             ContainerSnapshot { removal: Some(Ok(())), .. } => {
                 Err(errors::no_container(&container_id_for_name(&container.id)))
@@ -74,16 +74,16 @@ impl Supervisor {
             now if now.removal.is_some() || now.settings.record.goal.is_removal() => {
                 Err(conflict("container is marked for removal"))
             }
-            _ => Ok(turn),
+            _ => Ok(guard),
         }
     }
 
     /// Returns `false` if the container is already running.
     pub async fn start(&self, container: &StandaloneContainer) -> Result<bool, Fault> {
-        let turn = self.lock_container(container).await?;
+        let guard = self.lock_container(container).await?;
         if !container.snapshot().running {
             let deadline = Instant::now() + STEP_TIMEOUT;
-            return self.next_run(container, turn, deadline).await.map(|()| true);
+            return self.next_run(container, guard, deadline).await.map(|()| true);
         }
         match self.is_paused(container) {
             true => Err(conflict("cannot start a paused container, try unpause instead")),
@@ -96,9 +96,9 @@ impl Supervisor {
         container: &StandaloneContainer,
         options: StopOptions,
     ) -> Result<(), Fault> {
-        let mut turn = self.lock_container(container).await?;
-        let deadline = turn.request_stop(options.order(&container.settings()));
-        self.next_run(container, turn, deadline).await?;
+        let mut guard = self.lock_container(container).await?;
+        let deadline = guard.request_stop(options.order(&container.settings()));
+        self.next_run(container, guard, deadline).await?;
         self.emit(container, "restart", &[]);
         Ok(())
     }
@@ -106,16 +106,16 @@ impl Supervisor {
     async fn next_run(
         &self,
         container: &StandaloneContainer,
-        mut turn: ContainerGuard<'_>,
+        mut guard: ContainerGuard<'_>,
         deadline: Instant,
     ) -> Result<(), Fault> {
         let mut settings = container.draft();
         settings.record = settings.record.started();
-        self.store(container, settings).await.inspect_err(|_| turn.stop = None)?;
+        self.store(container, settings).await.inspect_err(|_| guard.stop = None)?;
         container.publish(|now| now.halted = false);
         let (starter, result) = oneshot::channel();
-        turn.starters.push(starter);
-        drop(turn);
+        guard.starters.push(starter);
+        drop(guard);
         let result = with_deadline(deadline, result).await?;
         let result = result.map_err(|_| conflict("the container was stopped before it started"))?;
         if result.is_err() && container.settings().host.auto_remove {
@@ -130,14 +130,14 @@ impl Supervisor {
         container: &StandaloneContainer,
         options: StopOptions,
     ) -> Result<bool, Fault> {
-        let turn = self.catch_up(container).await;
-        self.stop_run(container, turn, options.order(&container.settings())).await
+        let guard = self.catch_up(container).await;
+        self.stop_run(container, guard, options.order(&container.settings())).await
     }
 
     async fn stop_run(
         &self,
         container: &StandaloneContainer,
-        mut turn: ContainerGuard<'_>,
+        mut guard: ContainerGuard<'_>,
         order: StopRequest,
     ) -> Result<bool, Fault> {
         let mut settings = container.draft();
@@ -154,9 +154,9 @@ impl Supervisor {
             }
             _ => self.store(container, settings).await?,
         }
-        turn.starters.clear();
-        let deadline = turn.request_stop(order);
-        drop(turn);
+        guard.starters.clear();
+        let deadline = guard.request_stop(order);
+        drop(guard);
         let is_done = |now: &ContainerSnapshot| {
             let record = &now.settings.record;
             let is_overtaken = record.run > run && record.ended >= run;
@@ -167,12 +167,12 @@ impl Supervisor {
 
     /// Stops the container for a host shutdown. Its restart policy applies at the next boot.
     pub(crate) async fn halt(&self, container: &StandaloneContainer) -> Result<(), Fault> {
-        let mut turn = self.catch_up(container).await;
-        turn.starters.clear();
-        let deadline = turn.request_stop(StopOptions::default().order(&container.settings()));
+        let mut guard = self.catch_up(container).await;
+        guard.starters.clear();
+        let deadline = guard.request_stop(StopOptions::default().order(&container.settings()));
         container.publish(|now| now.halted = true);
         container.wake.notify_one();
-        drop(turn);
+        drop(guard);
         with_deadline(deadline, container.wait_until(|now| !now.running || !now.halted))
             .await
             .map(drop)
@@ -180,7 +180,7 @@ impl Supervisor {
 
     /// Sends a signal. After SIGKILL or the stop signal, the restart policy no longer applies.
     pub async fn kill(&self, container: &StandaloneContainer, signal: i32) -> Result<(), Fault> {
-        let turn = self.catch_up(container).await;
+        let guard = self.catch_up(container).await;
         let mut settings = container.draft();
         let status = container.snapshot().status();
         let is_stop = signal == settings.stop_signal();
@@ -188,9 +188,9 @@ impl Supervisor {
             return Err(not_running(&container.id));
         }
         if signal == SIGKILL || (is_stop && status == ContainerStatus::Restarting) {
-            return self.stop_run(container, turn, StopRequest::kill()).await.map(drop);
+            return self.stop_run(container, guard, StopRequest::kill()).await.map(drop);
         }
-        if is_stop && settings.record.goal == ContainerGoal::Running && turn.starters.is_empty() {
+        if is_stop && settings.record.goal == ContainerGoal::Running && guard.starters.is_empty() {
             settings.record.goal = ContainerGoal::LastRun;
             self.store(container, settings).await?;
         }
@@ -203,7 +203,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         goal: ContainerGoal,
     ) -> Result<(), Fault> {
-        let turn = self.catch_up(container).await;
+        let guard = self.catch_up(container).await;
         let reason = match container.snapshot().status() {
             ContainerStatus::Running if self.is_paused(container) => {
                 "container is paused and must be unpaused first".to_owned()
@@ -212,7 +212,7 @@ impl Supervisor {
                 "container is {}: stop the container before removing or force remove",
                 status.name()
             ),
-            _ => return self.remove_locked(container, turn, goal).await,
+            _ => return self.remove_locked(container, guard, goal).await,
         };
         Err(conflict(format!(
             "cannot remove container \"{}\": {reason}",
@@ -232,7 +232,7 @@ impl Supervisor {
     async fn remove_locked(
         &self,
         container: &StandaloneContainer,
-        mut turn: ContainerGuard<'_>,
+        mut guard: ContainerGuard<'_>,
         goal: ContainerGoal,
     ) -> Result<(), Fault> {
         if container.snapshot().removal == Some(Ok(())) {
@@ -243,14 +243,14 @@ impl Supervisor {
         container.publish(|now| now.removal = None);
         // Removal must work on a full disk, because it frees space.
         self.store_best_effort(container, settings).await;
-        turn.starters.clear();
-        let deadline = turn.request_stop(StopRequest::kill());
-        drop(turn);
+        guard.starters.clear();
+        let deadline = guard.request_stop(StopRequest::kill());
+        drop(guard);
         with_deadline(deadline, container.wait_until(|_| false)).await?.removal.unwrap_or(Ok(()))
     }
 
     pub async fn pause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let id = container_id_for_name(&container.id);
         if !container.snapshot().running {
             return Err(not_running(&container.id));
@@ -264,7 +264,7 @@ impl Supervisor {
     }
 
     pub async fn unpause(&self, container: &StandaloneContainer) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let id = container_id_for_name(&container.id);
         if !self.is_paused(container) {
             return Err(failed(format!("Container {id} is not paused")));
@@ -302,7 +302,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         wanted: AttachOptions,
     ) -> Result<oneshot::Receiver<(OutputReader, InputWriter)>, Fault> {
-        let mut turn = self.lock_container(container).await?;
+        let mut guard = self.lock_container(container).await?;
         let (client, streams) = oneshot::channel();
         if container.snapshot().running {
             match self.runtime().attach(&container.id, wanted).await {
@@ -312,16 +312,16 @@ impl Supervisor {
             }
         } else {
             // A disconnected client looks like one with no more input, so drop the oldest.
-            if turn.clients.len() == WAITING_CLIENTS_MAX {
-                turn.clients.remove(0);
+            if guard.clients.len() == WAITING_CLIENTS_MAX {
+                guard.clients.remove(0);
             }
-            turn.clients.push((wanted, client));
+            guard.clients.push((wanted, client));
         }
         Ok(streams)
     }
 
     pub async fn rename(&self, container: &StandaloneContainer, name: &str) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let old = container.settings();
         let name = name.strip_prefix('/').unwrap_or(name);
         if name.is_empty() {
@@ -351,7 +351,7 @@ impl Supervisor {
         mut change: HostConfig,
     ) -> Result<Vec<String>, Fault> {
         let runtime = self.runtime();
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let warnings = resources::check_update(&mut change, &runtime.host_features())?;
         let step = format!("Cannot update container {}", container_id_for_name(&container.id));
         let mut settings = container.draft();

@@ -19,7 +19,7 @@ impl Supervisor {
         network: &str,
         mut endpoint: EndpointSettings,
     ) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let (_, network) = self.networks().resolve_network(network).await?;
         let mut settings = container.draft();
         if settings.endpoints.iter().any(|(name, _)| *name == network) {
@@ -48,7 +48,7 @@ impl Supervisor {
         container: &StandaloneContainer,
         network: &str,
     ) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let mut settings = container.draft();
         let is_meant = |(name, item): &&(String, EndpointSettings)| {
             name == network || item.network_id == network
@@ -75,7 +75,7 @@ impl Supervisor {
 
     /// Removes a link, as `rm --link` does.
     pub async fn unlink(&self, container: &StandaloneContainer, alias: &str) -> Result<(), Fault> {
-        let _turn = self.lock_container(container).await?;
+        let _guard = self.lock_container(container).await?;
         let mut settings = container.draft();
         let at = settings.links.iter().position(|link| link.alias == alias);
         let at = at.ok_or_else(|| errors::no_container(&format!("{}/{alias}", settings.name)))?;

@@ -23,7 +23,7 @@ use crate::{ContainerSettings, StopOptions, Supervisor, errors};
 impl Supervisor {
     pub(crate) async fn reconcile(self, container: Arc<StandaloneContainer>) {
         if container.settings().network_in_flux {
-            let _turn = self.catch_up(&container).await;
+            let _guard = self.catch_up(&container).await;
             self.repair_network(&container).await;
         }
         loop {
@@ -50,14 +50,14 @@ impl Supervisor {
     /// Performs steps until it has to wait. Returns the time of the next check.
     async fn perform_steps(&self, container: &StandaloneContainer) -> Option<Instant> {
         loop {
-            let mut turn = self.catch_up(container).await;
+            let mut guard = self.catch_up(container).await;
             let may_start = container.settings().record.goal == ContainerGoal::Running
                 && !container.snapshot().running;
             // A manual start does not wait for dependencies.
-            let is_blocked = may_start && turn.starters.is_empty() && self.is_blocked(container);
-            let since = turn.blocked_since.unwrap_or_else(|| self.now());
-            turn.blocked_since = is_blocked.then_some(since);
-            match self.decide(container, &turn) {
+            let is_blocked = may_start && guard.starters.is_empty() && self.is_blocked(container);
+            let since = guard.blocked_since.unwrap_or_else(|| self.now());
+            guard.blocked_since = is_blocked.then_some(since);
+            match self.decide(container, &guard) {
                 StandaloneStep::Wait if self.has_process(&container.id) => {
                     // A start that the previous daemon issued may have completed only now.
                     container.publish(|now| now.running = true);
@@ -71,10 +71,12 @@ impl Supervisor {
                 StandaloneStep::Sleep(length) => {
                     return Some(Instant::now() + length.as_duration());
                 }
-                StandaloneStep::Start => self.perform_start(container, &mut turn).await,
-                StandaloneStep::Stop => return Some(self.perform_stop(container, &mut turn).await),
+                StandaloneStep::Start => self.perform_start(container, &mut guard).await,
+                StandaloneStep::Stop => {
+                    return Some(self.perform_stop(container, &mut guard).await);
+                }
                 StandaloneStep::Remove => {
-                    turn.clients.clear();
+                    guard.clients.clear();
                     let result = self.perform_removal(container).await;
                     container.publish(|now| now.removal = Some(result));
                     return Some(Instant::now() + RETRY_PERIOD);
@@ -89,11 +91,11 @@ impl Supervisor {
         &self,
         container: &'a StandaloneContainer,
     ) -> tokio::sync::MutexGuard<'a, PendingRequests> {
-        let mut turn = container.pending.lock().await;
+        let mut guard = container.pending.lock().await;
         loop {
-            match self.decide(container, &turn) {
+            match self.decide(container, &guard) {
                 StandaloneStep::Finish(record) => {
-                    self.finish_run(container, &mut turn, record).await
+                    self.finish_run(container, &mut guard, record).await
                 }
                 StandaloneStep::Store(record) => {
                     self.store_best_effort(
@@ -102,19 +104,19 @@ impl Supervisor {
                     )
                     .await;
                 }
-                _ => return turn,
+                _ => return guard,
             }
             container.wake.notify_one();
         }
     }
 
-    fn decide(&self, container: &StandaloneContainer, turn: &PendingRequests) -> StandaloneStep {
+    fn decide(&self, container: &StandaloneContainer, guard: &PendingRequests) -> StandaloneStep {
         let now = container.snapshot();
         let around = HostContext {
             now: self.now(),
             boot: self.runtime().boot_id(),
             halted: now.halted,
-            blocked_since: turn.blocked_since,
+            blocked_since: guard.blocked_since,
         };
         let seen = self.observe(&container.id);
         decide_standalone(&now.settings.record, now.settings.policy(), &seen, around)
@@ -142,12 +144,12 @@ impl Supervisor {
     async fn perform_stop(
         &self,
         container: &StandaloneContainer,
-        turn: &mut PendingRequests,
+        guard: &mut PendingRequests,
     ) -> Instant {
         let runtime = self.runtime();
         let id = &container.id;
         let order =
-            turn.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
+            guard.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
         let was_paused = self.is_paused(container);
         let first = order.signal.take();
         let is_over = first == Some(SIGKILL) || Instant::now() >= order.kill_at;

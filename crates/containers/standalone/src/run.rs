@@ -20,12 +20,12 @@ impl Supervisor {
     pub(crate) async fn perform_start(
         &self,
         container: &StandaloneContainer,
-        turn: &mut PendingRequests,
+        guard: &mut PendingRequests,
     ) {
-        let waiting = turn.clients.drain(..).filter(|(_, client)| !client.is_closed());
+        let waiting = guard.clients.drain(..).filter(|(_, client)| !client.is_closed());
         let (options, clients): (Vec<AttachOptions>, Vec<_>) = waiting.unzip();
-        turn.stop = None;
-        turn.blocked_since = None;
+        guard.stop = None;
+        guard.blocked_since = None;
         let result = self.begin_run(container, options).await.map(|streams| {
             self.emit_mounts(container, "mount");
             self.emit_endpoints(container, "connect");
@@ -36,11 +36,11 @@ impl Supervisor {
         });
         if let Err(fault) = &result {
             // A user who sees the failure does not expect a retry.
-            let is_by_hand = !turn.starters.is_empty();
+            let is_by_hand = !guard.starters.is_empty();
             let policy = if is_by_hand { ExitPolicy::No } else { container.settings().policy() };
             self.fail_run(container, fault, policy).await;
         }
-        for starter in turn.starters.drain(..) {
+        for starter in guard.starters.drain(..) {
             let _ = starter.send(result.clone());
         }
     }
@@ -149,7 +149,7 @@ impl Supervisor {
     pub(crate) async fn finish_run(
         &self,
         container: &StandaloneContainer,
-        turn: &mut PendingRequests,
+        guard: &mut PendingRequests,
         record: RunRecord,
     ) {
         let code = record.exit.code.to_string();
@@ -166,7 +166,7 @@ impl Supervisor {
         };
         tokio::join!(released, self.try_save(container, &settings));
         container.publish(|now| (now.settings, now.running) = (Arc::new(settings), false));
-        if turn.stop.take().is_some_and(|order| order.is_orderly) {
+        if guard.stop.take().is_some_and(|order| order.is_orderly) {
             self.emit(container, "stop", &[]);
         }
         let more = [("exitCode", code.as_str()), ("execDuration", &seconds.to_string())];

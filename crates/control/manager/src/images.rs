@@ -46,7 +46,7 @@ impl PeerRelay {
         let store = &self.api.store;
         // Otherwise two workers could both find a name free, or two image replicas could both
         // prune. The many reports of a rollout store nothing, and must not block the others.
-        let _turn = match report.report {
+        let _guard = match report.report {
             Some(Report::Fetched(_)) => None,
             _ => Some(self.reporting.lock().await),
         };

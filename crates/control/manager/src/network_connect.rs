@@ -49,10 +49,10 @@ impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
         request: v1::ConnectTaskRequest,
     ) -> Result<v1::ConnectTaskResponse, Fault> {
         self.check_leads()?;
-        let wish = ConnectRequest::from_wire(request)?;
+        let desired = ConnectRequest::from_wire(request)?;
         for _ in 0..TRIES_MAX {
             let view = self.store.snapshot();
-            let (atom, response) = plan(&view, self.clock.now(), self.node, &wish)?;
+            let (atom, response) = plan(&view, self.clock.now(), self.node, &desired)?;
             match self.propose(atom).await? {
                 Ok(()) => {
                     if let Some(response) = response {
@@ -81,16 +81,18 @@ impl<S: Store, C: Clock> NetworkConnector<'_, S, C> {
                 return Ok((&wanted).into());
             }
             view.check_external_endpoint(&wanted).map_err(|rejection| rejection.to_fault())?;
-            let mut guest = ExternalEndpoint {
+            let mut endpoint = ExternalEndpoint {
                 version: known.map_or(0, |known| known.version),
                 ..wanted.clone()
             };
-            let atom = match allocate_external_endpoint(&view, self.clock.now(), &mut guest)? {
+            let atom = match allocate_external_endpoint(&view, self.clock.now(), &mut endpoint)? {
                 Some(larger) => larger,
-                None if known.is_some_and(|known| **known == guest) => return Ok((&guest).into()),
+                None if known.is_some_and(|known| **known == endpoint) => {
+                    return Ok((&endpoint).into());
+                }
                 None => ChangeSet::one(
                     ChangeAuthor::Allocator,
-                    Change::SetExternalEndpoint(Box::new(guest)),
+                    Change::SetExternalEndpoint(Box::new(endpoint)),
                 ),
             };
             match self.propose(atom).await? {

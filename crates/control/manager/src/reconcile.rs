@@ -34,13 +34,13 @@ pub async fn run<S: Store, C: Clock>(
     mut shutdown: watch::Receiver<bool>,
 ) {
     let mut leadership = store.leadership();
-    let mut turn = Reconciler::new(store, clock, ids, timing);
+    let mut cluster = Reconciler::new(store, clock, ids, timing);
     loop {
-        turn.set_leading(leadership.borrow_and_update().led_term());
-        let leads = turn.led_term.is_some();
-        let at = turn.next_wake();
-        let clock = turn.clock.clone();
-        let changes = &mut turn.changes;
+        cluster.set_leading(leadership.borrow_and_update().led_term());
+        let leads = cluster.led_term.is_some();
+        let at = cluster.next_wake();
+        let clock = cluster.clock.clone();
+        let changes = &mut cluster.changes;
         let cause = tokio::select! {
             biased;
             _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
@@ -51,11 +51,11 @@ pub async fn run<S: Store, C: Clock>(
         match cause {
             WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
             WakeCause::Leadership => continue,
-            WakeCause::Changes(batch) => turn.mark(&batch),
+            WakeCause::Changes(batch) => cluster.mark(&batch),
             WakeCause::Timer => {}
         }
         if leads {
-            turn.decide_all().await;
+            cluster.decide_all().await;
         }
     }
 }

@@ -93,10 +93,10 @@ impl PeerRelay {
             if !request.image.is_empty() {
                 let view = self.api.snapshot();
                 let is_manager = view.node(from).is_some_and(|node| node.role == NodeRole::Manager);
-                let is_keeper = view
+                let is_replica = view
                     .images()
                     .any(|item| item.id == request.image && item.replicas.contains(&to));
-                if !is_manager && !is_keeper {
+                if !is_manager && !is_replica {
                     let reply = refusal("that node is no keeper of the image");
                     return write_frame(&mut stream, &reply.encode_to_vec()).await;
                 }
@@ -104,12 +104,12 @@ impl PeerRelay {
             }
             // This node's own volume worker checks for itself, since a follower's copy of the state
             // may be stale.
-            let is_holder = self
+            let is_standby = self
                 .api
                 .snapshot()
                 .volumes()
                 .any(|item| (item.primary, item.standby) == (Some(from), Some(to)));
-            return match to == self.node || is_holder {
+            return match to == self.node || is_standby {
                 true => self.connect(stream, from, to, String::new()).await,
                 false => {
                     write_frame(

@@ -71,10 +71,10 @@ pub fn connect(
 pub fn allocate_external_endpoint(
     view: &Snapshot,
     now: Timestamp,
-    guest: &mut ExternalEndpoint,
+    endpoint: &mut ExternalEndpoint,
 ) -> Result<Option<ChangeSet>, Fault> {
-    let known = view.external_endpoint(guest.id);
-    for NetworkConnection { attachment, .. } in &mut guest.connections {
+    let known = view.external_endpoint(endpoint.id);
+    for NetworkConnection { attachment, .. } in &mut endpoint.connections {
         let id = attachment.network;
         let missing = || Fault::new(ErrorCode::NotFound, format!("network {id} not found"));
         let network = view.network(id).ok_or_else(missing)?;

@@ -170,7 +170,7 @@ mod tests {
         assert!(reported.update(&view, node_id("a"), |_| true).is_empty());
         assert_eq!(reported.update(&view, node_id("a"), |_| false).tasks.len(), 1);
         // A new session does not know that it ran: its node does, and stops it.
-        let mut anew = SentAssignments::default();
-        assert_eq!(anew.update(&view, node_id("a"), |_| true).tasks.len(), 2);
+        let mut fresh = SentAssignments::default();
+        assert_eq!(fresh.update(&view, node_id("a"), |_| true).tasks.len(), 2);
     }
 }

@@ -104,13 +104,13 @@ pub fn decide_prune(
             changed.push(SharedImage { is_current: false, ..image });
             continue;
         }
-        let was_keeper = image.replicas.contains(&node.id);
+        let was_replica = image.replicas.contains(&node.id);
         image.replicas.retain(|replica| *replica != node.id);
         let mut others = image.replicas.iter().filter_map(|replica| view.node(*replica));
         if !others.any(|other| other.is_peer() && has_copy(other)) {
             return Err(rejection("no other node keeps a copy"));
         }
-        if was_keeper {
+        if was_replica {
             if view.format_level() < limits::IMAGE_TRUST_LEVEL {
                 return Err(rejection("not all managers are upgraded"));
             }

@@ -69,8 +69,8 @@ impl NetworkMap {
         for task in view.tasks() {
             self.refresh_task(view, task.id);
         }
-        for guest in view.external_endpoints() {
-            self.refresh_task(view, guest.id);
+        for endpoint in view.external_endpoints() {
+            self.refresh_task(view, endpoint.id);
         }
     }
 
@@ -139,7 +139,7 @@ impl NetworkMap {
             return;
         }
         let tasks = view.tasks_on_node(node).map(|task| task.id);
-        for task in tasks.chain(view.external_endpoints_on_node(node).map(|guest| guest.id)) {
+        for task in tasks.chain(view.external_endpoints_on_node(node).map(|endpoint| endpoint.id)) {
             self.refresh_task(view, task);
         }
     }
@@ -278,7 +278,7 @@ impl NetworkMap {
             return;
         }
         let tasks = view.tasks_on_node(id).map(|task| task.id);
-        let tasks = tasks.chain(view.external_endpoints_on_node(id).map(|guest| guest.id));
+        let tasks = tasks.chain(view.external_endpoints_on_node(id).map(|endpoint| endpoint.id));
         let known: Vec<TaskId> = tasks.filter(|task| self.tasks.contains_key(task)).collect();
         known.into_iter().for_each(|task| self.refresh_task(view, task));
     }

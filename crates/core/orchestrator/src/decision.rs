@@ -50,7 +50,7 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
     let Some(revision) = revision.cloned() else {
         return Plan::default(); // cannot be: a service holds its revision
     };
-    let mut turn = ServiceDecision {
+    let mut decision = ServiceDecision {
         view: ctx.view,
         now: ctx.now,
         silent: ctx.silent,
@@ -72,23 +72,23 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
     };
     let slots = slots_of(ctx.view, service.id);
     if is_job {
-        job::decide_job(&mut turn, &slots);
-        job::decide_finished(&mut turn, &slots);
-        reap::decide_history(&mut turn, &slots);
+        job::decide_job(&mut decision, &slots);
+        job::decide_finished(&mut decision, &slots);
+        reap::decide_history(&mut decision, &slots);
         let kept: KeptSlots<'_> = slots.values().filter(|slot| slot.current().is_some()).collect();
-        reason::decide_reason(&mut turn, &kept);
-        return turn.finish(ctx.ids);
+        reason::decide_reason(&mut decision, &kept);
+        return decision.finish(ctx.ids);
     }
-    let kept = scaling::decide_slots(&mut turn, &slots);
+    let kept = scaling::decide_slots(&mut decision, &slots);
     for slot in &kept {
-        restart::decide_slot(&mut turn, slot);
+        restart::decide_slot(&mut decision, slot);
     }
-    update::decide_update(&mut turn, &kept);
-    drain_and_rebalance::decide_drains(&mut turn, &kept);
-    drain_and_rebalance::decide_rebalance(&mut turn, &kept);
-    reap::decide_history(&mut turn, &slots);
-    reason::decide_reason(&mut turn, &kept);
-    turn.finish(ctx.ids)
+    update::decide_update(&mut decision, &kept);
+    drain_and_rebalance::decide_drains(&mut decision, &kept);
+    drain_and_rebalance::decide_rebalance(&mut decision, &kept);
+    reap::decide_history(&mut decision, &slots);
+    reason::decide_reason(&mut decision, &kept);
+    decision.finish(ctx.ids)
 }
 
 impl ServiceDecision<'_> {

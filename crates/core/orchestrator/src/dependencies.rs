@@ -13,14 +13,14 @@ use crate::decision::ServiceDecision;
 const POLL_PERIOD: Millis = Millis::from_secs(1);
 
 /// `true` if the first tasks of the service may be created now: its dependencies are ready.
-pub(crate) fn may_start(turn: &mut ServiceDecision<'_>) -> bool {
-    let spec = &turn.service.spec;
-    let unmet = spec.dependencies().into_iter().find_map(|item| unmet(turn.view, spec, &item));
+pub(crate) fn may_start(decision: &mut ServiceDecision<'_>) -> bool {
+    let spec = &decision.service.spec;
+    let unmet = spec.dependencies().into_iter().find_map(|item| unmet(decision.view, spec, &item));
     if unmet.is_some() {
-        turn.plan.wake(turn.now + POLL_PERIOD);
+        decision.plan.wake(decision.now + POLL_PERIOD);
     }
-    turn.waits_for = unmet;
-    turn.waits_for.is_none()
+    decision.waits_for = unmet;
+    decision.waits_for.is_none()
 }
 
 fn unmet(view: &Snapshot, spec: &types::ServiceSpec, wanted: &Dependency) -> Option<String> {

@@ -15,20 +15,20 @@ use crate::slots::SlotView;
 /// A node that has just returned may fail again, so wait before moving tasks to it.
 const NODE_SETTLE_TIME: Millis = Millis::from_secs(30);
 
-pub(crate) fn decide_drains(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
+pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
     let mut leaving: Vec<&&SlotView<'_>> = Vec::new();
     for slot in kept {
-        let due = slot.current().and_then(|task| drain_deadline(turn.view, task.node?));
+        let due = slot.current().and_then(|task| drain_deadline(decision.view, task.node?));
         let Some(due) = due else { continue };
-        match (slot.current(), due > turn.now) {
+        match (slot.current(), due > decision.now) {
             (Some(_), true) => {
-                turn.plan.wake(due);
+                decision.plan.wake(due);
                 leaving.push(slot);
             }
             (Some(current), false)
-                if !turn.is_decided(current.id) && !turn.is_created(slot.key) =>
+                if !decision.is_decided(current.id) && !decision.is_created(slot.key) =>
             {
-                turn.replace(slot.key, current, TaskState::Ready);
+                decision.replace(slot.key, current, TaskState::Ready);
             }
             _ => {}
         }
@@ -36,12 +36,12 @@ pub(crate) fn decide_drains(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>
     if leaving.is_empty() {
         return;
     }
-    let config = drain_config(turn);
-    let mut pace = ReplacementBudget::new(turn, kept, &config);
-    let moved = leaving.iter().filter(|slot| pace.replace(turn, slot)).count();
+    let config = drain_config(decision);
+    let mut pace = ReplacementBudget::new(decision, kept, &config);
+    let moved = leaving.iter().filter(|slot| pace.replace(decision, slot)).count();
     if moved > 0 {
-        let name = &turn.service.spec.name;
-        turn.note("drained", format!("{name} {moved} of {} tasks leave", leaving.len()));
+        let name = &decision.service.spec.name;
+        decision.note("drained", format!("{name} {moved} of {} tasks leave", leaving.len()));
     }
 }
 
@@ -65,12 +65,12 @@ pub fn rebalance_moves(view: &Snapshot, service: &Service) -> u32 {
 
 /// Replacements start first unless the service says otherwise, so many tasks can safely move at
 /// once.
-pub(crate) fn drain_config(turn: &ServiceDecision<'_>) -> UpdateConfig {
-    let spec = &turn.service.spec;
+pub(crate) fn drain_config(decision: &ServiceDecision<'_>) -> UpdateConfig {
+    let spec = &decision.service.spec;
     let stops_first =
         spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StopFirst);
     // A fixed address or a run-once task can't be taken over until the old task has stopped.
-    match turn.has_fixed_addresses() || stops_first || turn.is_fenced() {
+    match decision.has_fixed_addresses() || stops_first || decision.is_fenced() {
         true => UpdateConfig { order: UpdateOrder::StopFirst, ..active_config(spec, None) },
         false => UpdateConfig {
             order: UpdateOrder::StartFirst,
@@ -80,19 +80,19 @@ pub(crate) fn drain_config(turn: &ServiceDecision<'_>) -> UpdateConfig {
     }
 }
 
-pub(crate) fn decide_rebalance(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
-    let known = turn.service.rebalance;
+pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
+    let known = decision.service.rebalance;
     let moves = known.map_or(0, |balance| balance.moves);
     if moves == 0 {
-        if turn.service.spec.rebalances() && has_joined(turn) {
-            let moves = moves_needed(slots_per_node(turn, kept).values().map(Vec::len));
-            turn.set_rebalance(Some(Rebalance { moves, since: turn.now }));
+        if decision.service.spec.rebalances() && has_joined(decision) {
+            let moves = moves_needed(slots_per_node(decision, kept).values().map(Vec::len));
+            decision.set_rebalance(Some(Rebalance { moves, since: decision.now }));
         }
         return;
     }
-    let config = active_config(&turn.service.spec, None);
-    let mut pace = ReplacementBudget::new(turn, kept, &config);
-    let mut crowds = slots_per_node(turn, kept);
+    let config = active_config(&decision.service.spec, None);
+    let mut pace = ReplacementBudget::new(decision, kept, &config);
+    let mut crowds = slots_per_node(decision, kept);
     let mut left = moves;
     while left > 0 && moves_needed(crowds.values().map(Vec::len)) > 0 {
         let Some((&node, _)) = crowds.iter().max_by_key(|(id, slots)| (slots.len(), **id)) else {
@@ -101,12 +101,12 @@ pub(crate) fn decide_rebalance(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<
         let Some(slot) = crowds.get_mut(&node).and_then(Vec::pop) else { break };
         // Rebalancing moves its volume, which takes the task along.
         let follows =
-            slot.current().is_some_and(|task| turn.view.volumes_of(task).next().is_some());
+            slot.current().is_some_and(|task| decision.view.volumes_of(task).next().is_some());
         if follows {
             crowds.entry(node).or_default().push(slot);
             break;
         }
-        if !pace.replace(turn, slot) {
+        if !pace.replace(decision, slot) {
             break;
         }
         left -= 1;
@@ -117,27 +117,28 @@ pub(crate) fn decide_rebalance(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<
         left = 0;
     }
     if left != moves {
-        let since = known.map_or(turn.now, |balance| balance.since);
-        turn.set_rebalance(Some(Rebalance { moves: left, since }));
+        let since = known.map_or(decision.now, |balance| balance.since);
+        decision.set_rebalance(Some(Rebalance { moves: left, since }));
     }
 }
 
 /// `true` if an eligible node has joined since the last rebalance.
-fn has_joined(turn: &mut ServiceDecision<'_>) -> bool {
-    let last = turn.service.rebalance.map_or(turn.service.meta.created, |balance| balance.since);
+fn has_joined(decision: &mut ServiceDecision<'_>) -> bool {
+    let last =
+        decision.service.rebalance.map_or(decision.service.meta.created, |balance| balance.since);
     let mut joined = false;
     let mut settles = None;
-    for node in turn.view.nodes().filter(|node| is_eligible(turn.revision, node)) {
+    for node in decision.view.nodes().filter(|node| is_eligible(decision.revision, node)) {
         let since = node.status.since.max(node.available_since);
         if since <= last {
             continue;
         }
         match since + NODE_SETTLE_TIME {
-            due if due <= turn.now => joined = true,
+            due if due <= decision.now => joined = true,
             due => settles = Some(settles.map_or(due, |other: Timestamp| other.min(due))),
         }
     }
-    settles.into_iter().for_each(|due| turn.plan.wake(due));
+    settles.into_iter().for_each(|due| decision.plan.wake(due));
     joined
 }
 
@@ -148,10 +149,10 @@ pub(crate) fn is_eligible(revision: &Revision, node: &Node) -> bool {
 
 /// The slots on each eligible node.
 fn slots_per_node<'a>(
-    turn: &ServiceDecision<'_>,
+    decision: &ServiceDecision<'_>,
     kept: &KeptSlots<'a>,
 ) -> BTreeMap<NodeId, Vec<&'a SlotView<'a>>> {
-    let nodes = turn.view.nodes().filter(|node| is_eligible(turn.revision, node));
+    let nodes = decision.view.nodes().filter(|node| is_eligible(decision.revision, node));
     let mut crowds: BTreeMap<NodeId, Vec<&SlotView<'_>>> =
         nodes.map(|node| (node.id, Vec::new())).collect();
     for slot in kept {

@@ -10,26 +10,26 @@ use crate::decision::ServiceDecision;
 use crate::slots::SlotView;
 
 /// The time by which every unreachable task in the slot has stopped.
-pub(crate) fn until(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
-    slot.tasks.iter().filter_map(|task| stopped_by(turn, task)).max()
+pub(crate) fn until(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
+    slot.tasks.iter().filter_map(|task| stopped_by(decision, task)).max()
 }
 
 /// `None` if the task may run twice, has already exited, or its node can still report.
-pub(crate) fn stopped_by(turn: &ServiceDecision<'_>, task: &Task) -> Option<Timestamp> {
+pub(crate) fn stopped_by(decision: &ServiceDecision<'_>, task: &Task) -> Option<Timestamp> {
     let id = task.node?;
     let status = &task.status;
     let is_orphan = status.state == TaskState::Orphaned;
     if status.state.is_terminal() && !is_orphan {
         return None;
     }
-    let since = match turn.view.node(id) {
+    let since = match decision.view.node(id) {
         Some(node) if node.is_lost() => node.status.since,
         Some(_) => return None,
         None if is_orphan => status.at,
-        None => turn.now,
+        None => decision.now,
     };
-    let since = turn.silent.get(&id).copied().unwrap_or(since);
-    let container = &turn.view.revision(task.service, task.revision)?.spec.container;
+    let since = decision.silent.get(&id).copied().unwrap_or(since);
+    let container = &decision.view.revision(task.service, task.revision)?.spec.container;
     let isolated = container.isolation_stop()?;
     // Two clocks that tick do not tick alike.
     Some(since + isolated + Millis(isolated.0 / 20) + container.stop_grace())

@@ -26,59 +26,59 @@ pub(crate) fn revision_of<'a>(
     view.revision(service.id, number).or_else(|| view.revision(service.id, service.revision))
 }
 
-pub(crate) fn decide_job(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
-    let run = turn.service.run.clone().unwrap_or_default();
+pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
+    let run = decision.service.run.clone().unwrap_or_default();
     let goes_on = slots.values().any(|slot| slot.tasks.iter().any(|task| task.is_active()));
-    if !goes_on && is_due(turn, &run) {
-        turn.run_job();
+    if !goes_on && is_due(decision, &run) {
+        decision.run_job();
         return;
     }
     for (key, task) in slots.iter().flat_map(|(key, slot)| slot.tasks.iter().map(move |t| (key, t)))
     {
-        if !is_slot_eligible(turn, *key) {
-            turn.desire(task, TaskState::Remove);
+        if !is_slot_eligible(decision, *key) {
+            decision.desire(task, TaskState::Remove);
         } else if task.revision != run.revision {
-            turn.desire(task, TaskState::Shutdown);
+            decision.desire(task, TaskState::Shutdown);
         }
     }
     // Only one task per slot works at a time, whatever was there before.
     for task in slots.values().flat_map(SlotView::surplus) {
-        turn.desire(task, TaskState::Shutdown);
+        decision.desire(task, TaskState::Shutdown);
     }
-    if run.started == Timestamp::ZERO || turn.service.spec.is_stopped() {
-        stop_all(turn, slots);
+    if run.started == Timestamp::ZERO || decision.service.spec.is_stopped() {
+        stop_all(decision, slots);
         return;
     }
-    if run.has_ended() && matches!(turn.service.spec.mode, ServiceMode::ReplicatedJob(_)) {
-        stop_all(turn, slots);
+    if run.has_ended() && matches!(decision.service.spec.mode, ServiceMode::ReplicatedJob(_)) {
+        stop_all(decision, slots);
         return;
     }
     // Its template is gone, or there is a newer one for the next run.
-    if turn.revision.number != run.revision {
+    if decision.revision.number != run.revision {
         return;
     }
     let has_begun =
         slots.values().any(|slot| slot.tasks.iter().any(|t| t.revision == run.revision));
-    if !has_begun && !may_start(turn) {
+    if !has_begun && !may_start(decision) {
         return;
     }
-    match turn.service.spec.mode {
+    match decision.service.spec.mode {
         ServiceMode::ReplicatedJob(job) => {
             let total = u32::try_from(job.total_completions).unwrap_or(u32::MAX);
             let most = if job.max_concurrent == 0 { u64::from(total) } else { job.max_concurrent };
-            decide_slots(turn, slots, &run, (1..=total).map(SlotKey::Replica), most);
+            decide_slots(decision, slots, &run, (1..=total).map(SlotKey::Replica), most);
         }
         ServiceMode::GlobalJob => {
-            let nodes = turn.view.nodes().filter(|node| is_eligible(turn.revision, node));
+            let nodes = decision.view.nodes().filter(|node| is_eligible(decision.revision, node));
             let nodes: Vec<SlotKey> = nodes.map(|node| SlotKey::Node(node.id)).collect();
-            decide_slots(turn, slots, &run, nodes.into_iter(), u64::MAX);
+            decide_slots(decision, slots, &run, nodes.into_iter(), u64::MAX);
         }
         _ => {}
     }
 }
 
-fn is_slot_eligible(turn: &ServiceDecision<'_>, key: SlotKey) -> bool {
-    match (turn.service.spec.mode, key) {
+fn is_slot_eligible(decision: &ServiceDecision<'_>, key: SlotKey) -> bool {
+    match (decision.service.spec.mode, key) {
         (ServiceMode::ReplicatedJob(job), SlotKey::Replica(number)) => {
             u64::from(number) <= job.total_completions
         }
@@ -87,15 +87,15 @@ fn is_slot_eligible(turn: &ServiceDecision<'_>, key: SlotKey) -> bool {
 }
 
 /// `true` once the next scheduled time has passed. Several missed runs count as one.
-fn is_due(turn: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
-    if turn.service.spec.is_stopped() {
+fn is_due(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
+    if decision.service.spec.is_stopped() {
         return false;
     }
-    let last = run.started.max(turn.service.meta.created);
-    let next = turn.service.spec.schedule().and_then(|schedule| schedule.next_after(last));
+    let last = run.started.max(decision.service.meta.created);
+    let next = decision.service.spec.schedule().and_then(|schedule| schedule.next_after(last));
     match next {
-        Some(next) if next > turn.now => {
-            turn.plan.wake(next);
+        Some(next) if next > decision.now => {
+            decision.plan.wake(next);
             false
         }
         next => next.is_some(),
@@ -103,17 +103,17 @@ fn is_due(turn: &mut ServiceDecision<'_>, run: &JobRun) -> bool {
 }
 
 /// Shuts down all tasks of a job. Completed ones stay complete.
-fn stop_all(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
+fn stop_all(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
     for task in slots.values().flat_map(|slot| &slot.tasks) {
         if task.desired <= TaskState::Running && task.status.state != TaskState::Complete {
-            turn.desire(task, TaskState::Shutdown);
+            decision.desire(task, TaskState::Shutdown);
         }
     }
 }
 
 /// Runs tasks in each slot until one has succeeded.
 fn decide_slots(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slots: &Slots<'_>,
     run: &JobRun,
     keys: impl Iterator<Item = SlotKey>,
@@ -130,30 +130,30 @@ fn decide_slots(
             Some(state) if !state.is_terminal() => {
                 active += 1;
                 if let (Some(slot), Some(task)) = (slot, current) {
-                    restart::decide_slot(turn, slot);
-                    stop_at_drain_deadline(turn, slot, task);
+                    restart::decide_slot(decision, slot);
+                    stop_at_drain_deadline(decision, slot, task);
                 }
             }
             _ => open.push((key, slot.filter(|_| current.is_some()))),
         }
     }
     if open.is_empty() && active == 0 {
-        let counted = matches!(turn.service.spec.mode, ServiceMode::ReplicatedJob(_));
+        let counted = matches!(decision.service.spec.mode, ServiceMode::ReplicatedJob(_));
         // A node that joins later has its turn too.
         if done != run.completed || (!run.has_ended() && counted) {
-            let ended = if run.has_ended() { run.ended } else { turn.now };
-            turn.set_job_run(JobRun { ended, completed: done, ..run.clone() });
-            let name = &turn.service.spec.name;
-            turn.note("job-completed", format!("{name} {done} tasks"));
+            let ended = if run.has_ended() { run.ended } else { decision.now };
+            decision.set_job_run(JobRun { ended, completed: done, ..run.clone() });
+            let name = &decision.service.spec.name;
+            decision.note("job-completed", format!("{name} {done} tasks"));
         }
         return;
     }
     let room = usize::try_from(most.saturating_sub(active)).unwrap_or(usize::MAX);
     for (key, failed) in open.into_iter().take(room.min(TASKS_PER_PLAN_MAX + 1)) {
         match failed {
-            Some(slot) => restart::decide_slot(turn, slot),
+            Some(slot) => restart::decide_slot(decision, slot),
             None => {
-                if !turn.create(key, TaskState::Running) {
+                if !decision.create(key, TaskState::Running) {
                     break;
                 }
             }
@@ -162,48 +162,48 @@ fn decide_slots(
 }
 
 /// On a drained node, a job may keep working until the deadline.
-fn stop_at_drain_deadline(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) {
-    let due = task.node.and_then(|id| drain_deadline(turn.view, id));
+fn stop_at_drain_deadline(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) {
+    let due = task.node.and_then(|id| drain_deadline(decision.view, id));
     match due {
-        Some(due) if due <= turn.now && !turn.is_decided(task.id) => match slot.key {
-            SlotKey::Replica(_) => drop(turn.replace(slot.key, task, TaskState::Ready)),
-            SlotKey::Node(_) => drop(turn.desire(task, TaskState::Shutdown)),
+        Some(due) if due <= decision.now && !decision.is_decided(task.id) => match slot.key {
+            SlotKey::Replica(_) => drop(decision.replace(slot.key, task, TaskState::Ready)),
+            SlotKey::Node(_) => drop(decision.desire(task, TaskState::Shutdown)),
         },
-        Some(due) if due > turn.now => turn.plan.wake(due),
+        Some(due) if due > decision.now => decision.plan.wake(due),
         _ => {}
     }
 }
 
 /// Deletes finished tasks beyond the number and the age that are kept; their logs go with them.
-pub(crate) fn decide_finished(turn: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
-    let (number, age) = turn.service.spec.kept_finished();
+pub(crate) fn decide_finished(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) {
+    let (number, age) = decision.service.spec.kept_finished();
     let all = slots.values().flat_map(|slot| &slot.tasks);
     let mut finished: Vec<_> =
-        all.filter(|task| may_delete_finished(turn, task)).copied().collect();
+        all.filter(|task| may_delete_finished(decision, task)).copied().collect();
     finished.sort_by_key(|task| std::cmp::Reverse((task.status.at, task.id)));
     for (at, task) in finished.into_iter().enumerate() {
         let due = age.map(|age| task.status.at + age);
-        if at >= number || due.is_some_and(|due| due <= turn.now) {
-            turn.delete(task.id);
+        if at >= number || due.is_some_and(|due| due <= decision.now) {
+            decision.delete(task.id);
         } else if let Some(due) = due {
-            turn.plan.wake(due);
+            decision.plan.wake(due);
         }
     }
 }
 
 /// `true` if no decision depends on the task any more. A global job keeps all tasks of its run, to
 /// know where it has run.
-fn may_delete_finished(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let Some(run) = &turn.service.run else { return false };
-    if is_from_earlier_run(turn, task) {
-        let is_held = fence::stopped_by(turn, task).is_some_and(|until| until > turn.now);
+fn may_delete_finished(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let Some(run) = &decision.service.run else { return false };
+    if is_from_earlier_run(decision, task) {
+        let is_held = fence::stopped_by(decision, task).is_some_and(|until| until > decision.now);
         return task.status.state.is_terminal() && task.desired < TaskState::Remove && !is_held;
     }
-    let counted = matches!(turn.service.spec.mode, ServiceMode::ReplicatedJob(_));
+    let counted = matches!(decision.service.spec.mode, ServiceMode::ReplicatedJob(_));
     run.has_ended() && counted && task.status.state == TaskState::Complete
 }
 
 /// It is kept as a finished task of the job, however many its slot has had.
-pub(crate) fn is_from_earlier_run(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    turn.service.run.as_ref().is_some_and(|run| task.revision != run.revision)
+pub(crate) fn is_from_earlier_run(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    decision.service.run.as_ref().is_some_and(|run| task.revision != run.revision)
 }

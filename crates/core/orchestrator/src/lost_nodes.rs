@@ -13,44 +13,44 @@ use crate::slots::SlotView;
 use crate::update::is_up_to_date;
 
 /// `true` if the task's node is lost, but the task is still what the service wants.
-pub(crate) fn may_return(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let node = turn.view.node_of(task);
-    let update = turn.service.update.as_ref();
+pub(crate) fn may_return(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let node = decision.view.node_of(task);
+    let update = decision.service.update.as_ref();
     node.is_some_and(|node| node.is_lost() && !node.is_drained())
         && runs(task)
-        && is_up_to_date(turn, task)
+        && is_up_to_date(decision, task)
         // During an update, the replacement must get to run, since that is how the update is
         // judged.
         && update.is_none_or(|update| !update.state.is_in_progress())
-        && !turn.is_fenced()
-        && !turn.has_fixed_addresses()
+        && !decision.is_fenced()
+        && !decision.has_fixed_addresses()
 }
 
 /// `true` if the slot's replacement has a predecessor that may return.
-pub(crate) fn predecessor_may_return(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    slot.surplus().any(|task| may_return(turn, task))
+pub(crate) fn predecessor_may_return(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    slot.surplus().any(|task| may_return(decision, task))
 }
 
 /// `true` if the predecessor is reachable again, so the replacement is not needed.
-pub(crate) fn predecessor_is_back(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+pub(crate) fn predecessor_is_back(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     let is_prepared = slot.current().is_some_and(|task| task.desired == TaskState::Ready);
-    is_prepared && slot.surplus().any(|task| is_serving(turn, task))
+    is_prepared && slot.surplus().any(|task| is_serving(decision, task))
 }
 
 /// `true` if the task is running, up to date and allowed on its node.
-pub(crate) fn is_serving(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let node = turn.view.node_of(task);
+pub(crate) fn is_serving(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let node = decision.view.node_of(task);
     runs(task)
-        && is_up_to_date(turn, task)
+        && is_up_to_date(decision, task)
         && node.is_some_and(|node| !node.is_drained() && !node.is_lost())
-        && !is_displaced(turn.view, task.node, turn.revision)
+        && !is_displaced(decision.view, task.node, decision.revision)
 }
 
 /// `true` if the service ever starts a replacement while the old task still runs.
-pub(crate) fn may_overlap(turn: &ServiceDecision<'_>) -> bool {
-    let spec = &turn.service.spec;
+pub(crate) fn may_overlap(decision: &ServiceDecision<'_>) -> bool {
+    let spec = &decision.service.spec;
     let configs = [&spec.update, &spec.rollback].into_iter().flatten();
-    configs.chain([&drain_config(turn)]).any(|config| config.order == UpdateOrder::StartFirst)
+    configs.chain([&drain_config(decision)]).any(|config| config.order == UpdateOrder::StartFirst)
 }
 
 /// `true` if the task was running at its last report.

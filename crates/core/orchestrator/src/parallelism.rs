@@ -18,7 +18,7 @@ pub(crate) struct ReplacementBudget {
 
 impl ReplacementBudget {
     pub(crate) fn new(
-        turn: &mut ServiceDecision<'_>,
+        decision: &mut ServiceDecision<'_>,
         kept: &KeptSlots<'_>,
         config: &UpdateConfig,
     ) -> Self {
@@ -29,27 +29,31 @@ impl ReplacementBudget {
         };
         // The slots in progress are counted from the tasks every time, so the budget needs no state
         // of its own and survives a change of leader.
-        let busy = kept.iter().filter(|slot| is_being_replaced(turn, slot, config)).count();
+        let busy = kept.iter().filter(|slot| is_being_replaced(decision, slot, config)).count();
         Self { order: config.order, remaining: most.saturating_sub(busy) }
     }
 
     /// Replaces the task of a slot, if one more may be replaced now.
-    pub(crate) fn replace(&mut self, turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    pub(crate) fn replace(
+        &mut self,
+        decision: &mut ServiceDecision<'_>,
+        slot: &SlotView<'_>,
+    ) -> bool {
         let Some(current) = slot.current() else { return false };
-        if self.remaining == 0 || turn.is_decided(current.id) || turn.is_created(slot.key) {
+        if self.remaining == 0 || decision.is_decided(current.id) || decision.is_created(slot.key) {
             return false;
         }
-        if crate::volumes::leaves_with_volume(turn, current) {
+        if crate::volumes::leaves_with_volume(decision, current) {
             return false;
         }
         self.remaining -= 1;
         let first = self.order == UpdateOrder::StartFirst && slot.may_run();
         match first {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
-            true => turn.create(slot.key, TaskState::Running),
+            true => decision.create(slot.key, TaskState::Running),
             // The replacement is only prepared. `restart::decide_release` starts it once the old
             // task has stopped.
-            false => turn.replace(slot.key, current, TaskState::Ready),
+            false => decision.replace(slot.key, current, TaskState::Ready),
         }
     }
 }
@@ -61,28 +65,29 @@ pub(crate) fn active_config(spec: &ServiceSpec, state: Option<UpdateState>) -> U
     config.clone().unwrap_or_default()
 }
 
-fn has_failed_before(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    let deadline = turn.service.spec.update_deadline();
+fn has_failed_before(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    let deadline = decision.service.spec.update_deadline();
     let is_late = |task: &Task| {
         let due = deadline.map(|limit| task.meta.created + limit);
-        task.status.state < TaskState::Running && due.is_some_and(|due| due <= turn.now)
+        task.status.state < TaskState::Running && due.is_some_and(|due| due <= decision.now)
     };
-    let mut created = slot.tasks.iter().filter(|task| turn.belongs_to_update(task));
+    let mut created = slot.tasks.iter().filter(|task| decision.belongs_to_update(task));
     created.any(|task| task.status.has_failed() || is_late(task))
 }
 
 /// `true` if the slot's task is being replaced, or was within the update delay.
 fn is_being_replaced(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slot: &SlotView<'_>,
     config: &UpdateConfig,
 ) -> bool {
     // A replacement that this plan has only just released leaves its slot without a running task.
-    let is_told = slot.current().is_some_and(|task| turn.is_decided(task.id));
-    if is_told || turn.is_created(slot.key) {
+    let is_told = slot.current().is_some_and(|task| decision.is_decided(task.id));
+    if is_told || decision.is_created(slot.key) {
         return true;
     }
-    let Some(current) = slot.current().filter(|task| task.revision == turn.revision.number) else {
+    let Some(current) = slot.current().filter(|task| task.revision == decision.revision.number)
+    else {
         return false;
     };
     let state = current.status.state;
@@ -93,18 +98,18 @@ fn is_being_replaced(
         // With start-first, also until its predecessor may be stopped.
         let rested = current.status.at + config.delay.as_millis().max(steady);
         // The first task of a slot is not a replacement.
-        let is_replacement = turn.belongs_to_update(current) || slot.tasks.len() > 1;
-        if is_replacement && rested > turn.now {
-            turn.plan.wake(rested);
+        let is_replacement = decision.belongs_to_update(current) || slot.tasks.len() > 1;
+        if is_replacement && rested > decision.now {
+            decision.plan.wake(rested);
         }
-        return is_replacement && rested > turn.now;
+        return is_replacement && rested > decision.now;
     }
     // The task has failed, but the service's settings let the update continue.
-    if has_failed_before(turn, slot) {
+    if has_failed_before(decision, slot) {
         return false;
     }
     // An unschedulable task in a slot that never had a node doesn't hold up other replacements.
-    let had_place = turn.history_limit == 0
+    let had_place = decision.history_limit == 0
         || slot.tasks.iter().any(|task| task.status.state >= TaskState::Assigned);
     !state.is_terminal() && had_place
 }

@@ -42,34 +42,36 @@ pub(crate) fn decide_removed_service(view: &Snapshot, service: ServiceId) -> Pla
 
 /// Deletes ended tasks beyond the history limit, and those that are to be removed.
 pub(crate) fn decide_history(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slots: &BTreeMap<SlotKey, SlotView<'_>>,
 ) {
     for slot in slots.values() {
         let mut ended: Vec<&Task> = Vec::new();
         for task in slot.tasks.iter().filter(|task| task.desired > TaskState::Running) {
-            if !may_delete(turn.view, task) {
+            if !may_delete(decision.view, task) {
                 continue;
             }
             // Keep it, because it is what holds back its replacement.
-            if let Some(until) = fence::stopped_by(turn, task).filter(|until| *until > turn.now) {
-                turn.plan.wake(until);
+            if let Some(until) =
+                fence::stopped_by(decision, task).filter(|until| *until > decision.now)
+            {
+                decision.plan.wake(until);
                 continue;
             }
             if task.desired == TaskState::Remove || !was_accepted(task) {
-                turn.delete(task.id);
-            } else if !job::is_from_earlier_run(turn, task) {
+                decision.delete(task.id);
+            } else if !job::is_from_earlier_run(decision, task) {
                 ended.push(task);
             }
         }
-        let Ok(limit) = usize::try_from(turn.history_limit) else { continue };
+        let Ok(limit) = usize::try_from(decision.history_limit) else { continue };
         // Keep the first one, because the update that created them is judged by it.
         let judged =
-            ended.iter().find(|task| task.status.has_failed() && turn.belongs_to_update(task));
+            ended.iter().find(|task| task.status.has_failed() && decision.belongs_to_update(task));
         let judged = judged.map(|task| task.id);
         ended.retain(|task| Some(task.id) != judged);
         for task in ended.iter().take(ended.len().saturating_sub(limit)) {
-            turn.delete(task.id);
+            decision.delete(task.id);
         }
     }
 }

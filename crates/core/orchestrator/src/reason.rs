@@ -12,17 +12,18 @@ use crate::slots::SlotView;
 /// A restarted task that runs this long is no longer failing.
 const SETTLED_RUN: Millis = Millis::from_secs(10);
 
-pub(crate) fn decide_reason(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
-    let wanted = failing(turn, kept).or_else(|| waiting(turn)).or_else(|| paused(turn));
+pub(crate) fn decide_reason(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
+    let wanted = failing(decision, kept).or_else(|| waiting(decision)).or_else(|| paused(decision));
     let decider = ChangeAuthor::Orchestrator.name();
-    let known = turn.service.reasons.iter().find(|r| r.decider == decider);
-    if turn.plan.should_update_reason(turn.now, known, wanted.as_ref()) {
-        turn.set_reason(wanted);
+    let known = decision.service.reasons.iter().find(|r| r.decider == decider);
+    if decision.plan.should_update_reason(decision.now, known, wanted.as_ref()) {
+        decision.set_reason(wanted);
     }
 }
 
-fn failing(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<ServiceReason> {
-    let failing: Vec<&&SlotView<'_>> = kept.iter().filter(|slot| is_failing(turn, slot)).collect();
+fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<ServiceReason> {
+    let failing: Vec<&&SlotView<'_>> =
+        kept.iter().filter(|slot| is_failing(decision, slot)).collect();
     let slot = failing.first()?;
     let ended = |task: &&std::sync::Arc<types::Task>| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
@@ -33,48 +34,50 @@ fn failing(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<Servi
         format!(": {error}")
     });
     let verb =
-        if exhausted(turn, slot) { "has ended and is not restarted" } else { "keeps ending" };
+        if exhausted(decision, slot) { "has ended and is not restarted" } else { "keeps ending" };
     Some(ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
         code: "task-failing".into(),
         message: format!(
             "task {}.{} {verb}{reason}",
-            turn.service.spec.name,
-            slot_text(turn, slot)
+            decision.service.spec.name,
+            slot_text(decision, slot)
         ),
         count: failing.len() as u64,
-        since: turn.now,
+        since: decision.now,
     })
 }
 
-fn waiting(turn: &ServiceDecision<'_>) -> Option<ServiceReason> {
-    turn.waits_for.as_ref().map(|message| ServiceReason {
+fn waiting(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
+    decision.waits_for.as_ref().map(|message| ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
         code: "waits-for-service".into(),
         message: message.clone(),
         count: 1,
-        since: turn.now,
+        since: decision.now,
     })
 }
 
-fn paused(turn: &ServiceDecision<'_>) -> Option<ServiceReason> {
-    let status = turn.service.update.as_ref()?;
+fn paused(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
+    let status = decision.service.update.as_ref()?;
     status.state.is_paused().then(|| ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
         code: "update-paused".into(),
         message: status.message.clone(),
         count: 1,
-        since: turn.now,
+        since: decision.now,
     })
 }
 
 /// `true` if the slot's task has failed and waits to restart, has just restarted, or was given up
 /// on.
-fn is_failing(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    if exhausted(turn, slot) {
+fn is_failing(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    if exhausted(decision, slot) {
         return true;
     }
-    let Some(tally) = turn.view.restart_history(turn.service.id, slot.key) else { return false };
+    let Some(tally) = decision.view.restart_history(decision.service.id, slot.key) else {
+        return false;
+    };
     let Some(current) = slot.current() else { return false };
     if tally.attempts == 0 || tally.revision != current.revision {
         return false;
@@ -83,27 +86,26 @@ fn is_failing(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
         return true;
     }
     let settled = current.status.at + SETTLED_RUN;
-    if settled > turn.now {
-        turn.plan.wake(settled);
+    if settled > decision.now {
+        decision.plan.wake(settled);
     }
-    settled > turn.now
+    settled > decision.now
 }
 
 /// `true` if the current task has failed and the restart policy allows no more attempts.
-fn exhausted(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+fn exhausted(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     let failed = |task: &std::sync::Arc<types::Task>| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
     };
-    let waits = turn
-        .view
-        .restart_history(turn.service.id, slot.key)
-        .is_some_and(|tally| tally.revision == turn.revision.number && tally.resume_at > turn.now);
-    slot.current().is_some_and(|task| failed(task) && !turn.is_decided(task.id) && !waits)
+    let waits = decision.view.restart_history(decision.service.id, slot.key).is_some_and(|tally| {
+        tally.revision == decision.revision.number && tally.resume_at > decision.now
+    });
+    slot.current().is_some_and(|task| failed(task) && !decision.is_decided(task.id) && !waits)
 }
 
-pub(crate) fn slot_text(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> String {
+pub(crate) fn slot_text(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> String {
     match slot.key {
         types::SlotKey::Replica(number) => number.to_string(),
-        types::SlotKey::Node(node) => turn.view.node_name(node),
+        types::SlotKey::Node(node) => decision.view.node_name(node),
     }
 }

@@ -22,72 +22,73 @@ const PLACEMENT_WAIT: Millis = Millis::from_secs(5);
 /// that must never run twice wait indefinitely.
 const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
 
-pub(crate) fn decide_slot(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>) {
+pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>) {
     let Some(current) = slot.current() else { return };
-    if volumes::stop_for_volumes(turn, slot, current) {
+    if volumes::stop_for_volumes(decision, slot, current) {
         return;
     }
-    decide_surplus(turn, slot, current);
-    let revision = turn.view.revision(current.service, current.revision);
-    let revision = revision.map_or(turn.revision, |revision| revision);
-    let replicated = !turn.service.spec.mode.is_global();
-    if current.status.state.is_terminal() && update::older_task_is_current(turn, slot) {
-        turn.desire(current, TaskState::Shutdown);
+    decide_surplus(decision, slot, current);
+    let revision = decision.view.revision(current.service, current.revision);
+    let revision = revision.map_or(decision.revision, |revision| revision);
+    let replicated = !decision.service.spec.mode.is_global();
+    if current.status.state.is_terminal() && update::older_task_is_current(decision, slot) {
+        decision.desire(current, TaskState::Shutdown);
     } else if current.status.state.is_terminal() {
-        decide_exited(turn, slot, current);
+        decide_exited(decision, slot, current);
     } else if replicated
-        && is_displaced(turn.view, current.node, revision)
-        && !volumes::leaves_with_volume(turn, current)
+        && is_displaced(decision.view, current.node, revision)
+        && !volumes::leaves_with_volume(decision, current)
     {
-        let name = &turn.service.spec.name;
+        let name = &decision.service.spec.name;
         let text = format!("{name} task {} leaves its node", current.id);
-        let is_replaced = match lost_nodes::may_return(turn, current) {
+        let is_replaced = match lost_nodes::may_return(decision, current) {
             // It is stopped when the new one runs.
-            true => turn.create(slot.key, TaskState::Ready),
-            false => turn.replace(slot.key, current, TaskState::Ready),
+            true => decision.create(slot.key, TaskState::Ready),
+            false => decision.replace(slot.key, current, TaskState::Ready),
         };
         if is_replaced {
-            turn.note("displaced", text);
-            reset_backoff(turn, slot.key, current);
+            decision.note("displaced", text);
+            reset_backoff(decision, slot.key, current);
         }
-    } else if lost_nodes::predecessor_is_back(turn, slot) {
-        turn.desire(current, TaskState::Shutdown);
+    } else if lost_nodes::predecessor_is_back(decision, slot) {
+        decision.desire(current, TaskState::Shutdown);
     } else if current.desired == TaskState::Ready {
-        decide_release(turn, slot, current);
+        decide_release(decision, slot, current);
     }
 }
 
 /// Shuts down the older tasks of a slot. The previous task keeps running until the current one
 /// runs, if the update order is start-first or the previous task's node is lost.
-fn decide_surplus(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
-    let serving = slot.serving(turn.now).filter(|task| {
-        let node = turn.view.node_of(task);
+fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
+    let serving = slot.serving(decision.now).filter(|task| {
+        let node = decision.view.node_of(task);
         match node {
             None => false,
-            Some(node) if node.is_lost() => lost_nodes::may_return(turn, task),
-            Some(_) if lost_nodes::predecessor_is_back(turn, slot) => true,
+            Some(node) if node.is_lost() => lost_nodes::may_return(decision, task),
+            Some(_) if lost_nodes::predecessor_is_back(decision, slot) => true,
             Some(_) => {
-                !is_blocked_by_predecessor(turn, slot, current) && lost_nodes::may_overlap(turn)
+                !is_blocked_by_predecessor(decision, slot, current)
+                    && lost_nodes::may_overlap(decision)
             }
         }
     });
     let serving = serving.map(|task| task.id);
     if let Some(due) = steady_from(current).filter(|_| serving.is_some()) {
-        turn.plan.wake(due);
+        decision.plan.wake(due);
     }
     for task in slot.surplus().filter(|task| Some(task.id) != serving) {
-        turn.desire(task, TaskState::Shutdown);
+        decision.desire(task, TaskState::Shutdown);
     }
 }
 
 /// `true` if the current task can't be placed because its predecessor holds a host port or
 /// resources that it needs.
 fn is_blocked_by_predecessor(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slot: &SlotView<'_>,
     current: &Task,
 ) -> bool {
-    let revision = turn.revision;
+    let revision = decision.revision;
     let state = current.status.state;
     let has_fixed = revision.host_ports.iter().any(|port| port.published != 0);
     let global = matches!(slot.key, SlotKey::Node(_));
@@ -96,50 +97,51 @@ fn is_blocked_by_predecessor(
         return false;
     }
     let due = current.status.at + PLACEMENT_WAIT;
-    if due > turn.now {
-        turn.plan.wake(due);
+    if due > decision.now {
+        decision.plan.wake(due);
     }
-    due <= turn.now
+    due <= decision.now
 }
 
-fn decide_exited(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended: &Task) {
+fn decide_exited(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended: &Task) {
     let key = slot.key;
     // Losing a task with its node doesn't count as a failure of the task.
     if ended.status.state == TaskState::Orphaned {
-        if !waits_for_node(turn, key) {
-            turn.replace(key, ended, TaskState::Ready);
+        if !waits_for_node(decision, key) {
+            decision.replace(key, ended, TaskState::Ready);
         }
         return;
     }
-    let policy = &turn.revision.spec.restart;
-    let history = turn.view.restart_history(turn.service.id, key);
-    let fresh = RestartHistory { revision: turn.revision.number, ..RestartHistory::default() };
+    let policy = &decision.revision.spec.restart;
+    let history = decision.view.restart_history(decision.service.id, key);
+    let fresh = RestartHistory { revision: decision.revision.number, ..RestartHistory::default() };
     let history = match history {
-        Some(history) if history.revision == turn.revision.number => (**history).clone(),
+        Some(history) if history.revision == decision.revision.number => (**history).clone(),
         _ => fresh,
     };
-    if !should_restart(policy, ended) || is_exhausted(policy, &history, turn.now) {
+    if !should_restart(policy, ended) || is_exhausted(policy, &history, decision.now) {
         return;
     }
     // It failed while being prepared, before its own delay had passed. Prepare the next one when
     // this one would have started, or a missing image would be pulled in a tight loop.
-    if history.resume_at > turn.now {
-        turn.plan.wake(history.resume_at);
+    if history.resume_at > decision.now {
+        decision.plan.wake(history.resume_at);
         return;
     }
-    let history = count_restart(policy, history, ended, turn.now);
-    let waits = history.resume_at > turn.now || lost_nodes::predecessor_may_return(turn, slot);
+    let history = count_restart(policy, history, ended, decision.now);
+    let waits =
+        history.resume_at > decision.now || lost_nodes::predecessor_may_return(decision, slot);
     let desired = if waits { TaskState::Ready } else { TaskState::Running };
-    if turn.replace(key, ended, desired) {
-        turn.plan.wake(history.resume_at);
-        turn.set_restart_history(key, Some(history));
+    if decision.replace(key, ended, desired) {
+        decision.plan.wake(history.resume_at);
+        decision.set_restart_history(key, Some(history));
     }
 }
 
 /// `true` for a global slot whose node is down.
-fn waits_for_node(turn: &ServiceDecision<'_>, slot: SlotKey) -> bool {
+fn waits_for_node(decision: &ServiceDecision<'_>, slot: SlotKey) -> bool {
     let SlotKey::Node(id) = slot else { return false };
-    turn.view.node(id).is_some_and(|node| node.is_lost())
+    decision.view.node(id).is_some_and(|node| node.is_lost())
 }
 
 fn should_restart(policy: &RestartPolicy, ended: &Task) -> bool {
@@ -180,11 +182,13 @@ fn count_restart(
 
 /// Resets the back-off when a running task has to leave its node. Otherwise host crashes would add
 /// up, and delay the restart on the next node by minutes.
-pub(crate) fn reset_backoff(turn: &mut ServiceDecision<'_>, slot: SlotKey, leaving: &Task) {
-    let history =
-        turn.view.restart_history(turn.service.id, slot).filter(|history| history.attempts > 0);
+pub(crate) fn reset_backoff(decision: &mut ServiceDecision<'_>, slot: SlotKey, leaving: &Task) {
+    let history = decision
+        .view
+        .restart_history(decision.service.id, slot)
+        .filter(|history| history.attempts > 0);
     if let Some(history) = history.filter(|_| leaving.status.state == TaskState::Running) {
-        turn.set_restart_history(
+        decision.set_restart_history(
             slot,
             Some(RestartHistory { attempts: 0, ..RestartHistory::clone(history) }),
         );
@@ -199,36 +203,37 @@ fn backoff(delay: Millis, attempts: u32) -> Millis {
 }
 
 /// Lets a waiting replacement run when its time has come and its predecessor has stopped.
-fn decide_release(turn: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
-    if current.status.state < TaskState::Ready && lost_nodes::predecessor_may_return(turn, slot) {
+fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
+    if current.status.state < TaskState::Ready && lost_nodes::predecessor_may_return(decision, slot)
+    {
         return;
     }
-    let history = turn.view.restart_history(turn.service.id, slot.key);
+    let history = decision.view.restart_history(decision.service.id, slot.key);
     let resume_at = history
         .filter(|history| history.revision == current.revision)
         .map_or(Timestamp::ZERO, |history| history.resume_at);
-    if resume_at > turn.now {
-        turn.plan.wake(resume_at);
+    if resume_at > decision.now {
+        decision.plan.wake(resume_at);
         return;
     }
-    let grace = turn.revision.spec.container.stop_grace();
+    let grace = decision.revision.spec.container.stop_grace();
     let deadline = current.meta.created.max(resume_at) + grace + STOP_WAIT_MAX;
-    let is_patient = deadline > turn.now || turn.is_fenced();
-    if is_patient && slot.stopping().any(|task| still_runs(turn, task)) {
-        if deadline > turn.now {
-            turn.plan.wake(deadline);
+    let is_patient = deadline > decision.now || decision.is_fenced();
+    if is_patient && slot.stopping().any(|task| still_runs(decision, task)) {
+        if deadline > decision.now {
+            decision.plan.wake(deadline);
         }
         return;
     }
-    if let Some(until) = fence::until(turn, slot).filter(|until| *until > turn.now) {
-        turn.plan.wake(until);
+    if let Some(until) = fence::until(decision, slot).filter(|until| *until > decision.now) {
+        decision.plan.wake(until);
         return;
     }
-    turn.desire(current, TaskState::Running);
+    decision.desire(current, TaskState::Running);
 }
 
 /// A task on a lost node won't report that it stopped, so nothing waits for it.
-fn still_runs(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let node = turn.view.node_of(task);
+fn still_runs(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let node = decision.view.node_of(task);
     node.is_some_and(|node| !node.is_lost())
 }

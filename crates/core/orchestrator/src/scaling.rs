@@ -14,49 +14,49 @@ use crate::slots::SlotView;
 
 /// Creates and removes slots. Returns those that stay.
 pub(crate) fn decide_slots<'a>(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slots: &'a BTreeMap<SlotKey, SlotView<'a>>,
 ) -> KeptSlots<'a> {
     let live: KeptSlots<'a> = slots.values().filter(|slot| slot.current().is_some()).collect();
-    if turn.service.spec.is_stopped() {
+    if decision.service.spec.is_stopped() {
         for task in live.iter().flat_map(|slot| &slot.tasks) {
-            turn.desire(task, TaskState::Shutdown);
+            decision.desire(task, TaskState::Shutdown);
         }
-        live.iter().for_each(|slot| turn.clear_restart_history(slot.key));
+        live.iter().for_each(|slot| decision.clear_restart_history(slot.key));
         return KeptSlots::new();
     }
     // Dependencies only delay the first start. A running service doesn't need them.
-    if live.is_empty() && !may_start(turn) {
+    if live.is_empty() && !may_start(decision) {
         return live;
     }
-    match turn.service.spec.mode {
-        ServiceMode::Replicated(replicas) => decide_replicated(turn, live, replicas),
-        ServiceMode::Global => decide_global(turn, live),
+    match decision.service.spec.mode {
+        ServiceMode::Replicated(replicas) => decide_replicated(decision, live, replicas),
+        ServiceMode::Global => decide_global(decision, live),
         // They have rules of their own: see `job`.
         ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob => live,
     }
 }
 
 fn decide_replicated<'a>(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     live: KeptSlots<'a>,
     replicas: u64,
 ) -> KeptSlots<'a> {
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     if live.len() > wanted {
-        return scale_down(turn, live, wanted);
+        return scale_down(decision, live, wanted);
     }
     let missing = wanted - live.len();
     if missing > 0 {
         let taken: std::collections::BTreeSet<SlotKey> = live.iter().map(|slot| slot.key).collect();
         let free = (1..=u32::MAX).map(SlotKey::Replica).filter(|key| !taken.contains(key));
         for key in free.take(missing.min(TASKS_PER_PLAN_MAX + 1)) {
-            if !turn.create(key, TaskState::Running) {
+            if !decision.create(key, TaskState::Running) {
                 break;
             }
         }
-        let name = &turn.service.spec.name;
-        turn.note("scaled-up", format!("{name} {} -> {wanted}", live.len()));
+        let name = &decision.service.spec.name;
+        decision.note("scaled-up", format!("{name} {} -> {wanted}", live.len()));
     }
     live
 }
@@ -64,7 +64,7 @@ fn decide_replicated<'a>(
 /// Keeps `wanted` slots: those that do not run go first, then those on crowded nodes, then high
 /// numbers. The slot on the node with the service's data goes last.
 fn scale_down<'a>(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     live: KeptSlots<'a>,
     wanted: usize,
 ) -> KeptSlots<'a> {
@@ -80,7 +80,7 @@ fn scale_down<'a>(
         order.push((!slot.is_running(), *nth, slot.key, slot));
     }
     order.sort_by_key(|(idle, nth, key, _)| (*idle, *nth, *key));
-    let has_data = turn.view.node_with_data_of(turn.service).and_then(|node| {
+    let has_data = decision.view.node_with_data_of(decision.service).and_then(|node| {
         order
             .iter()
             .position(|(.., slot)| slot.current().is_some_and(|task| task.node == Some(node)))
@@ -91,39 +91,40 @@ fn scale_down<'a>(
     let surplus = order.split_off(wanted);
     for (_, _, _, slot) in &surplus {
         for task in slot.tasks.iter().filter(|task| task.desired < TaskState::Remove) {
-            turn.desire(task, TaskState::Remove);
+            decision.desire(task, TaskState::Remove);
         }
-        turn.clear_restart_history(slot.key);
+        decision.clear_restart_history(slot.key);
     }
-    let name = &turn.service.spec.name;
-    turn.note("scaled-down", format!("{name} {had} -> {wanted}"));
+    let name = &decision.service.spec.name;
+    decision.note("scaled-down", format!("{name} {had} -> {wanted}"));
     order.into_iter().map(|(_, _, _, slot)| slot).collect()
 }
 
-fn decide_global<'a>(turn: &mut ServiceDecision<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> {
-    let revision = turn.revision;
+fn decide_global<'a>(decision: &mut ServiceDecision<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> {
+    let revision = decision.revision;
     let mut kept = KeptSlots::with_capacity(live.len());
     for slot in live {
         let SlotKey::Node(id) = slot.key else { continue };
-        let stays = turn.view.node(id).is_some_and(|node| {
+        let stays = decision.view.node(id).is_some_and(|node| {
             node.spec.availability != Availability::Drain && revision.allows(node)
         });
         if stays {
             kept.push(slot);
             continue;
         }
-        let to = if turn.view.node(id).is_some() { TaskState::Shutdown } else { TaskState::Remove };
+        let to =
+            if decision.view.node(id).is_some() { TaskState::Shutdown } else { TaskState::Remove };
         for task in &slot.tasks {
-            turn.desire(task, to);
+            decision.desire(task, to);
         }
-        turn.clear_restart_history(slot.key);
+        decision.clear_restart_history(slot.key);
     }
     let has: std::collections::BTreeSet<SlotKey> = kept.iter().map(|slot| slot.key).collect();
-    let view = turn.view;
+    let view = decision.view;
     for node in view.nodes() {
         let key = SlotKey::Node(node.id);
         let eligible = is_eligible(revision, node) && !has.contains(&key);
-        if eligible && !turn.create(key, TaskState::Running) {
+        if eligible && !decision.create(key, TaskState::Running) {
             break;
         }
     }

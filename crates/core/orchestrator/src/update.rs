@@ -16,73 +16,74 @@ use crate::parallelism::{ReplacementBudget, active_config};
 use crate::reason::slot_text;
 use crate::slots::SlotView;
 
-pub(crate) fn decide_update(turn: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
-    let known = turn.service.update.clone();
+pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
+    let known = decision.service.update.clone();
     if known.as_ref().is_some_and(|status| status.state.is_paused()) {
         return;
     }
     // A node that accepts no tasks keeps the one it has, and the update doesn't wait for it.
     let takes = |key: SlotKey| match key {
-        SlotKey::Node(id) => turn.view.node(id).is_some_and(|node| node.is_schedulable()),
+        SlotKey::Node(id) => decision.view.node(id).is_some_and(|node| node.is_schedulable()),
         SlotKey::Replica(_) => true,
     };
     let kept: &KeptSlots<'_> = &kept.iter().copied().filter(|slot| takes(slot.key)).collect();
-    let dirty: Vec<&&SlotView<'_>> = kept.iter().filter(|slot| is_outdated(turn, slot)).collect();
+    let dirty: Vec<&&SlotView<'_>> =
+        kept.iter().filter(|slot| is_outdated(decision, slot)).collect();
     let known = known.filter(|status| status.state.is_in_progress());
     if dirty.is_empty() && known.is_none() {
         return;
     }
     let status = known.unwrap_or_else(|| UpdateStatus {
         state: UpdateState::Updating,
-        started: turn.now,
+        started: decision.now,
         completed: Timestamp::ZERO,
         message: "update in progress".into(),
     });
-    let config = active_config(&turn.service.spec, Some(status.state));
-    let failures = find_failures(turn, kept, &config, status.started);
+    let config = active_config(&decision.service.spec, Some(status.state));
+    let failures = find_failures(decision, kept, &config, status.started);
     // The ratio is over all slots, not just those that have been updated so far.
     let ratio = failures.len() as f64 / kept.len().max(1) as f64;
     if let Some(first) = failures.first()
         && config.failure_action != FailureAction::Continue
         && ratio > config.max_failure_ratio
     {
-        fail(turn, status, &config, first);
+        fail(decision, status, &config, first);
         return;
     }
     if dirty.is_empty() {
-        decide_completion(turn, kept, status, &config, failures.len());
+        decide_completion(decision, kept, status, &config, failures.len());
         return;
     }
-    turn.set_update(Some(status));
-    replace_some(turn, kept, dirty, &config);
+    decision.set_update(Some(status));
+    replace_some(decision, kept, dirty, &config);
 }
 
 fn replace_some(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     mut dirty: Vec<&&SlotView<'_>>,
     config: &UpdateConfig,
 ) {
-    let mut pace = ReplacementBudget::new(turn, kept, config);
+    let mut pace = ReplacementBudget::new(decision, kept, config);
     // Replace tasks that aren't running first, since that costs no capacity.
     dirty.sort_by_key(|slot| slot.is_running());
     let left = dirty.len();
     let mut started = false;
     for slot in dirty {
-        started |= match slot.current().filter(|_| older_task_is_current(turn, slot)) {
-            Some(current) => turn.desire(current, TaskState::Shutdown),
-            None => pace.replace(turn, slot),
+        started |= match slot.current().filter(|_| older_task_is_current(decision, slot)) {
+            Some(current) => decision.desire(current, TaskState::Shutdown),
+            None => pace.replace(decision, slot),
         };
     }
     if started {
-        let name = &turn.service.spec.name;
-        turn.note("updating", format!("{name} {left} slots left"));
+        let name = &decision.service.spec.name;
+        decision.note("updating", format!("{name} {left} slots left"));
     }
 }
 
 /// Completes the update once all slots are up to date and have run for the monitor period.
 fn decide_completion(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     mut status: UpdateStatus,
     config: &UpdateConfig,
@@ -96,8 +97,8 @@ fn decide_completion(
         if task.status.state != TaskState::Running {
             continue;
         }
-        if is_new && watched > turn.now {
-            turn.plan.wake(watched);
+        if is_new && watched > decision.now {
+            decision.plan.wake(watched);
             continue;
         }
         running += 1;
@@ -116,9 +117,9 @@ fn decide_completion(
         _ => (UpdateState::Completed, "update completed".to_owned()),
     };
     status.state = state;
-    status.completed = turn.now;
+    status.completed = decision.now;
     status.message = message;
-    turn.set_update(Some(status));
+    decision.set_update(Some(status));
 }
 
 const ROLLED_BACK: &str = "update rolled back";
@@ -132,15 +133,15 @@ struct UpdateFailure {
 
 /// Returns one failure for each slot whose new task exited too soon or failed to start in time.
 fn find_failures(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     kept: &KeptSlots<'_>,
     config: &UpdateConfig,
     started: Timestamp,
 ) -> Vec<UpdateFailure> {
     let monitor = config.monitor.as_millis();
-    let deadline = turn.service.spec.update_deadline();
-    let ends_by_itself = turn.revision.spec.restart.condition != RestartCondition::Any;
-    let number = turn.revision.number;
+    let deadline = decision.service.spec.update_deadline();
+    let ends_by_itself = decision.revision.spec.restart.condition != RestartCondition::Any;
+    let number = decision.revision.number;
     let mut found = Vec::new();
     for slot in kept {
         let created =
@@ -158,14 +159,14 @@ fn find_failures(
             let waits = status.state < TaskState::Running && task.desired == TaskState::Running;
             let due = deadline.filter(|_| waits).map(|limit| task.meta.created + limit);
             match due {
-                Some(due) if due <= turn.now => {
+                Some(due) if due <= decision.now => {
                     found.push(UpdateFailure {
-                        text: why_not_running(turn, slot, task),
+                        text: why_not_running(decision, slot, task),
                         missed_deadline: true,
                     });
                     break;
                 }
-                Some(due) => turn.plan.wake(due),
+                Some(due) => decision.plan.wake(due),
                 None => {}
             }
         }
@@ -174,9 +175,9 @@ fn find_failures(
 }
 
 /// Explains why a task has not started, as far as that is known.
-fn why_not_running(turn: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) -> String {
-    let slot = format!("{}.{}", turn.service.spec.name, slot_text(turn, slot));
-    let waits_for = turn.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
+fn why_not_running(decision: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) -> String {
+    let slot = format!("{}.{}", decision.service.spec.name, slot_text(decision, slot));
+    let waits_for = decision.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
     let cause = match (&task.status.error, waits_for) {
         (Some(error), _) => format!(": {error}"),
         (None, Some(reason)) if task.status.state < TaskState::Assigned => {
@@ -188,7 +189,7 @@ fn why_not_running(turn: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task)
 }
 
 fn fail(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     mut status: UpdateStatus,
     config: &UpdateConfig,
     failure: &UpdateFailure,
@@ -200,11 +201,11 @@ fn fail(
         false => format!(" due to failure or early termination of task {}", failure.text),
     };
     if config.failure_action == FailureAction::Rollback && !rolls_back {
-        match turn.view.can_roll_back(turn.service) {
+        match decision.view.can_roll_back(decision.service) {
             Ok(()) => {
-                turn.roll_back(UpdateStatus {
+                decision.roll_back(UpdateStatus {
                     state: UpdateState::RollbackStarted,
-                    started: turn.now,
+                    started: decision.now,
                     completed: Timestamp::ZERO,
                     message: format!("{ROLLED_BACK}{reason}"),
                 });
@@ -214,43 +215,44 @@ fn fail(
                 status.state = UpdateState::Paused;
                 status.message =
                     format!("update paused{reason} (it cannot be rolled back: {rejection})");
-                turn.set_update(Some(status));
+                decision.set_update(Some(status));
                 return;
             }
         }
     }
     status.state = if rolls_back { UpdateState::RollbackPaused } else { UpdateState::Paused };
     status.message = format!("{what} paused{reason}");
-    turn.set_update(Some(status));
+    decision.set_update(Some(status));
 }
 
 /// `true` if the slot's task differs from the service's template in a way that matters.
-fn is_outdated(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    slot.current().is_some_and(|task| !is_up_to_date(turn, task))
+fn is_outdated(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    slot.current().is_some_and(|task| !is_up_to_date(decision, task))
 }
 
 /// `true` if an older task still runs and matches the spec again, so only its replacement has to
 /// stop.
-pub(crate) fn older_task_is_current(turn: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    slot.serving(turn.now).is_some_and(|task| lost_nodes::is_serving(turn, task))
+pub(crate) fn older_task_is_current(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+    slot.serving(decision.now).is_some_and(|task| lost_nodes::is_serving(decision, task))
 }
 
 /// `true` if the task matches the service's current spec.
-pub(crate) fn is_up_to_date(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    if task.revision == turn.revision.number {
+pub(crate) fn is_up_to_date(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    if task.revision == decision.revision.number {
         return true;
     }
-    let node = turn.view.node_of(task).map(|node| &**node);
-    let old = turn.view.revision(task.service, task.revision);
-    old.is_some_and(|old| old.satisfies(turn.revision, node)) && has_current_secrets(turn, task)
+    let node = decision.view.node_of(task).map(|node| &**node);
+    let old = decision.view.revision(task.service, task.revision);
+    old.is_some_and(|old| old.satisfies(decision.revision, node))
+        && has_current_secrets(decision, task)
 }
 
 /// `true` if the task has the current content of its secrets and configs. New content creates a
 /// revision with the same template.
-fn has_current_secrets(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let mut files = turn.revision.spec.container.files().filter(|file| !file.in_place);
+fn has_current_secrets(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let mut files = decision.revision.spec.container.files().filter(|file| !file.in_place);
     files.all(|file| {
-        let object = turn.view.data(file.id);
+        let object = decision.view.data(file.id);
         object.is_none_or(|object| object.content_since() <= task.revision)
     })
 }

@@ -10,27 +10,27 @@ use crate::slots::SlotView;
 
 /// Stops the slot's tasks whose volumes are elsewhere. Returns `true` if there were any.
 pub(crate) fn stop_for_volumes(
-    turn: &mut ServiceDecision<'_>,
+    decision: &mut ServiceDecision<'_>,
     slot: &SlotView<'_>,
     current: &Task,
 ) -> bool {
-    let view = turn.view;
+    let view = decision.view;
     let mut any = false;
     for task in slot.tasks.iter().filter(|task| task.is_active() && view.must_stop_for_volume(task))
     {
         any = true;
         if task.id != current.id {
-            turn.desire(task, TaskState::Shutdown);
-        } else if turn.replace(slot.key, task, TaskState::Ready) {
-            reset_backoff(turn, slot.key, task);
+            decision.desire(task, TaskState::Shutdown);
+        } else if decision.replace(slot.key, task, TaskState::Ready) {
+            reset_backoff(decision, slot.key, task);
         }
     }
     any
 }
 
 /// `true` if the task has to leave its node, and its volume's move will say when.
-pub(crate) fn leaves_with_volume(turn: &ServiceDecision<'_>, task: &Task) -> bool {
-    let view = turn.view;
+pub(crate) fn leaves_with_volume(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let view = decision.view;
     let has_volume = view.volumes_of(task).any(|volume| volume.primary == task.node);
     has_volume
         && task.is_active()
@@ -39,8 +39,8 @@ pub(crate) fn leaves_with_volume(turn: &ServiceDecision<'_>, task: &Task) -> boo
                 node.is_peer()
                     && view
                         .nodes()
-                        .any(|other| other.is_peer() && is_eligible(turn.revision, other))
+                        .any(|other| other.is_peer() && is_eligible(decision.revision, other))
             };
-            !node.is_lost() && (node.is_drained() || !turn.revision.allows(node) && can_move())
+            !node.is_lost() && (node.is_drained() || !decision.revision.allows(node) && can_move())
         })
 }

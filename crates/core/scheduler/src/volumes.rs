@@ -31,7 +31,9 @@ pub(crate) fn place(
     for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
         let narrowed = match place_of(view, group, task, pairs) {
             VolumePlacement::Anywhere => None,
-            VolumePlacement::Primary(home, name) => Some(only(view, nodes, allowed, home, &name)),
+            VolumePlacement::Primary(primary, name) => {
+                Some(only(view, nodes, allowed, primary, &name))
+            }
             VolumePlacement::Later => continue,
             VolumePlacement::Nowhere(reason) => {
                 unplaced.push(FilterMisses { volume: Some(reason), ..FilterMisses::default() });
@@ -97,12 +99,12 @@ fn place_of(
             return VolumePlacement::Later;
         }
         match (volume.primary.or_else(|| first_node(view, volume, pairs)), &place) {
-            (Some(home), VolumePlacement::Primary(other, first)) if home != *other => {
+            (Some(primary), VolumePlacement::Primary(other, first)) if primary != *other => {
                 return VolumePlacement::Nowhere(format!(
                     "its volumes {first} and {name} are on different nodes"
                 ));
             }
-            (Some(home), _) => place = VolumePlacement::Primary(home, name),
+            (Some(primary), _) => place = VolumePlacement::Primary(primary, name),
             (None, _) => {}
         }
     }
@@ -123,18 +125,18 @@ fn only(
     view: &Snapshot,
     nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
-    home: NodeId,
+    primary: NodeId,
     name: &str,
 ) -> AllowedNodes {
-    let at = nodes.index_of(home).filter(|at| allowed.nodes[*at]);
-    let reason = match view.node(home) {
+    let at = nodes.index_of(primary).filter(|at| allowed.nodes[*at]);
+    let reason = match view.node(primary) {
         _ if at.is_some() => "",
         None => ", which was removed",
         Some(node) if node.is_lost() => ", which is down",
         Some(node) if !node.is_schedulable() => ", which takes no tasks",
         Some(_) => ", which does not fit the service",
     };
-    let volume = Some(format!("its volume {name} is on {}{reason}", view.node_name(home)));
+    let volume = Some(format!("its volume {name} is on {}{reason}", view.node_name(primary)));
     AllowedNodes {
         nodes: (0..nodes.list.len()).map(|number| Some(number) == at).collect(),
         soft_misses: allowed.soft_misses.clone(),

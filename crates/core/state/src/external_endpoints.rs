@@ -44,30 +44,31 @@ impl Snapshot {
 
     /// Checks everything but the addresses. Call this before proposing, because an older manager
     /// stops at such an entry even if it is rejected.
-    pub fn check_external_endpoint(&self, guest: &ExternalEndpoint) -> Result<(), ApplyError> {
+    pub fn check_external_endpoint(&self, endpoint: &ExternalEndpoint) -> Result<(), ApplyError> {
         let refuse = |code, message: String| Err(ApplyError::Invalid(Fault::new(code, message)));
         if self.format_level() < EXTERNAL_ENDPOINTS_LEVEL {
             let message = "standalone containers can join networks of the cluster once all \
                            managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());
         }
-        let id = guest.id;
-        let node = guest.node;
-        let known = self.external_endpoint(guest.id);
+        let id = endpoint.id;
+        let node = endpoint.node;
+        let known = self.external_endpoint(endpoint.id);
         self.node(node).ok_or_else(|| missing("node", &node))?;
         if self.task(id).is_some() || known.is_some_and(|known| known.node != node) {
             let message = format!("{id} is no standalone container of node {node}");
             return refuse(ErrorCode::PermissionDenied, message);
         }
         let names =
-            guest.names.iter().chain(guest.connections.iter().flat_map(|item| &item.aliases));
-        let guests = self.external_endpoints_on_node(node).count() + usize::from(known.is_none());
+            endpoint.names.iter().chain(endpoint.connections.iter().flat_map(|item| &item.aliases));
+        let endpoints =
+            self.external_endpoints_on_node(node).count() + usize::from(known.is_none());
         for (what, count, max) in [
-            ("guests of a node", guests, limits::EXTERNAL_ENDPOINTS_PER_NODE_MAX),
+            ("guests of a node", endpoints, limits::EXTERNAL_ENDPOINTS_PER_NODE_MAX),
             ("names of a container", names.clone().count(), limits::NAMES_PER_CONTAINER_MAX),
             (
                 "networks of a container",
-                guest.attachments().count(),
+                endpoint.attachments().count(),
                 limits::NETWORKS_PER_CONTAINER_MAX,
             ),
         ] {
@@ -79,7 +80,7 @@ impl Snapshot {
             return refuse(ErrorCode::Invalid, format!("{name:?} is no name for a container"));
         }
         let mut others: Vec<&Network> = Vec::new();
-        for item in guest.attachments() {
+        for item in endpoint.attachments() {
             let network =
                 self.network(item.network).ok_or_else(|| missing("network", &item.network))?;
             let name = &network.spec.name;
@@ -99,24 +100,24 @@ impl Snapshot {
     pub(crate) fn set_external_endpoint(
         &mut self,
         stamp: EntryStamp,
-        guest: &ExternalEndpoint,
+        endpoint: &ExternalEndpoint,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        self.check_external_endpoint(guest)?;
-        self.remove_external_endpoint(stamp, guest.id, events);
-        if guest.connections.is_empty() {
+        self.check_external_endpoint(endpoint)?;
+        self.remove_external_endpoint(stamp, endpoint.id, events);
+        if endpoint.connections.is_empty() {
             return Ok(());
         }
         let mut cursors = Cursors::new();
-        for item in guest.attachments() {
-            self.check_attachment(guest.id, item, &mut cursors)?;
+        for item in endpoint.attachments() {
+            self.check_attachment(endpoint.id, item, &mut cursors)?;
         }
         self.move_cursors(&cursors);
         self.net.index_external_endpoint(
-            &Arc::new(ExternalEndpoint { version: stamp.index, ..guest.clone() }),
+            &Arc::new(ExternalEndpoint { version: stamp.index, ..endpoint.clone() }),
             true,
         );
-        events.push(StateEvent::ExternalEndpoint(guest.id));
+        events.push(StateEvent::ExternalEndpoint(endpoint.id));
         Ok(())
     }
 
@@ -126,9 +127,9 @@ impl Snapshot {
         id: TaskId,
         events: &mut Vec<StateEvent>,
     ) {
-        let Some(guest) = self.external_endpoint(id).cloned() else { return };
-        self.net.index_external_endpoint(&guest, false);
-        for item in guest.attachments() {
+        let Some(endpoint) = self.external_endpoint(id).cloned() else { return };
+        self.net.index_external_endpoint(&endpoint, false);
+        for item in endpoint.attachments() {
             for address in item.addresses() {
                 self.net.start_quarantine(stamp.time, Quarantined::Address(item.network, address));
             }
@@ -142,7 +143,9 @@ impl Snapshot {
         node: NodeId,
         events: &mut Vec<StateEvent>,
     ) {
-        for id in self.external_endpoints_on_node(node).map(|guest| guest.id).collect::<Vec<_>>() {
+        for id in
+            self.external_endpoints_on_node(node).map(|endpoint| endpoint.id).collect::<Vec<_>>()
+        {
             self.remove_external_endpoint(stamp, id, events);
         }
     }
@@ -155,16 +158,17 @@ impl Snapshot {
         network: &Network,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        for guest in self.external_endpoints_on_network(network.id).cloned().collect::<Vec<_>>() {
-            if !self.node(guest.node).is_some_and(|node| node.is_lost()) {
+        for endpoint in self.external_endpoints_on_network(network.id).cloned().collect::<Vec<_>>()
+        {
+            if !self.node(endpoint.node).is_some_and(|node| node.is_lost()) {
                 let name = &network.spec.name;
-                let container = guest.name();
-                let node = self.node_name(guest.node);
+                let container = endpoint.name();
+                let node = self.node_name(endpoint.node);
                 let message =
                     format!("network {name} is in use by container {container} on node {node}");
                 return Err(conflict("", message));
             }
-            let mut rest = ExternalEndpoint::clone(&guest);
+            let mut rest = ExternalEndpoint::clone(&endpoint);
             rest.connections.retain(|item| item.attachment.network != network.id);
             self.set_external_endpoint(stamp, &rest, events)?;
         }

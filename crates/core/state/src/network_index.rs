@@ -132,15 +132,15 @@ impl NetworkTables {
     }
 
     /// Adds an external endpoint to the table and all indexes, or removes it.
-    pub(crate) fn index_external_endpoint(&mut self, guest: &Arc<ExternalEndpoint>, add: bool) {
+    pub(crate) fn index_external_endpoint(&mut self, endpoint: &Arc<ExternalEndpoint>, add: bool) {
         if add {
-            self.external.insert(guest.id, Arc::clone(guest));
-            self.external_by_node.insert((guest.node, guest.id));
+            self.external.insert(endpoint.id, Arc::clone(endpoint));
+            self.external_by_node.insert((endpoint.node, endpoint.id));
         } else {
-            self.external.remove(&guest.id);
-            self.external_by_node.remove(&(guest.node, guest.id));
+            self.external.remove(&endpoint.id);
+            self.external_by_node.remove(&(endpoint.node, endpoint.id));
         }
-        self.index_attachments(guest.id, Some(guest.node), guest.attachments(), add);
+        self.index_attachments(endpoint.id, Some(endpoint.node), endpoint.attachments(), add);
     }
 
     fn count_present(&mut self, network: NetworkId, node: NodeId, add: bool) {

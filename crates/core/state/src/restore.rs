@@ -77,8 +77,8 @@ impl SnapshotBuilder {
         self.tasks.push(task);
     }
 
-    pub fn external_endpoint(&mut self, guest: ExternalEndpoint) {
-        self.external_endpoints.push(guest);
+    pub fn external_endpoint(&mut self, endpoint: ExternalEndpoint) {
+        self.external_endpoints.push(endpoint);
     }
 
     pub fn image(&mut self, image: types::SharedImage) {
@@ -208,14 +208,14 @@ impl SnapshotBuilder {
     }
 
     fn finish_external_endpoints(&mut self) -> Result<(), RestoreError> {
-        for guest in std::mem::take(&mut self.external_endpoints) {
-            if self.state.external_endpoint(guest.id).is_some()
-                || self.state.task(guest.id).is_some()
+        for endpoint in std::mem::take(&mut self.external_endpoints) {
+            if self.state.external_endpoint(endpoint.id).is_some()
+                || self.state.task(endpoint.id).is_some()
             {
-                return Err(RestoreError::TaskTwice { task: guest.id });
+                return Err(RestoreError::TaskTwice { task: endpoint.id });
             }
-            self.check_free(guest.attachments(), AddressOwner::Task(guest.id))?;
-            self.state.net.index_external_endpoint(&Arc::new(guest), true);
+            self.check_free(endpoint.attachments(), AddressOwner::Task(endpoint.id))?;
+            self.state.net.index_external_endpoint(&Arc::new(endpoint), true);
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
         restore.restart_history(*service, *slot, (**tally).clone());
     }
     view.net.networks.values().for_each(|network| restore.network((**network).clone()));
-    view.external_endpoints().for_each(|guest| restore.external_endpoint((**guest).clone()));
+    view.external_endpoints().for_each(|endpoint| restore.external_endpoint((**endpoint).clone()));
     view.net.quarantine.iter().for_each(|(what, until)| restore.quarantined(*what, *until));
     view.data.values().for_each(|object| restore.secret_or_config((**object).clone()));
     view.removed.iter().for_each(|(id, until)| restore.removed(*id, *until));

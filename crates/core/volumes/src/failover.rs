@@ -169,12 +169,12 @@ pub(crate) fn best_copy<'a>(
         .filter(|(node, item)| item.state == ReplicaState::Complete && !input.is_lost(*node));
     let is_record_current = input.newer_copy(volume).is_none();
     whole.max_by_key(|(node, item)| {
-        let is_holder = Some(*node) == volume.standby;
+        let is_standby = Some(*node) == volume.standby;
         // Any node can claim a higher generation, so an up-to-date standby comes first.
         (
-            is_record_current && is_holder && item.generation >= volume.generation,
+            is_record_current && is_standby && item.generation >= volume.generation,
             item.generation,
-            is_holder,
+            is_standby,
         )
     })
 }

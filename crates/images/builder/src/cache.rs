@@ -233,10 +233,10 @@ impl BuildCache {
     pub(crate) async fn lock_step(&self, key: &str) -> StepGuard {
         let queue: Arc<StepQueue> = {
             let turns = &mut self.index.lock().turns;
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(key.to_owned(), Arc::downgrade(&turn));
-            turn
+            turns.retain(|_, lock| lock.strong_count() > 0);
+            let lock = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(key.to_owned(), Arc::downgrade(&lock));
+            lock
         };
         let runs = queue.runs.load(Ordering::Relaxed);
         let guard = Arc::clone(&queue.lock).lock_owned().await;

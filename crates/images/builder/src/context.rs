@@ -158,14 +158,14 @@ impl<'a> Build<'a> {
     async fn dockerfile(
         self,
         name: &str,
-        folder: Option<&Tree>,
+        directory: Option<&Tree>,
         vertex: &Vertex,
     ) -> Result<(DockerfileSource, Option<Vec<String>>)> {
         let lower = name
             .strip_suffix("Dockerfile")
             .map_or_else(|| name.to_owned(), |dir| format!("{dir}dockerfile"));
         let names = [name.to_owned(), lower, format!("{name}{IGNORE_FILE}")];
-        let tree = match folder {
+        let tree = match directory {
             Some(tree) => tree.clone(),
             None => {
                 self.receive_few(

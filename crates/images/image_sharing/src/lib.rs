@@ -118,11 +118,11 @@ impl ImageSharing {
     /// Allows one fetch of an image at a time.
     async fn lock_image(&self, image: &str) -> OwnedMutexGuard<()> {
         let mut fetches = self.fetches.lock().await;
-        fetches.retain(|_, turn| turn.strong_count() > 0);
-        let turn = fetches.get(image).and_then(Weak::upgrade).unwrap_or_default();
-        fetches.insert(image.to_owned(), Arc::downgrade(&turn));
+        fetches.retain(|_, guard| guard.strong_count() > 0);
+        let guard = fetches.get(image).and_then(Weak::upgrade).unwrap_or_default();
+        fetches.insert(image.to_owned(), Arc::downgrade(&guard));
         drop(fetches);
-        turn.lock_owned().await
+        guard.lock_owned().await
     }
 }
 

@@ -52,7 +52,7 @@ impl ImageSharing {
         };
         let version = known.map_or(0, |known| known.version);
         // Taken before the change, so that a rejection reaches this user and not only the log.
-        let turn = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
+        let guard = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
         let noted = self.ledger.change(|ledger| {
             let key = (name.clone(), image.id.clone());
             ledger.received.remove(&key);
@@ -61,7 +61,7 @@ impl ImageSharing {
             ledger.own.insert(name.clone(), OwnName { id: image.id, origin, claim, version });
         });
         noted.await.map_err(internal)?;
-        match self.announce_now(turn.ok()).await?.remove(&name) {
+        match self.announce_now(guard.ok()).await?.remove(&name) {
             Some(rejection) => Err(not_shared(&rejection.message)),
             None => Ok(()),
         }
@@ -92,8 +92,8 @@ impl ImageSharing {
             }
         });
         noted.await.map_err(internal)?;
-        let turn = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
-        self.announce_now(turn.ok()).await.map(drop)
+        let guard = timeout(REPORT_TIMEOUT, self.announcing.lock()).await;
+        self.announce_now(guard.ok()).await.map(drop)
     }
 
     /// `true` if the leader would let this node withdraw the record's name.
@@ -121,13 +121,13 @@ impl ImageSharing {
     }
 
     /// `turn` is `None` if the earlier reports did not finish in time.
-    async fn announce_now(&self, turn: Option<MutexGuard<'_, ()>>) -> Result<Rejections, Fault> {
+    async fn announce_now(&self, guard: Option<MutexGuard<'_, ()>>) -> Result<Rejections, Fault> {
         // Without a table, there is no cluster, or its managers don't support shared images yet.
         if self.table.borrow().is_none() {
             return Ok(Rejections::new());
         }
-        let announced = match turn {
-            Some(turn) => timeout(REPORT_TIMEOUT, self.announce_in(turn)).await.ok(),
+        let announced = match guard {
+            Some(guard) => timeout(REPORT_TIMEOUT, self.announce_in(guard)).await.ok(),
             None => None,
         };
         announced.unwrap_or_else(|| Err(no_leader())).map_err(|fault| {
@@ -140,7 +140,7 @@ impl ImageSharing {
         self.announce_in(self.announcing.lock().await).await.map(drop)
     }
 
-    async fn announce_in(&self, _turn: MutexGuard<'_, ()>) -> Result<Rejections, Fault> {
+    async fn announce_in(&self, _guard: MutexGuard<'_, ()>) -> Result<Rejections, Fault> {
         let mut rejections = Rejections::new();
         let epoch = self.table.borrow().as_ref().map(|table| table.epoch);
         let info = self.cluster.info().await;

@@ -57,7 +57,7 @@ impl ImageSharing {
 
     /// Fetches an image by ID or full reference from the nodes that the leader names.
     pub(crate) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
-        let _turn = self.lock_image(image).await;
+        let _guard = self.lock_image(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
         let started = Instant::now();
         let mut failures = 0;
@@ -107,7 +107,7 @@ impl ImageSharing {
     pub async fn fetch_from_builder(&self, builder: NodeId, id: &str) -> io::Result<()> {
         let node = wire::id_bytes(builder.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
-        let _turn = self.lock_image(id).await;
+        let _guard = self.lock_image(id).await;
         if self.has_verified_image(id).await.map_err(io::Error::other)? {
             return Ok(());
         }

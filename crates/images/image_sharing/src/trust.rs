@@ -95,7 +95,7 @@ impl ImageSharing {
         let pinned = name.filter(|pinned| !pinned.ends_with(&image.id));
         let key = pinned.clone().unwrap_or_else(|| image.id.clone());
         // A second caller waits here, so that it doesn't use the image meanwhile.
-        let _turn = self.lock_image(&format!("check {key}")).await;
+        let _guard = self.lock_image(&format!("check {key}")).await;
         if !self.checks.lock().await.is_due(&key) {
             return;
         }

@@ -50,7 +50,7 @@ pub(crate) fn apply_layer(
         settler.inherit_parent(&path)?;
     }
     let mut links: Vec<_> = needs.links.into_iter().collect();
-    links.sort_by_key(|(_, (turn, _))| *turn);
+    links.sort_by_key(|(_, (guard, _))| *guard);
     for (path, (_, target)) in links {
         settler.link(&path, &target)?;
     }

@@ -45,7 +45,7 @@ impl PendingLayers {
                     let store = Arc::clone(&self.store);
                     let below = self.names.clone();
                     blocking("settle a layer", move || {
-                        let _turn = turn;
+                        let _guard = turn;
                         store.store_on(&place, *loose, &below)
                     })
                     .await?

@@ -223,7 +223,7 @@ impl ImageStore {
             store.check_disk_space(sizes.fold(0, u64::saturating_add))?;
             let mut layers = Vec::new();
             for (at, position) in layer_positions(&config.rootfs.diff_ids).into_iter().enumerate() {
-                let _turn = store.lock_layer(&position).await;
+                let _guard = store.lock_layer(&position).await;
                 let layer = match store.find_layer(&position) {
                     Some(layer) => layer,
                     None => {

@@ -40,7 +40,7 @@ pub trait NetworkManagers: MembershipView {
     /// Puts a standalone container on exactly the given networks, and returns its addresses.
     fn set_external_endpoint(
         &self,
-        guest: ExternalEndpoint,
+        endpoint: ExternalEndpoint,
     ) -> BoxFuture<'_, Result<ExternalEndpoint, Fault>>;
 }
 

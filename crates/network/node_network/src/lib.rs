@@ -465,7 +465,7 @@ impl NodeNetworking for NodeNetwork {
         let bare = update.endpoints.extract_if(.., |part| part.v4.is_none() && part.v6.is_none());
         let bare: Vec<_> = bare.collect();
         self.update_cluster_networks(&update);
-        let _turn = self.change_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         self.index.store(update.index, Ordering::Relaxed);
         if self.encryption.learn(&update)
             && let Err(error) = self.sync_keys().await

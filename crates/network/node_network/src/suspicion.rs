@@ -58,7 +58,7 @@ impl NodeNetwork {
         if wanted == done.suspected && done.pending_dns.is_empty() {
             return Ok(());
         }
-        let _turn = self.change_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         if wanted != done.suspected {
             tracing::info!(count = wanted.len(), "suspected peers get no new connections");
             let update = self.path.set_suspected(wanted.clone()).await.context("data path")?;

@@ -152,7 +152,7 @@ impl TunnelEngine {
     /// keepalive has changed. A newly configured endpoint is applied, but a learned one is kept
     /// while the configured one stays the same. New peers get a handshake at once.
     pub fn set_peers(&self, wanted: &[PeerConfig]) -> Result<(), TunnelError> {
-        let _turn = self.changing.lock();
+        let _guard = self.changing.lock();
         let shared = &self.shared;
         check_peers(wanted, shared.key.public(), shared.address)?;
         let old = shared.tables.newest();

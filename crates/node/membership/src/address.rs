@@ -242,7 +242,7 @@ mod tests {
     fn an_address_that_was_not_given_follows_the_host() {
         let before = host(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.5"), ("eth1", "10.1.0.5")]);
         let after = host(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.6"), ("eth1", "10.1.0.6")]);
-        let away = host(&[("lo", "127.0.0.1")]);
+        let down = host(&[("lo", "127.0.0.1")]);
         let own: SocketAddr = "10.0.0.5:2377".parse().unwrap();
         for (text, advertised, followed) in [
             ("", "", "10.0.0.5"),
@@ -254,7 +254,7 @@ mod tests {
         ] {
             let path = data_path(text, (advertised, own), &before).unwrap();
             let first = path.now(&before, None);
-            assert_eq!(path.now(&away, Some(first)), first, "{text} {advertised}");
+            assert_eq!(path.now(&down, Some(first)), first, "{text} {advertised}");
             let next = path.now(&after, Some(first));
             assert_eq!(next.to_string(), followed, "{text} {advertised}");
         }

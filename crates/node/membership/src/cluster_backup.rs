@@ -47,29 +47,29 @@ impl Membership {
 /// Sets up the schedule and writes the first backup, whose path is returned. A target that cannot
 /// be written leaves the previous schedule in place.
 pub async fn schedule_cluster_backup(
-    turn: &ClusterRequest,
+    cluster: &ClusterRequest,
     backup: ClusterBackup,
 ) -> Result<String, Fault> {
-    turn.check_cluster_backup(&backup)?;
+    cluster.check_cluster_backup(&backup)?;
     parse_key(&backup.key.0)?;
-    let mut backup = ClusterBackup { configured: turn.api.now(), ..backup };
+    let mut backup = ClusterBackup { configured: cluster.api.now(), ..backup };
     backup.attempts.last = backup.configured;
-    let previous = cluster_record(&turn.view)?.backup.as_deref().filter(|previous| {
+    let previous = cluster_record(&cluster.view)?.backup.as_deref().filter(|previous| {
         previous.target.trim_end_matches('/') == backup.target.trim_end_matches('/')
     });
     match previous {
         // Changing the schedule must not accept a share that is not mounted just now.
         Some(previous) => {
-            with_files(&turn.view, &backup, Files::check_claimed).await?;
+            with_files(&cluster.view, &backup, Files::check_claimed).await?;
             backup.done = previous.done;
             backup.file.clone_from(&previous.file);
         }
-        None => with_files(&turn.view, &backup, Files::claim).await?,
+        None => with_files(&cluster.view, &backup, Files::claim).await?,
     }
-    turn.set_cluster_backup(Some(backup.clone())).await?;
+    cluster.set_cluster_backup(Some(backup.clone())).await?;
     let hint =
         "the schedule is set, and the backup is tried again: see `shoal swarm backup --status`";
-    attempt(&turn.api, backup).await.map_err(|fault| fault.hint(hint))
+    attempt(&cluster.api, backup).await.map_err(|fault| fault.hint(hint))
 }
 
 /// Reads the file that `place` names, or the newest one there that `key` opens. Returns it with a

@@ -63,11 +63,13 @@ impl NetworkManagers for StatusWatch {
 
     fn set_external_endpoint(
         &self,
-        guest: ExternalEndpoint,
+        endpoint: ExternalEndpoint,
     ) -> BoxFuture<'_, Result<ExternalEndpoint, Fault>> {
         Box::pin(async move {
             let (tls, managers) = self.contact().await.ok_or_else(not_a_member)?;
-            leader_calls::set_external_endpoint(&tls, &managers, &(&guest).into()).await?.try_into()
+            leader_calls::set_external_endpoint(&tls, &managers, &(&endpoint).into())
+                .await?
+                .try_into()
         })
     }
 }

@@ -294,11 +294,11 @@ impl Membership {
 
     /// Starts or stops the manager to match the certificate's role. A manager that is no longer a
     /// Raft member rejoins, for example after it was demoted and immediately promoted again.
-    async fn follow_role(self: &Arc<Self>, managers: &[String], begins_anew: bool) -> Result<()> {
+    async fn follow_role(self: &Arc<Self>, managers: &[String], must_rejoin: bool) -> Result<()> {
         let mut active = self.change().await;
         let Some(member) = active.member.as_mut() else { return Ok(()) };
         let role = member.tls.identity().role;
-        if begins_anew && role == pki::CertificateRole::Manager && member.manager.is_some() {
+        if must_rejoin && role == pki::CertificateRole::Manager && member.manager.is_some() {
             return self.rejoin_raft(member, managers).await;
         }
         match (role, member.manager.is_some()) {

@@ -144,13 +144,13 @@ pub(super) async fn run_renewal(
             continue;
         }
         let left = strayed.left(node.is_excluded(&wanted.managers).await, Instant::now());
-        let begins_anew = left == Some(Duration::ZERO);
-        if let Err(error) = node.follow_role(&wanted.managers, begins_anew).await {
+        let must_rejoin = left == Some(Duration::ZERO);
+        if let Err(error) = node.follow_role(&wanted.managers, must_rejoin).await {
             tracing::warn!(error = format!("{error:#}"), "role not taken yet");
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         }
-        if begins_anew {
+        if must_rejoin {
             strayed = ExclusionTimer::default();
         }
         if role == NodeRole::Worker {

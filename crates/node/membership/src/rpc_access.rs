@@ -245,20 +245,20 @@ impl TestManager {
     }
 
     async fn start_with(restored: Option<types::RestoreInfo>) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let plan = InitPlan::new(&InitOptions::default(), IdGenerator::new(7), wall_now());
         let mut plan = plan.unwrap();
         plan.cluster.restored = restored;
         let root = RootCa::from_pem(&plan.cluster.ca_certificate, &plan.cluster.ca_key).unwrap();
         let tls =
             issue(&root, plan.node.0, plan.cluster.id.0, pki::CertificateRole::Manager, wall_now());
-        let dir = SwarmDir::new(folder.path());
+        let dir = SwarmDir::new(directory.path());
         dir.abandon().unwrap();
         std::fs::create_dir(dir.certificates()).unwrap();
         let address = free_address();
         let part = RunningManager::start(ManagerOptions {
             peer_handler: Arc::new(|_, _| Box::pin(async {})),
-            data_dir: folder.path().to_owned(),
+            data_dir: directory.path().to_owned(),
             raft_dir: dir.raft(),
             keys: dir.keys(),
             raft_timing: store::RaftTiming::LAN,
@@ -278,7 +278,7 @@ impl TestManager {
         let mut leadership = part.store().leadership();
         let leads = leadership.wait_for(|now| now.is_leader);
         tokio::time::timeout(Duration::from_secs(30), leads).await.unwrap().unwrap();
-        let served = Self { part, address, root, plan, tls, _folder: folder };
+        let served = Self { part, address, root, plan, tls, _folder: directory };
         served.fill().await;
         served
     }

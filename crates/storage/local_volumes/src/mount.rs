@@ -19,7 +19,7 @@ impl VolumeStore {
         if volume.options.is_empty() {
             return Ok(());
         }
-        let _turn = self.turn();
+        let _guard = self.turn();
         let path = self.path(&volume.name);
         if is_mounted(&path) {
             return Ok(());

@@ -60,7 +60,7 @@ impl VolumeStore {
         mark: VolumeMark,
         created_at_ms: impl Fn(&Volume) -> u64,
     ) -> io::Result<()> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         let mut volume =
             self.find(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let volume_dir = self.volume_dir(name)?;
@@ -81,14 +81,14 @@ impl VolumeStore {
         reason: &str,
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         self.retain_locked(name, reason, check_idle)
     }
 
     /// Turns `staged`, a directory that contains [`CONTENT_DIR`], into a retained volume, and
     /// returns its name.
     pub fn retain_dir(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         let name = self.retained_name(&volume.name);
         self.install(staged, volume.into_retained(&name, reason))?;
         Ok(name)
@@ -96,7 +96,7 @@ impl VolumeStore {
 
     /// Turns the directory `staged` into a new volume.
     pub fn add(&self, staged: &Path, volume: Volume) -> io::Result<()> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         self.install(staged, volume)
     }
 
@@ -109,7 +109,7 @@ impl VolumeStore {
         reason: &str,
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         let volume_dir = self.volume_dir(&volume.name)?;
         let directory = Some(DirectoryIdentity::read(staged)?);
         let volume = Volume { format: FORMAT, directory, ..volume };

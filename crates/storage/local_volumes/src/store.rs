@@ -147,7 +147,7 @@ impl VolumeStore {
         types::validate_volume_name("name", &wanted.name)
             .map_err(|fault| invalid("name", fault.message))?;
         check_options(&wanted.options)?;
-        let turn = self.turn();
+        let guard = self.turn();
         if let Some(known) = self.find(&wanted.name)? {
             if !wanted.options.is_empty() && wanted.options != known.options {
                 let name = &wanted.name;
@@ -172,7 +172,7 @@ impl VolumeStore {
             safefs::write_record(&dir.join(RECORD_FILE), &volume)
         };
         created().map_err(io_failed("create the volume", &dir))?;
-        drop(turn);
+        drop(guard);
         self.changed.send_if_modified(|()| !volume.anonymous);
         (self.listener)(VolumeEvent::Created(volume.name.clone()));
         Ok(volume)
@@ -234,7 +234,7 @@ impl VolumeStore {
     /// Removes a volume and all of its files. The caller must make sure that no container uses it.
     pub fn remove_blocking(&self, name: &str, _: DeletionPermit) -> Result<(), RuntimeError> {
         self.detach(name);
-        let turn = self.turn();
+        let guard = self.turn();
         let dir = self.dir.join(name);
         if is_mounted(&self.path(name)) {
             // Otherwise the files on the server would be removed with it.
@@ -254,9 +254,9 @@ impl VolumeStore {
         // A failover must not wait while a large directory is deleted. This can fail on a full
         // disk.
         let aside = self.dir.join(format!("{REMOVED_PREFIX}{}", random_name()));
-        let turn = fs::rename(&dir, &aside).is_err().then_some(turn);
-        safefs::remove(&if turn.is_some() { dir } else { aside }).map_err(failed)?;
-        drop(turn);
+        let guard = fs::rename(&dir, &aside).is_err().then_some(guard);
+        safefs::remove(&if guard.is_some() { dir } else { aside }).map_err(failed)?;
+        drop(guard);
         self.changed.send_if_modified(|()| is_named);
         (self.listener)(VolumeEvent::Removed(name.to_owned()));
         Ok(())

@@ -63,13 +63,13 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 /// Each round gets a context that no engine has seen.
 fn medians<const N: usize>(
     rounds: usize,
-    folder: &Path,
+    directory: &Path,
     round: impl Fn(&Path) -> Result<[f64; N]>,
 ) -> Result<[f64; N]> {
     let mut all = Vec::new();
     for _ in 0..rounds {
         let id = buildkit::random_id();
-        let dir = folder.join(&id);
+        let dir = directory.join(&id);
         ["steps", "files"].iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
         let steps = format!("RUN [\"{BUSYBOX}\", \"true\", \"{id}\"]\n").repeat(STEPS);
         fs::write(dir.join("steps/Dockerfile"), format!("FROM {IMAGE}\n{steps}"))?;

@@ -113,8 +113,8 @@ pub(crate) fn create_archive(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("image");
     std::fs::create_dir_all(root.join("fs/bin"))?;
     std::fs::copy(BUSYBOX, root.join("fs/bin/busybox")).context("busybox-static is needed")?;
-    let tar = |args: &[&str], folder: &Path| -> Result<()> {
-        let status = Command::new("tar").args(args).current_dir(folder).status()?;
+    let tar = |args: &[&str], directory: &Path| -> Result<()> {
+        let status = Command::new("tar").args(args).current_dir(directory).status()?;
         ensure!(status.success(), "tar {args:?}");
         Ok(())
     };

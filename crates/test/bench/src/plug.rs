@@ -38,13 +38,13 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let baseline = cpu_shares(lab.hosts(), BASELINE)?;
     let target = format!("shoal.backup={}/backups", lab.folder().display());
     bank.set_labels(&["shoal.copies=1", &target])?;
-    let home = bank.primary()?;
-    let holder = bank.standby()?;
-    let seen = pauses(home).len();
+    let primary = bank.primary()?;
+    let standby = bank.standby()?;
+    let seen = pauses(primary).len();
     let shares = cpu_shares(lab.hosts(), WATCH * u32::try_from(rounds)?)?;
-    let mut figures = pause_figures(&pauses(home).split_off(seen))?;
+    let mut figures = pause_figures(&pauses(primary).split_off(seen))?;
     let mut both = 0.0;
-    for (role, host) in [("home", home), ("holder", holder)] {
+    for (role, host) in [("home", primary), ("holder", standby)] {
         let at =
             lab.hosts().iter().position(|item| item.name() == host.name()).context("no host")?;
         let added = shares[at] - baseline[at];
@@ -52,10 +52,10 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
         figures.push(figure(&format!("copying, on the {role}"), SHARE, added, 1));
         both += added;
     }
-    let data = home.data_dir().join("volumes/data/_data");
+    let data = primary.data_dir().join("volumes/data/_data");
     let peer = find_program("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
     figures.push(Figure { peer, ..figure("copying, on both", SHARE, both, 1) });
-    figures.push(backup(home, &data, lab.folder())?);
+    figures.push(backup(primary, &data, lab.folder())?);
     let mut moves = Vec::new();
     let mut losses = Vec::new();
     // Otherwise the first move would wait for both backups to be flushed to disk.
@@ -129,11 +129,11 @@ fn rsync_share(data: &Path, scratch: &Path) -> Result<(f64, &'static str)> {
     Ok((share(taken, period), "rsync"))
 }
 
-fn backup(home: &Host, data: &Path, scratch: &Path) -> Result<Figure> {
-    let before = daemon_ms(home)?;
-    home.shoal(&["volume", "backup", "data"])?.ok()?;
+fn backup(primary: &Host, data: &Path, scratch: &Path) -> Result<Figure> {
+    let before = daemon_ms(primary)?;
+    primary.shoal(&["volume", "backup", "data"])?.ok()?;
     let ours =
-        figure("first backup, with its WAL", "s of CPU", (daemon_ms(home)? - before) / 1e3, 1);
+        figure("first backup, with its WAL", "s of CPU", (daemon_ms(primary)? - before) / 1e3, 1);
     let Some(program) = find_program("restic") else { return Ok(ours) };
     let restic = || {
         let mut restic = Command::new(&program);

@@ -27,12 +27,12 @@ fn wait_for_ready(manager: &Host, count: usize) {
 fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     let lab = booted(4).unwrap();
     let first = lab.host(1);
-    let away = lab.host(3);
+    let down = lab.host(3);
     let late = lab.host(4);
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();
     shoal(&["swarm", "init", "--advertise-addr", first.address()]);
     lab.host(2).join(first, "manager").unwrap();
-    away.join(first, "worker").unwrap();
+    down.join(first, "worker").unwrap();
     load_image(&lab).unwrap();
     wait_for_ready(first, 3);
     shoal(&["service", "create", "-d", "--name", "web", "--mode", "global", IMAGE]);
@@ -42,7 +42,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
 
     // The rotation waits for a node that is down, which would otherwise be locked out. Both CAs are
     // trusted meanwhile.
-    away.kill().unwrap();
+    down.kill().unwrap();
     assert_eq!(shoal(&["swarm", "ca", "--rotate", "-d"]), "");
     wait_until("the nodes that are there to follow", LONG, || {
         let args = ["node", "ls", "--format", "{{.Hostname}} {{.TLSStatus}}"];
@@ -54,7 +54,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     .unwrap();
     assert_eq!((token(first), shoal(&["swarm", "ca"])), (old.clone(), before.clone()));
     join(late, first, &old).ok().unwrap();
-    away.start().unwrap();
+    down.start().unwrap();
     wait_until("the new authority", LONG, || Ok(first.shoal(&["swarm", "ca"])?.ok()? != before))
         .unwrap();
     wait_for_ready(first, 4);

@@ -265,7 +265,7 @@ fn an_unavailable_address_is_rejected_with_its_setting() {
     let host = lab.host(1);
     let file = host.folder().join("shoal.toml");
     std::fs::write(&file, "metrics_addr = \"localhost:9323\"\n").unwrap();
-    let holder = in_namespace(&host.netns(), || Ok(TcpListener::bind(("127.0.0.1", PORT))?));
+    let standby = in_namespace(&host.netns(), || Ok(TcpListener::bind(("127.0.0.1", PORT))?));
     let taken = format!("127.0.0.1:{PORT}");
     for (options, words) in [
         (["--metrics-addr", "9323"], "--metrics-addr: `9323` is not an IP address and a port"),
@@ -278,7 +278,7 @@ fn an_unavailable_address_is_rejected_with_its_setting() {
         wait_until("the daemon ends", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
         assert!(host.log_tail(3).contains(words), "{words}\n{}", host.log_tail(3));
     }
-    drop(holder);
+    drop(standby);
     host.set_daemon_options(&["--metrics-addr", &taken]);
     host.start().unwrap();
     let to: SocketAddr = taken.parse().unwrap();

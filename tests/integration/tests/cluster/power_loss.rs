@@ -34,8 +34,8 @@ fn a_database_moves_and_is_restored_under_load() {
     let lab = joined(1, 1).unwrap();
     let target = format!("shoal.backup={}/backups", lab.folder().display());
     let mut bank = Bank::open(&lab, 5_000, &[&target, "shoal.backup-schedule=0 0 29 2 *"]).unwrap();
-    let home = bank.primary().unwrap();
-    let other = lab.hosts().iter().find(|host| host.name() != home.name()).unwrap();
+    let primary = bank.primary().unwrap();
+    let other = lab.hosts().iter().find(|host| host.name() != primary.name()).unwrap();
     println!("no answer for {:.2?}", bank.move_to(other).unwrap());
     bank.back_up_and_restore().unwrap();
 }

@@ -179,7 +179,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     let shoal = |host: &Host, line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap();
     run(first, &format!("swarm init --advertise-addr {}", first.address()));
     run(first, "secret create before /etc/passwd");
-    let [key, share, away] = ["key", "share", "away"].map(|name| lab.folder().join(name));
+    let [key, share, down] = ["key", "share", "away"].map(|name| lab.folder().join(name));
     let schedule = format!("swarm backup --key-file {} --schedule @daily", key.display());
     assert!(shoal(first, "swarm backup --status").failure().unwrap().contains("no cluster backup"));
     assert!(
@@ -193,7 +193,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     // A day later, the share is not mounted at first.
     run(first, "secret create after /etc/passwd");
     first.stop().unwrap();
-    std::fs::rename(&share, &away).unwrap();
+    std::fs::rename(&share, &down).unwrap();
     first.set_clock_offset("+1d");
     first.start().unwrap();
     wait_until("the failure", LONG, || {
@@ -203,7 +203,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     let changed = shoal(first, &format!("{schedule} {}", share.display())).failure().unwrap();
     assert!(changed.contains("mount the share"), "{changed}");
     assert!(!share.exists());
-    std::fs::rename(&away, &share).unwrap();
+    std::fs::rename(&down, &share).unwrap();
     wait_until("the retry", LONG, || shoal(first, "swarm backup --status").ok().map(|_| true))
         .unwrap();
 

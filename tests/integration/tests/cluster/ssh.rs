@@ -48,9 +48,9 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     assert_eq!(nobody.code, 1, "{nobody:?}");
     assert!(nobody.err.contains("ssh://root@10.254.0.1 does not answer"), "{nobody:?}");
     far.stop().unwrap();
-    let away = ssh.shoal(near, PORT, &["node", "ls"]);
-    assert_eq!(away.code, 1, "{away:?}");
-    assert!(away.err.contains("cannot connect to unix://"), "{away:?}");
+    let down = ssh.shoal(near, PORT, &["node", "ls"]);
+    assert_eq!(down.code, 1, "{down:?}");
+    assert!(down.err.contains("cannot connect to unix://"), "{down:?}");
 
     // No command leaves a process behind on the far side.
     wait_until("the end of the far side's commands", SHORT, || Ok(!is_dialled(far)?)).unwrap();
@@ -79,17 +79,17 @@ struct Ssh {
 
 impl Ssh {
     fn start(lab: &Lab, far: &Host) -> Self {
-        let folder = lab.folder().join("ssh");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = lab.folder().join("ssh");
+        fs::create_dir_all(&directory).unwrap();
         // sshd needs this directory for privilege separation. Its systemd unit normally creates it.
         fs::create_dir_all("/run/sshd").unwrap();
         for name in ["host", "user"] {
-            let key = folder.join(name);
+            let key = directory.join(name);
             let args = ["-q", "-t", "ed25519", "-N", "", "-f"];
             assert!(Command::new("ssh-keygen").args(args).arg(key).status().unwrap().success());
         }
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
-        let public = fs::read_to_string(folder.join("user.pub")).unwrap();
+        let public = fs::read_to_string(directory.join("user.pub")).unwrap();
         // The far side's `shoal` and its socket are found as they would be by their defaults.
         let line = format!(
             "command=\"PATH={}:$PATH SHOAL_HOST=unix://{} sh -c \\\"$SSH_ORIGINAL_COMMAND\\\"\" \
@@ -97,8 +97,8 @@ impl Ssh {
             shoal.parent().unwrap().display(),
             far.socket().display(),
         );
-        fs::write(folder.join("authorized"), line).unwrap();
-        let dir = folder.display();
+        fs::write(directory.join("authorized"), line).unwrap();
+        let dir = directory.display();
         let address = far.address();
         let config = format!(
             "Port {PORT}\nListenAddress {address}\nHostKey {dir}/host\nPidFile none\n\
@@ -106,23 +106,23 @@ impl Ssh {
              PasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
              StrictModes no\nLogLevel DEBUG\n"
         );
-        fs::write(folder.join("sshd_config"), config).unwrap();
+        fs::write(directory.join("sshd_config"), config).unwrap();
         let client = format!(
             "Host *\n  IdentityFile {dir}/user\n  IdentitiesOnly yes\n  BatchMode yes\n  \
              StrictHostKeyChecking accept-new\n  UserKnownHostsFile {dir}/known\n  LogLevel ERROR\n"
         );
-        fs::write(folder.join("ssh_config"), client).unwrap();
-        let path = folder.join("bin");
+        fs::write(directory.join("ssh_config"), client).unwrap();
+        let path = directory.join("bin");
         fs::create_dir_all(&path).unwrap();
         let script = format!("#!/bin/sh\nexec /usr/bin/ssh -F {dir}/ssh_config \"$@\"\n");
         fs::write(path.join("ssh"), script).unwrap();
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::set_permissions(path.join("ssh"), fs::Permissions::from_mode(0o755)).unwrap();
-        let log = folder.join("log");
+        let log = directory.join("log");
         let server = Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", far.namespace()))
             .args([SERVER, "-D", "-e", "-f"])
-            .arg(folder.join("sshd_config"))
+            .arg(directory.join("sshd_config"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(fs::File::create(&log).unwrap())

@@ -84,15 +84,15 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
     let saved = count(worker, "old-log");
     assert!((saved..=saved + 1).contains(&count(worker, "old-data")));
 
-    let [share, away] = ["share", "away"].map(|name| lab.folder().join(name));
-    fs::rename(&share, &away).unwrap();
+    let [share, down] = ["share", "away"].map(|name| lab.folder().join(name));
+    fs::rename(&share, &down).unwrap();
     for command in ["backup", "backups", "restore"] {
         refused(manager, &format!("volume {command} data"), "mount the share");
     }
     assert!(!share.exists());
     run(manager, "volume backup --new-repository data");
     fs::rename(&share, lab.folder().join("second")).unwrap();
-    fs::rename(&away, &share).unwrap();
+    fs::rename(&down, &share).unwrap();
     refused(manager, "volume backup data", "another repository");
     refused(manager, "volume restore data --new-repository --at 48h", "the oldest backup is");
     assert_eq!(starts(&lab, 1), ["empty"], "a restore that fails stops no task");

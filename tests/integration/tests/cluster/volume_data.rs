@@ -48,18 +48,18 @@ fn move_when_allowed(manager: &Host, to: &Host) {
 }
 
 /// Starts the service `app` on the node where its volume `data` is created.
-fn create(lab: &Lab, home: &Host, labels: &[&str]) {
+fn create(lab: &Lab, primary: &Host, labels: &[&str]) {
     import_machine(lab).unwrap();
-    ok(home, "volume create data");
+    ok(primary, "volume create data");
     wait_until("the volume", LONG, || {
-        Ok(lab.host(1).volume_column("data", "Node")? == [home.name()])
+        Ok(lab.host(1).volume_column("data", "Node")? == [primary.name()])
     })
     .unwrap();
     let mount = [&["--mount=source=data,target=/data"], labels].concat().join(",volume-label=");
     let words = "service create -d --name app --no-resolve-image".split(' ');
     let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", PROGRAM];
     lab.host(1).shoal(&words.chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
-    wait_for_starts(home, 1);
+    wait_for_starts(primary, 1);
 }
 
 #[test]
@@ -103,28 +103,28 @@ fn wait_for_column(manager: &Host, column: &str, words: &str) {
 #[test]
 fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
     let lab = joined(1, 1).unwrap();
-    let holder = lab.host(1);
-    let home = lab.host(2);
-    ok(home, "volume create data");
-    fs::write(file(home, "data", "precious"), "all there").unwrap();
-    create(&lab, home, &["shoal.copies=1"]);
-    wait_for_column(holder, "Copy", "old");
+    let standby = lab.host(1);
+    let primary = lab.host(2);
+    ok(primary, "volume create data");
+    fs::write(file(primary, "data", "precious"), "all there").unwrap();
+    create(&lab, primary, &["shoal.copies=1"]);
+    wait_for_column(standby, "Copy", "old");
     // Both, so that there is no failover however long this takes.
-    holder.kill().unwrap();
-    home.pull_plug().unwrap();
-    home.start_without_volumes().and_then(|()| holder.start()).unwrap();
+    standby.kill().unwrap();
+    primary.pull_plug().unwrap();
+    primary.start_without_volumes().and_then(|()| standby.start()).unwrap();
     wait_until("the task's reason", LONG, || {
-        Ok(ok(holder, "explain service app").contains("the data of its volume data is missing"))
+        Ok(ok(standby, "explain service app").contains("the data of its volume data is missing"))
     })
     .unwrap();
-    refused(holder, "volume move data h1", "its data is missing");
-    assert_eq!(ok(home, "volume ls -q"), "");
+    refused(standby, "volume move data h1", "its data is missing");
+    assert_eq!(ok(primary, "volume ls -q"), "");
 
-    ok(home, "volume create data");
-    let kept = holder.retained_volume().unwrap();
-    wait_until("its report", LONG, || Ok(holder.volume_column(&kept, "Node")? == ["h1"])).unwrap();
-    ok(holder, &format!("volume use {kept}"));
-    assert_eq!(read(holder, "data", "precious"), "all there");
+    ok(primary, "volume create data");
+    let kept = standby.retained_volume().unwrap();
+    wait_until("its report", LONG, || Ok(standby.volume_column(&kept, "Node")? == ["h1"])).unwrap();
+    ok(standby, &format!("volume use {kept}"));
+    assert_eq!(read(standby, "data", "precious"), "all there");
 }
 
 #[test]
@@ -179,21 +179,25 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
 #[test]
 fn a_full_standby_says_so_and_catches_up_later() {
     let lab = joined(1, 1).unwrap();
-    let home = lab.host(1);
-    let holder = lab.host(2);
-    let disk = holder.data_dir().join("volumes").display().to_string();
-    holder.inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk]).unwrap().ok().unwrap();
-    create(&lab, home, &["shoal.copies=1", "shoal.max-loss=3s"]);
-    wait_for_column(home, "Copy", "old");
-    fs::write(file(home, "data", "large"), "x".repeat(9 << 20)).unwrap();
-    wait_for_column(home, "Status", "No space left");
-    refused(home, "volume move data h2", "No space left");
-    wait_for_starts(home, 1);
-    let large = fs::File::options().write(true).open(file(home, "data", "large"));
+    let primary = lab.host(1);
+    let standby = lab.host(2);
+    let disk = standby.data_dir().join("volumes").display().to_string();
+    standby
+        .inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk])
+        .unwrap()
+        .ok()
+        .unwrap();
+    create(&lab, primary, &["shoal.copies=1", "shoal.max-loss=3s"]);
+    wait_for_column(primary, "Copy", "old");
+    fs::write(file(primary, "data", "large"), "x".repeat(9 << 20)).unwrap();
+    wait_for_column(primary, "Status", "No space left");
+    refused(primary, "volume move data h2", "No space left");
+    wait_for_starts(primary, 1);
+    let large = fs::File::options().write(true).open(file(primary, "data", "large"));
     large.unwrap().set_len(1 << 20).unwrap();
-    move_when_allowed(home, holder);
-    wait_for_starts(holder, 2);
-    assert!(read(holder, "data", "large") == "x".repeat(1 << 20));
+    move_when_allowed(primary, standby);
+    wait_for_starts(standby, 2);
+    assert!(read(standby, "data", "large") == "x".repeat(1 << 20));
 }
 
 /// Starts an S3 server on the host, and creates the secret `key` for it.
@@ -213,9 +217,9 @@ pub(crate) fn serve_s3(lab: &Lab, host: &Host) -> bool {
 fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
-    let home = lab.host(2);
+    let primary = lab.host(2);
     let dir = format!("shoal.backup={}/backups", lab.folder().display());
-    let (mut labels, repository) = match serve_s3(&lab, home) {
+    let (mut labels, repository) = match serve_s3(&lab, primary) {
         true => (
             vec!["shoal.backup=s3://vault/app", "shoal.backup-secret=key"],
             "s3:http://127.0.0.1:8333/vault/app",
@@ -226,48 +230,48 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
         "shoal.backup-before=cp /data/note /data/dump",
         "shoal.backup-schedule=0 0 29 2 *",
     ]);
-    create(&lab, home, &labels);
+    create(&lab, primary, &labels);
     refused(manager, "volume backup data", "shoal.backup-before: exit code 1: cp: ");
     assert_eq!(ok(manager, "volume backups -q").trim(), "data");
     for note in ["one", "two"] {
-        fs::write(file(home, "data", "note"), note).unwrap();
+        fs::write(file(primary, "data", "note"), note).unwrap();
         ok(manager, "volume backup data");
     }
     assert_eq!(ok(manager, "volume backups -q"), "");
-    fs::write(file(home, "data", "note"), "three").unwrap();
+    fs::write(file(primary, "data", "note"), "three").unwrap();
 
     let times = ok(manager, "volume backups data --format {{.Time}}");
     ok(manager, &format!("volume restore data --as first --at {}", times.lines().next().unwrap()));
-    assert_eq!(read(home, "first", "dump"), "one");
+    assert_eq!(read(primary, "first", "dump"), "one");
     refused(manager, "volume restore data --as first", "exists");
     refused(manager, "volume restore data --as other --at 48h", "the oldest backup is");
-    wait_for_starts(home, 1);
+    wait_for_starts(primary, 1);
     ok(manager, "volume restore data");
-    assert_eq!(read(home, "data", "note"), "two");
-    ok(manager, &format!("volume use {}", home.retained_volume().unwrap()));
-    assert_eq!(read(home, "data", "note"), "three");
-    assert_eq!(read(home, &home.retained_volume().unwrap(), "note"), "two");
-    wait_for_starts(home, 2);
+    assert_eq!(read(primary, "data", "note"), "two");
+    ok(manager, &format!("volume use {}", primary.retained_volume().unwrap()));
+    assert_eq!(read(primary, "data", "note"), "three");
+    assert_eq!(read(primary, &primary.retained_volume().unwrap(), "note"), "two");
+    wait_for_starts(primary, 2);
 
     let password = format!("RESTIC_PASSWORD={}", ok(manager, "volume backups --key").trim());
     let restic = [S3_KEY[0], S3_KEY[1], &password, "restic", "--no-cache", "-r", repository];
     let restic =
-        |args: &[&str]| home.inside("env", &[&restic, args].concat()).unwrap().ok().unwrap();
+        |args: &[&str]| primary.inside("env", &[&restic, args].concat()).unwrap().ok().unwrap();
     restic(&["check", "--read-data"]);
     let out = lab.folder().join("out");
     restic(&["restore", "latest", "--path", "/data", "--target", out.to_str().unwrap()]);
     assert_eq!(fs::read_to_string(out.join("data/dump")).unwrap(), "two");
 
     // Without a copy, a lost directory comes back from the backup.
-    fs::rename(home.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
+    fs::rename(primary.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
     assert!(ok(manager, "volume start data --accept-loss").contains("began empty"));
     wait_for_column(manager, "Status", "backups are paused");
-    fs::write(file(home, "data", "note"), "after the loss").unwrap();
+    fs::write(file(primary, "data", "note"), "after the loss").unwrap();
     wait_until("the task", LONG, || {
         manager.shoal(&["volume", "backup", "data"])?.ok().map(|_| true)
     })
     .unwrap();
     assert!(ok(manager, "volume restore data").contains("made after an empty start"));
-    assert_eq!(read(home, "data", "note"), "two");
+    assert_eq!(read(primary, "data", "note"), "two");
 }

@@ -87,8 +87,8 @@ async fn handle_client(
         match unless_replaced(requested, replaced).await {
             Some(Ok(response)) => {
                 let response = response.map(docker_api::boxed);
-                let is_away = fault_in(&response).is_some_and(|fault| is_unavailable(&fault));
-                if !(reads && is_away) {
+                let is_down = fault_in(&response).is_some_and(|fault| is_unavailable(&fault));
+                if !(reads && is_down) {
                     return Ok(response);
                 }
             }
@@ -155,9 +155,9 @@ impl ControlApi {
     }
 
     fn service_view(&self, id: ServiceId) -> Option<v1::ServiceView> {
-        let turn = self.request();
-        let service = turn.view.service(id)?;
-        Some(views::service(&turn.view, &turn.reachability_problems(), service))
+        let cluster = self.request();
+        let service = cluster.view.service(id)?;
+        Some(views::service(&cluster.view, &cluster.reachability_problems(), service))
     }
 
     async fn node_view(&self, reference: &str) -> Result<v1::NodeView, Fault> {
@@ -285,11 +285,11 @@ impl Control for ControlApi {
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> GrpcResult<v1::Empty> {
-        let turn = self.request();
+        let cluster = self.request();
         let request = request.into_inner();
         let node =
-            find::node(&turn.view, &request.r#ref).map_err(|fault| fault_to_status(&fault))?;
-        to_response(turn.remove_node(node, request.force).await.map(|()| v1::Empty {}))
+            find::node(&cluster.view, &request.r#ref).map_err(|fault| fault_to_status(&fault))?;
+        to_response(cluster.remove_node(node, request.force).await.map(|()| v1::Empty {}))
     }
 
     async fn create_service(
@@ -311,9 +311,9 @@ impl Control for ControlApi {
         request: Request<v1::ListServicesRequest>,
     ) -> GrpcResult<v1::ServiceList> {
         let request = request.into_inner();
-        to_response(self.read_request().await.map(|(turn, freshness)| {
-            let view = &turn.view;
-            let hindrances = turn.reachability_problems();
+        to_response(self.read_request().await.map(|(cluster, freshness)| {
+            let view = &cluster.view;
+            let hindrances = cluster.reachability_problems();
             let services = view.services().filter(|item| views::is_service_listed(&request, item));
             let services = services.map(|item| views::service(view, &hindrances, item)).collect();
             v1::ServiceList { services, freshness: Some(freshness) }
@@ -321,11 +321,11 @@ impl Control for ControlApi {
     }
 
     async fn get_service(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::ServiceView> {
-        let (turn, _) = self.read_request().await.map_err(|fault| fault_to_status(&fault))?;
-        let found = find::service(&turn.view, &request.into_inner().r#ref);
-        to_response(
-            found.map(|service| views::service(&turn.view, &turn.reachability_problems(), service)),
-        )
+        let (cluster, _) = self.read_request().await.map_err(|fault| fault_to_status(&fault))?;
+        let found = find::service(&cluster.view, &request.into_inner().r#ref);
+        to_response(found.map(|service| {
+            views::service(&cluster.view, &cluster.reachability_problems(), service)
+        }))
     }
 
     async fn update_service(
@@ -344,10 +344,10 @@ impl Control for ControlApi {
     }
 
     async fn remove_service(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::Empty> {
-        let turn = self.request();
-        let found = find::service(&turn.view, &request.into_inner().r#ref);
+        let cluster = self.request();
+        let found = find::service(&cluster.view, &request.into_inner().r#ref);
         let id = found.map_err(|fault| fault_to_status(&fault))?.id;
-        to_response(turn.remove_service(id).await.map(|()| v1::Empty {}))
+        to_response(cluster.remove_service(id).await.map(|()| v1::Empty {}))
     }
 
     async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> GrpcResult<v1::TaskList> {
@@ -394,10 +394,10 @@ impl Control for ControlApi {
     }
 
     async fn remove_network(&self, request: Request<v1::ObjectRef>) -> GrpcResult<v1::Empty> {
-        let turn = self.request();
-        let found = find::network(&turn.view, &request.into_inner().r#ref);
+        let cluster = self.request();
+        let found = find::network(&cluster.view, &request.into_inner().r#ref);
         let id = found.map_err(|fault| fault_to_status(&fault))?.id;
-        to_response(turn.remove_network(id).await.map(|()| v1::Empty {}))
+        to_response(cluster.remove_network(id).await.map(|()| v1::Empty {}))
     }
 
     async fn prune_networks(

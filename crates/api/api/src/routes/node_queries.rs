@@ -25,14 +25,14 @@ pub(crate) async fn node_usage(server: ApiServer, request: ApiRequest) -> ApiRes
 }
 
 /// The sum of all services on all nodes, unless `service` or `node` names one.
-pub(crate) async fn usage(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let usage = UsageReport::empty(span(&request)?, turn.api.now());
+pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let usage = UsageReport::empty(span(&request)?, cluster.api.now());
     let service = match request.query.get("service") {
         "" => String::new(),
-        name => find::service(&turn.view, name)?.id.to_string(),
+        name => find::service(&cluster.view, name)?.id.to_string(),
     };
     let path = format!("/shoal/node/usage?span={}&service={service}", request.query.get("span"));
-    let mut answers = ask_nodes::<NodeReport>(&turn, request.query.get("node"), path)?;
+    let mut answers = ask_nodes::<NodeReport>(&cluster, request.query.get("node"), path)?;
     let mut sum = ClusterReport { usage, ..ClusterReport::default() };
     while let Some(response) = answers.next().await {
         match response {
@@ -56,9 +56,9 @@ pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiRes
     })))
 }
 
-pub(crate) async fn volumes(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn volumes(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let path = "/shoal/node/volumes".to_owned();
-    let mut answers = ask_nodes::<Vec<Json>>(&turn, request.query.get("node"), path)?;
+    let mut answers = ask_nodes::<Vec<Json>>(&cluster, request.query.get("node"), path)?;
     let mut nodes = serde_json::Map::new();
     let mut missing = Vec::new();
     while let Some(response) = answers.next().await {
@@ -81,16 +81,16 @@ fn span(request: &ApiRequest) -> Result<Span, Fault> {
 
 /// Asks the node of that name, or all without one. An error names its node.
 pub(crate) fn ask_nodes<T: DeserializeOwned>(
-    turn: &ClusterRequest,
+    cluster: &ClusterRequest,
     name: &str,
     path: String,
 ) -> Result<impl Stream<Item = Result<(NodeId, T), String>> + Unpin + use<T>, Fault> {
     let nodes: Vec<NodeId> = match name {
-        "" => turn.view.nodes().map(|node| node.id).collect(),
-        name => vec![find::node(&turn.view, name)?.id],
+        "" => cluster.view.nodes().map(|node| node.id).collect(),
+        name => vec![find::node(&cluster.view, name)?.id],
     };
-    let api = turn.api.clone();
-    let view = turn.view.clone();
+    let api = cluster.api.clone();
+    let view = cluster.view.clone();
     let end = Instant::now() + TOTAL_TIMEOUT;
     let answers = futures::stream::iter(nodes).map(move |node| {
         let api = api.clone();

@@ -358,13 +358,13 @@ impl TryFrom<v1::Connection> for NetworkConnection {
 }
 
 impl From<&types::ExternalEndpoint> for v1::Guest {
-    fn from(guest: &types::ExternalEndpoint) -> Self {
+    fn from(endpoint: &types::ExternalEndpoint) -> Self {
         Self {
-            id: crate::id_bytes(guest.id.0),
-            node: crate::id_bytes(guest.node.0),
-            version: guest.version,
-            names: guest.names.clone(),
-            connections: guest.connections.iter().map(Into::into).collect(),
+            id: crate::id_bytes(endpoint.id.0),
+            node: crate::id_bytes(endpoint.node.0),
+            version: endpoint.version,
+            names: endpoint.names.clone(),
+            connections: endpoint.connections.iter().map(Into::into).collect(),
         }
     }
 }
@@ -372,13 +372,13 @@ impl From<&types::ExternalEndpoint> for v1::Guest {
 impl TryFrom<v1::Guest> for types::ExternalEndpoint {
     type Error = Fault;
 
-    fn try_from(guest: v1::Guest) -> Result<Self, Fault> {
+    fn try_from(endpoint: v1::Guest) -> Result<Self, Fault> {
         Ok(Self {
-            id: id(&guest.id, "guest.id")?,
-            node: id(&guest.node, "guest.node")?,
-            version: guest.version,
-            names: guest.names,
-            connections: all(guest.connections)?,
+            id: id(&endpoint.id, "guest.id")?,
+            node: id(&endpoint.node, "guest.node")?,
+            version: endpoint.version,
+            names: endpoint.names,
+            connections: all(endpoint.connections)?,
         })
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             task: id_bytes(task.0),
             network: id_bytes(network.0),
         }),
-        Change::SetExternalEndpoint(guest) => Form::SetGuest(guest.as_ref().into()),
+        Change::SetExternalEndpoint(external) => Form::SetGuest(external.as_ref().into()),
         // Every other change has been handled by the callers.
         _ => Form::RemoveTasks(form::Tasks::default()),
     }
@@ -81,7 +81,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             task: identity(&f.task, "task")?,
             network: identity(&f.network, "network")?,
         },
-        Form::SetGuest(guest) => Change::SetExternalEndpoint(Box::new(guest.try_into()?)),
+        Form::SetGuest(external) => Change::SetExternalEndpoint(Box::new(external.try_into()?)),
         _ => return Err(stored_fault("is a change that this version does not know")),
     })
 }

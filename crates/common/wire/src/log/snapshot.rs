@@ -72,8 +72,8 @@ pub fn encode_snapshot<E>(
         let task: v1::Task = (&**task).into();
         records = put(Record::Task(form::TaskRecord { task: Some(task) }))?;
     }
-    for guest in view.external_endpoints() {
-        records = put(Record::Guest((&**guest).into()))?;
+    for endpoint in view.external_endpoints() {
+        records = put(Record::Guest((&**endpoint).into()))?;
     }
     for image in view.images() {
         records = put(Record::Image((&**image).into()))?;
@@ -148,7 +148,7 @@ fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), S
             restore.quarantined(what, until);
         }
         Record::Task(f) => restore.task(needed(f.task, "task")?),
-        Record::Guest(guest) => restore.external_endpoint(guest.try_into()?),
+        Record::Guest(endpoint) => restore.external_endpoint(endpoint.try_into()?),
         Record::Image(image) => restore.image(image.try_into()?),
         Record::Volume(volume) => restore.volume(volume.try_into()?),
         Record::Tally(f) => {

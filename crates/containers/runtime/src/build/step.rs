@@ -108,8 +108,8 @@ async fn forward_output(
     container: &Arc<Container>,
     output: &mpsc::Sender<(bool, Bytes)>,
 ) -> Result<(), RuntimeError> {
-    let turn = Arc::clone(&container.shared.operation_lock).lock_owned().await;
-    lifecycle::launch(container, &inner.binary, 1, turn).await?;
+    let guard = Arc::clone(&container.shared.operation_lock).lock_owned().await;
+    lifecycle::launch(container, &inner.binary, 1, guard).await?;
     let wanted =
         AttachOptions { stdin: false, stdout: true, stderr: true, recent: false, lossless: true };
     let (mut reader, _writer) = attach::attach(container, wanted).await?;

@@ -289,9 +289,9 @@ fn secret_and_config_mounts(config: &ContainerConfig, dir: &Path) -> Vec<OciMoun
     let spec = &config.spec;
     let secrets = spec.secrets.iter().map(|file| (SECRETS, file));
     let all = secrets.chain(spec.configs.iter().map(|file| ("/", file)));
-    let mount = |(number, (folder, file)): (usize, (&str, &FileReference))| OciMount {
+    let mount = |(number, (directory, file)): (usize, (&str, &FileReference))| OciMount {
         // An absolute target replaces the default directory.
-        destination: clean_path(&Path::new(folder).join(&file.target)),
+        destination: clean_path(&Path::new(directory).join(&file.target)),
         kind: "bind".into(),
         source: secrets::path(dir, number as u32).display().to_string(),
         // It may be a script, so Docker also remounts these without `noexec`

@@ -267,9 +267,9 @@ impl DirectoryWriters for VolumeWriters {
 impl FreezeHandle {
     fn open(container: &Container) -> io::Result<Self> {
         let deadline = Instant::now() + FREEZE_LEASE;
-        let turn = loop {
+        let guard = loop {
             match Arc::clone(&container.shared.operation_lock).try_lock_owned() {
-                Ok(turn) if container.phase() != Phase::Starting => break turn,
+                Ok(guard) if container.phase() != Phase::Starting => break guard,
                 _ if Instant::now() > deadline => return Err(busy(container, "is being changed")),
                 _ => {}
             }
@@ -284,7 +284,7 @@ impl FreezeHandle {
         });
         let stream = stream.map_err(|_| busy(container, "is ending"))?;
         stream.set_read_timeout(Some(FREEZE_LEASE))?;
-        Ok(Self { stream, decoder: FrameDecoder::default(), _turn: turn })
+        Ok(Self { stream, decoder: FrameDecoder::default(), _turn: guard })
     }
 
     /// Errors are ignored, because a dead shim is noticed when its response is read.

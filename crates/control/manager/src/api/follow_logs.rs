@@ -166,10 +166,10 @@ impl LogFollower {
     }
 
     /// Warns once that a node has been unreachable for a while. Its lines follow when it returns.
-    fn warn_about_down_nodes(&mut self, view: &Snapshot, away: BTreeSet<NodeId>) {
+    fn warn_about_down_nodes(&mut self, view: &Snapshot, down: BTreeSet<NodeId>) {
         let now = self.api.clock.monotonic();
-        self.down_since.retain(|node, _| away.contains(node));
-        for node in away {
+        self.down_since.retain(|node, _| down.contains(node));
+        for node in down {
             let since = self.down_since.entry(node).or_insert(Some(now));
             if since.is_none_or(|since| now.0 < since.0 + DOWN_WARNING_DELAY.0) {
                 continue;

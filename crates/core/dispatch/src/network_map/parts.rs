@@ -140,11 +140,11 @@ impl EndpointLocation {
 /// Returns `None` for a task that can't receive traffic: it has no network or no node, or has
 /// exited.
 pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
-    if let Some(guest) = view.external_endpoint(id) {
-        let node = guest.node;
-        let version = guest.version;
+    if let Some(endpoint) = view.external_endpoint(id) {
+        let node = endpoint.node;
+        let version = endpoint.version;
         let number = view.node(node).map_or(0, |node| node.number);
-        let networks = guest.attachments().map(|item| item.network).collect();
+        let networks = endpoint.attachments().map(|item| item.network).collect();
         return Some(EndpointLocation {
             node,
             number,
@@ -180,17 +180,17 @@ pub(super) fn endpoint(
     id: TaskId,
     serving: bool,
 ) -> Option<EndpointPart> {
-    if let Some(guest) = view.external_endpoint(id) {
-        let connection = guest.connection(network)?;
+    if let Some(endpoint) = view.external_endpoint(id) {
+        let connection = endpoint.connection(network)?;
         return Some(EndpointPart {
             network,
             task: id,
             service: None,
-            node: guest.node,
-            number: view.node(guest.node).map_or(0, |node| node.number),
+            node: endpoint.node,
+            number: view.node(endpoint.node).map_or(0, |node| node.number),
             v4: connection.attachment.v4,
             v6: connection.attachment.v6,
-            names: guest.names.iter().chain(&connection.aliases).cloned().collect(),
+            names: endpoint.names.iter().chain(&connection.aliases).cloned().collect(),
             serving,
         });
     }

@@ -40,7 +40,9 @@ impl Snapshot {
             Change::ConnectTask { task, connection } => {
                 self.connect_task(stamp, *task, connection, events)
             }
-            Change::SetExternalEndpoint(guest) => self.set_external_endpoint(stamp, guest, events),
+            Change::SetExternalEndpoint(external) => {
+                self.set_external_endpoint(stamp, external, events)
+            }
             Change::DisconnectTask { task, network } => {
                 self.disconnect_task(stamp, *task, *network, events)
             }

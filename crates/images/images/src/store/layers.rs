@@ -137,12 +137,12 @@ impl DiskStore {
 
     /// Waits until no other task is fetching this layer.
     pub(crate) async fn lock_layer(&self, position: &LayerPosition) -> OwnedMutexGuard<()> {
-        let turn = {
+        let guard = {
             let mut turns = self.layer_locks.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            turns.retain(|_, guard| Arc::strong_count(guard) > 1);
             Arc::clone(turns.entry(position.chained_name.clone()).or_default())
         };
-        turn.lock_owned().await
+        guard.lock_owned().await
     }
 
     /// Unpacks a layer, and fails unless its uncompressed digest matches the position. `check` runs

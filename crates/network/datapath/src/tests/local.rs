@@ -275,19 +275,19 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
         let inside = namespace_of(&task.netns);
         assert!(run_in(&inside, "ip -o addr show dev eth2").contains(&at.to_string()));
         assert!(run_in(&inside, "ip route").starts_with("default via 172.30.240.5 dev eth1"));
-        for (wish, part) in [
+        for (desired, part) in [
             (joining(own.id, None, &[]), "already exists in network own1"),
             (joining(id(9999), None, &[]), "not found"),
         ] {
-            let fault = path.connect_container("task", wish).await.unwrap_err();
+            let fault = path.connect_container("task", desired).await.unwrap_err();
             assert!(fault.message.contains(part), "{}", fault.message);
         }
-        for (wish, part) in [
+        for (desired, part) in [
             (joining(own.id, Some("10.77.0.1"), &[]), "is no address"),
             (joining(own.id, Some("10.78.0.9"), &[]), "is no address"),
             (joining(own.id, Some("10.77.0.2"), &[]), "Address already in use"),
         ] {
-            let fault = path.connect_container("peer", wish).await.unwrap_err();
+            let fault = path.connect_container("peer", desired).await.unwrap_err();
             assert!(fault.field == "--ip" && fault.message.contains(part), "{}", fault.message);
         }
         let fault = path.remove_local(own.id).await.unwrap_err();

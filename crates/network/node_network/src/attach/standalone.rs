@@ -47,7 +47,7 @@ impl NetworkAttacher {
         &self,
         wanted: &StandaloneNetwork,
     ) -> Result<NetworkSandbox, Fault> {
-        let _turn = self.locks.lock(&wanted.id).await;
+        let _guard = self.locks.lock(&wanted.id).await;
         let known = self.network.standalone(&wanted.id).unwrap_or_default();
         let mut targets = Vec::new();
         for endpoint in &wanted.endpoints {
@@ -57,7 +57,7 @@ impl NetworkAttacher {
             });
         }
         let mut plan = self.network.plan_standalone(wanted, &targets)?;
-        let is_guest = !connections(&plan).is_empty();
+        let is_external = !connections(&plan).is_empty();
         let leaves = connections(&known)
             .iter()
             .any(|item| plan.link(Some(item.attachment.network)).is_none());
@@ -65,7 +65,7 @@ impl NetworkAttacher {
             Ok(()) => self.network.attach_standalone(wanted, plan).await,
             Err(fault) => Err(fault),
         };
-        if leaves || (is_guest && attached.is_err()) {
+        if leaves || (is_external && attached.is_err()) {
             self.report_endpoint(&wanted.id).await;
         }
         attached
@@ -73,7 +73,7 @@ impl NetworkAttacher {
 
     /// Removes the container's namespace. If the managers do not respond soon, they are told later.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
-        let _turn = self.locks.lock(id).await;
+        let _guard = self.locks.lock(id).await;
         let known = self.network.standalone(id).unwrap_or_default();
         self.network.detach_standalone(id).await?;
         if !connections(&known).is_empty() {

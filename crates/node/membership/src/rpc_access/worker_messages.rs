@@ -252,8 +252,8 @@ async fn set_guest(scene: &mut Scene) {
     let known = scene.view().external_endpoint(GUEST).cloned().unwrap();
     let emptied = v1::Guest { connections: Vec::new(), ..(&*known).into() };
     let as_task = v1::Guest { id: id_bytes(scene.task().id.0), ..(&*known).into() };
-    for guest in [emptied, as_task] {
-        is_denied(scene.attacker.client().set_guest(guest).await);
+    for endpoint in [emptied, as_task] {
+        is_denied(scene.attacker.client().set_guest(endpoint).await);
     }
 }
 

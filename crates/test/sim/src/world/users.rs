@@ -161,11 +161,11 @@ impl World {
     /// At most two nodes do not take tasks.
     pub(super) async fn set_availability(&mut self) {
         let view = self.group.committed();
-        let away = view.nodes().filter(|node| node.spec.availability != Availability::Active);
-        let away: Vec<NodeId> = away.map(|node| node.id).collect();
+        let down = view.nodes().filter(|node| node.spec.availability != Availability::Active);
+        let down: Vec<NodeId> = down.map(|node| node.id).collect();
         let (id, availability) =
-            if away.len() >= 2 || (away.len() == 1 && self.random.random_below(2) == 0) {
-                (away[self.random.random_below(away.len() as u64) as usize], Availability::Active)
+            if down.len() >= 2 || (down.len() == 1 && self.random.random_below(2) == 0) {
+                (down[self.random.random_below(down.len() as u64) as usize], Availability::Active)
             } else {
                 let host = self.random.random_below(self.hosts.len() as u64) as usize;
                 let kinds = [Availability::Drain, Availability::Drain, Availability::Pause];

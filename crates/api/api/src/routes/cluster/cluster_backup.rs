@@ -27,16 +27,16 @@ fn key(request: &ApiRequest) -> String {
     header.and_then(|key| key.to_str().ok()).unwrap_or_default().to_owned()
 }
 
-pub(crate) async fn backup(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let key = key(&request);
-    let file = membership::export_cluster(&turn.api, &key).await?;
+    let file = membership::export_cluster(&cluster.api, &key).await?;
     Ok(docker_api::stream(
         "application/octet-stream",
         futures::stream::iter([std::io::Result::Ok(file.into())]),
     ))
 }
 
-pub(crate) async fn schedule(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn schedule(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let option = |name: &str| request.query.get(name).to_owned();
     let backup = ClusterBackup {
         target: option("target"),
@@ -48,18 +48,20 @@ pub(crate) async fn schedule(turn: ClusterRequest, request: ApiRequest) -> ApiRe
         ..ClusterBackup::default()
     };
     let file =
-        run_to_completion(async move { membership::schedule_cluster_backup(&turn, backup).await });
+        run_to_completion(
+            async move { membership::schedule_cluster_backup(&cluster, backup).await },
+        );
     Ok(docker_api::json(&json!({ "File": file.await? })))
 }
 
-pub(crate) async fn unschedule(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    turn.set_cluster_backup(None).await?;
+pub(crate) async fn unschedule(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    cluster.set_cluster_backup(None).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn schedule_status(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let now = turn.api.now();
-    let backup = manager::api::cluster_record(&turn.view)?.backup.clone();
+pub(crate) async fn schedule_status(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let now = cluster.api.now();
+    let backup = manager::api::cluster_record(&cluster.view)?.backup.clone();
     Ok(docker_api::json(&backup.map(|backup| ClusterBackupStatus {
         age_ms: backup.done.map(|done| now.since(done).0),
         next_ms: backup.next(now).map(|next| next.0),
@@ -107,29 +109,29 @@ pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn unknown(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let view = &turn.view;
+pub(crate) async fn unknown(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
     let shown = |(item, reason): (dispatch::UnknownTask, String)| {
         let node = item.task.node.map(|node| view.node_name(node));
         let state = item.task.status.state.name();
         json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
     };
-    let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();
+    let tasks: Vec<Value> = cluster.unknown_tasks().into_iter().map(shown).collect();
     let awaited: Vec<String> =
         view.awaited_workers().iter().map(|node| view.node_name(*node)).collect();
     Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
 }
 
 /// The templates that `adopt` would take from nodes, beside the one that the service has now.
-pub(crate) async fn templates(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let tasks = turn.unknown_tasks_of(&request.parameter)?;
-    let service = turn.view.service(tasks[0].task.service);
+pub(crate) async fn templates(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let tasks = cluster.unknown_tasks_of(&request.parameter)?;
+    let service = cluster.view.service(tasks[0].task.service);
     let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
     // Nodes do not store logins, and an adoption keeps the service's.
     current.container.registry_auth = types::RedactedString::default();
     let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
     for item in &tasks {
-        let node = item.task.node.map(|node| turn.view.node_name(node));
+        let node = item.task.node.map(|node| cluster.view.node_name(node));
         match reported.iter_mut().find(|(spec, _)| **spec == item.spec) {
             Some((_, nodes)) => nodes.extend(node),
             None => reported.push((&item.spec, node.into_iter().collect())),
@@ -143,13 +145,13 @@ pub(crate) async fn templates(turn: ClusterRequest, request: ApiRequest) -> ApiR
     })))
 }
 
-pub(crate) async fn adopt(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn adopt(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
-    let id = turn.adopt_service(&request.parameter, reviewed).await?;
+    let id = cluster.adopt_service(&request.parameter, reviewed).await?;
     Ok(docker_api::json(&json!({ "ID": id.to_string() })))
 }
 
-pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    turn.remove_unknown(&request.parameter).await?;
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.remove_unknown(&request.parameter).await?;
     Ok(docker_api::empty())
 }

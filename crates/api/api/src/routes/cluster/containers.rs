@@ -11,11 +11,11 @@ use types::{ErrorCode, Fault, Task, TaskId, container_id};
 
 use crate::routes::node_queries::ANSWER_BYTES_MAX;
 
-pub(crate) async fn inspect(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let task = for_inspect(&turn.view, &request.parameter);
+pub(crate) async fn inspect(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let task = for_inspect(&cluster.view, &request.parameter);
     let task = task.ok_or_else(|| no_container(&request.parameter))?.clone();
-    let revision = turn.view.revision(task.service, task.revision).cloned();
-    let response = ask_node(&turn, request, &task).await?;
+    let revision = cluster.view.revision(task.service, task.revision).cloned();
+    let response = ask_node(&cluster, request, &task).await?;
     let Some(revision) = revision.filter(|_| response.status().is_success()) else {
         return Ok(response);
     };
@@ -32,19 +32,19 @@ pub(crate) async fn inspect(turn: ClusterRequest, request: ApiRequest) -> ApiRes
 }
 
 /// Also accepts the names of tasks and services.
-pub(crate) async fn forward(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn forward(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let task = match request.path().contains("/exec/") {
-        true => by_exec(&turn.view, &request.parameter)?,
-        false => by_any_name(&turn.view, &request.parameter)?,
+        true => by_exec(&cluster.view, &request.parameter)?,
+        false => by_any_name(&cluster.view, &request.parameter)?,
     };
     let task = task.clone();
-    ask_node(&turn, request, &task).await
+    ask_node(&cluster, request, &task).await
 }
 
-async fn ask_node(turn: &ClusterRequest, request: ApiRequest, task: &Task) -> ApiResult {
-    let connection = turn.api.connect_node(&turn.view, task).await?;
+async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, task: &Task) -> ApiResult {
+    let connection = cluster.api.connect_node(&cluster.view, task).await?;
     let broken = |error: &dyn std::error::Error| {
-        let node = turn.view.node_of(task);
+        let node = cluster.view.node_of(task);
         let name = node.map_or_else(String::new, |node| node.hostname().to_owned());
         Fault::new(ErrorCode::Unavailable, format!("node {name}: {error}"))
     };

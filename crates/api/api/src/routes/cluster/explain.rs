@@ -9,19 +9,19 @@ fn lines(lines: &[String]) -> ApiResult {
     Ok(docker_api::json(&json!({ "Lines": lines })))
 }
 
-pub(crate) async fn service(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let service = find::service(&turn.view, &request.parameter)?;
-    lines(&turn.explain_service(service).await)
+pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    lines(&cluster.explain_service(service).await)
 }
 
-pub(crate) async fn task(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let task = match find::task_by_name(&turn.view, &request.parameter) {
+pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let task = match find::task_by_name(&cluster.view, &request.parameter) {
         Some(task) => task,
-        None => find::task(&turn.view, &request.parameter)?,
+        None => find::task(&cluster.view, &request.parameter)?,
     };
-    lines(&turn.explain_task(task))
+    lines(&cluster.explain_task(task))
 }
 
-pub(crate) async fn node(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    lines(&turn.explain_node(find::node(&turn.view, &request.parameter)?))
+pub(crate) async fn node(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    lines(&cluster.explain_node(find::node(&cluster.view, &request.parameter)?))
 }

@@ -13,31 +13,31 @@ use manager::api::{LogItem, LogRequest, TaskLine, find};
 use state::Snapshot;
 use types::{ErrorCode, Fault, TaskId};
 
-pub(crate) async fn service_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let service = find::service(&turn.view, &request.parameter)?;
+pub(crate) async fn service_logs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
     let form = LogFormat { tty: service.spec.task.container.tty, ..LogFormat::parse(&request)? };
     let id = service.id.to_string();
-    logs(turn, request, vec![id], form).await
+    logs(cluster, request, vec![id], form).await
 }
 
-pub(crate) async fn task_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let task = find::task(&turn.view, &request.parameter)?;
-    let revision = turn.view.revision(task.service, task.revision);
+pub(crate) async fn task_logs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let task = find::task(&cluster.view, &request.parameter)?;
+    let revision = cluster.view.revision(task.service, task.revision);
     let tty = revision.is_some_and(|revision| revision.spec.container.tty);
     let form = LogFormat { tty, ..LogFormat::parse(&request)? };
     let id = task.id.to_string();
-    logs(turn, request, vec![id], form).await
+    logs(cluster, request, vec![id], form).await
 }
 
 /// The logs of several services and tasks, with names on each line. Warnings about missing lines go
 /// to the system stream.
-pub(crate) async fn combined_logs(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn combined_logs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let targets: Vec<String> = request.query.all("target").map(str::to_owned).collect();
     if targets.is_empty() {
         return Err(Fault::new(ErrorCode::Invalid, "name a service or task with target"));
     }
     let form = LogFormat { names: true, ..LogFormat::parse(&request)? };
-    logs(turn, request, targets, form).await
+    logs(cluster, request, targets, form).await
 }
 
 /// Format of the log lines that a client asks for: streams, timestamps and details.
@@ -69,7 +69,7 @@ impl LogFormat {
 }
 
 async fn logs(
-    turn: ClusterRequest,
+    cluster_request: ClusterRequest,
     request: ApiRequest,
     targets: Vec<String>,
     form: LogFormat,
@@ -83,11 +83,11 @@ async fn logs(
         targets,
         follow: query.flag("follow"),
         tail,
-        since: docker_api::time_param(query, "since", turn.api.now())?,
-        until: docker_api::time_param(query, "until", turn.api.now())?,
+        since: docker_api::time_param(query, "since", cluster_request.api.now())?,
+        until: docker_api::time_param(query, "until", cluster_request.api.now())?,
     };
-    let items = turn.logs(wanted).await?;
-    let cluster = turn.api;
+    let items = cluster_request.logs(wanted).await?;
+    let cluster = cluster_request.api;
     let mut attributes = Attributes::new();
     let frames = items.filter_map(move |item| {
         ready(match item {

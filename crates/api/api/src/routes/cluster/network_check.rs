@@ -9,10 +9,10 @@ use manager::ClusterRequest;
 use manager::api::{self, CheckItem};
 
 /// `network` may be given several times. Without it, all networks are checked.
-pub(crate) async fn paths(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn paths(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let names = request.query.all("network").map(str::to_owned).collect();
     let only_bad = request.query.strict_flag("onlyBad")?;
-    let items = turn.check_networks(names, only_bad).await?;
+    let items = cluster.check_networks(names, only_bad).await?;
     Ok(docker_api::json_lines(items.map(|item| match item {
         CheckItem::Progress { asked: requested, answered: responded } => {
             let progress = Some(CheckProgress { asked: requested, answered: responded });

@@ -20,15 +20,15 @@ use crate::server::set_object_name;
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 const PRUNE_FILTERS: &[&str] = &["label", "label!", "until"];
 
-pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
     let listed = |network: &&Arc<Network>| {
         is_listed(&filters, network)
-            && dangling.is_none_or(|wanted| wanted != turn.view.is_network_used(network.id))
+            && dangling.is_none_or(|wanted| wanted != cluster.view.is_network_used(network.id))
     };
     let shown = |network: &Arc<Network>| objects::network(network);
-    let networks: Vec<_> = turn.view.networks().filter(listed).map(shown).collect();
+    let networks: Vec<_> = cluster.view.networks().filter(listed).map(shown).collect();
     Ok(docker_api::list(networks.into_iter()))
 }
 
@@ -42,12 +42,12 @@ fn is_listed(filters: &Filters, network: &Network) -> bool {
         && filters.labels("label", &network.spec.labels)
 }
 
-pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let network = find::network(&turn.view, &request.parameter)?;
+pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let network = find::network(&cluster.view, &request.parameter)?;
     let mut shown = objects::network(network);
-    shown.peers = turn.api.peers(&turn.view, network).into_iter().map(peer).collect();
+    shown.peers = cluster.api.peers(&cluster.view, network).into_iter().map(peer).collect();
     if request.query.strict_flag("verbose")? {
-        shown.services = services(&turn.view, network);
+        shown.services = services(&cluster.view, network);
     }
     Ok(docker_api::json(&shown))
 }
@@ -100,16 +100,16 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
     services
 }
 
-pub(crate) async fn create(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec = request.json::<NetworkRequest>().await?.spec()?;
     set_object_name(&request, &spec.name);
-    let id = turn.create_network(spec).await?.to_string();
+    let id = cluster.create_network(spec).await?.to_string();
     Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
 
-pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let id = find::network(&turn.view, &request.parameter)?.id;
-    turn.remove_network(id).await.map_err(|fault| match fault.code {
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let id = find::network(&cluster.view, &request.parameter)?.id;
+    cluster.remove_network(id).await.map_err(|fault| match fault.code {
         // Docker's status for a network that is in use.
         ErrorCode::Conflict => Fault { code: ErrorCode::FailedPrecondition, ..fault },
         _ => fault,
@@ -127,8 +127,8 @@ pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter,
     })
 }
 
-pub(crate) async fn prune(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let filter = prune_filter(&request.query, turn.api.now())?;
-    let names = turn.prune_networks(&filter).await?;
+pub(crate) async fn prune(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let filter = prune_filter(&request.query, cluster.api.now())?;
+    let names = cluster.prune_networks(&filter).await?;
     Ok(docker_api::json(&json!({ "NetworksDeleted": names })))
 }

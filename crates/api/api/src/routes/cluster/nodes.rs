@@ -13,7 +13,7 @@ use super::objects;
 
 const FILTERS: &[&str] = &["id", "label", "membership", "name", "node.label", "role"];
 
-pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let listed = |node: &&Arc<Node>| {
         filters.prefix("id", &node.id.to_string())
@@ -23,17 +23,17 @@ pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult
             && filters.labels("label", &node.description.engine_labels)
             && filters.labels("node.label", &node.spec.labels)
     };
-    let root = objects::root(cluster_record(&turn.view)?);
+    let root = objects::root(cluster_record(&cluster.view)?);
     let shown =
-        |node: &Arc<Node>| objects::node(node, turn.api.node_facts(&turn.view, node), &root);
-    let nodes: Vec<_> = turn.view.nodes().filter(listed).map(shown).collect();
+        |node: &Arc<Node>| objects::node(node, cluster.api.node_facts(&cluster.view, node), &root);
+    let nodes: Vec<_> = cluster.view.nodes().filter(listed).map(shown).collect();
     Ok(docker_api::list(nodes.into_iter()))
 }
 
-pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let node = find::node(&turn.view, &request.parameter)?;
-    let root = objects::root(cluster_record(&turn.view)?);
-    Ok(docker_api::json(&objects::node(node, turn.api.node_facts(&turn.view, node), &root)))
+pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let node = find::node(&cluster.view, &request.parameter)?;
+    let root = objects::root(cluster_record(&cluster.view)?);
+    Ok(docker_api::json(&objects::node(node, cluster.api.node_facts(&cluster.view, node), &root)))
 }
 
 /// A spec whose parts may be missing.
@@ -46,10 +46,10 @@ struct NodeUpdate {
     availability: Option<Availability>,
 }
 
-pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec_version = request.query.version("node")?;
     let wanted: NodeUpdate = request.json().await?;
-    let node = find::node(&turn.view, &request.parameter)?;
+    let node = find::node(&cluster.view, &request.parameter)?;
     let missing = |field: &str| Fault::new(ErrorCode::Invalid, format!("invalid {field}: \"\""));
     let spec = NodeSpec {
         name: wanted.name,
@@ -57,12 +57,12 @@ pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> Api
         role: wanted.role.ok_or_else(|| missing("Role"))?,
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
-    turn.update_node(node.id, spec_version, spec).await?;
+    cluster.update_node(node.id, spec_version, spec).await?;
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let force = request.query.flag("force");
-    turn.remove_node(find::node(&turn.view, &request.parameter)?, force).await?;
+    cluster.remove_node(find::node(&cluster.view, &request.parameter)?, force).await?;
     Ok(docker_api::empty())
 }

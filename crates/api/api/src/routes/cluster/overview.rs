@@ -16,14 +16,14 @@ use types::{
     TaskState,
 };
 
-pub(crate) async fn cluster(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let view = &turn.view;
-    let hindrances = turn.reachability_problems();
-    let services = view.services().map(|item| service(&turn, item, &hindrances.reasons(item)));
+pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
+    let hindrances = cluster.reachability_problems();
+    let services = view.services().map(|item| service(&cluster, item, &hindrances.reasons(item)));
     let parts: [(&str, Json); 5] = [
-        ("Now", turn.api.now().0.into()),
+        ("Now", cluster.api.now().0.into()),
         ("Services", services.collect()),
-        ("Nodes", view.nodes().map(|item| node(&turn, item)).collect()),
+        ("Nodes", view.nodes().map(|item| node(&cluster, item)).collect()),
         ("Networks", view.networks().map(|item| network(view, item)).collect()),
         ("Files", view.secrets_and_configs().map(|item| secret_or_config(item)).collect()),
     ];
@@ -31,19 +31,19 @@ pub(crate) async fn cluster(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
 }
 
 /// The tasks of a service or of a node, each with its explanation.
-pub(crate) async fn tasks(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let view = &turn.view;
+pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let view = &cluster.view;
     let tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node")) {
         ("", "") => return Err(Fault::invalid("service", "name a service or a node")),
         (name, "") => view.tasks_of_service(find::service(view, name)?.id).cloned().collect(),
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
         _ => return Err(Fault::invalid("node", "name a service or a node, not both")),
     };
-    Ok(docker_api::list(tasks.into_iter().map(move |item| task(&turn, &item))))
+    Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
 }
 
-fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
-    let view = &turn.view;
+fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
+    let view = &cluster.view;
     let spec = &service.spec;
     let container = &service.spec.task.container;
     let (running, desired) = task_counts(view, service);
@@ -56,7 +56,7 @@ fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> 
     };
     let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
     if reasons.is_empty() && running < desired {
-        reasons.extend(slow_start(turn, service));
+        reasons.extend(slow_start(cluster, service));
     }
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let volumes = container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
@@ -87,16 +87,16 @@ fn service(turn: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> 
 }
 
 /// Flags a hanging pull or a task that never becomes healthy, which no decider reports.
-fn slow_start(turn: &ClusterRequest, service: &Service) -> Option<Json> {
-    let task = turn.view.tasks_of_service(service.id).find(|task| {
+fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<Json> {
+    let task = cluster.view.tasks_of_service(service.id).find(|task| {
         let is_starting = task.desired == TaskState::Running && task.status.state < task.desired;
-        is_starting && turn.api.now().since(task.status.at) > SLOW_START_THRESHOLD
+        is_starting && cluster.api.now().since(task.status.at) > SLOW_START_THRESHOLD
     })?;
-    Some(json!({ "Code": "slow-start", "Message": turn.explain_task(task).first(), "Count": 1 }))
+    Some(json!({ "Code": "slow-start", "Message": cluster.explain_task(task).first(), "Count": 1 }))
 }
 
-fn node(turn: &ClusterRequest, node: &Node) -> Json {
-    let facts = turn.api.node_facts(&turn.view, node);
+fn node(cluster: &ClusterRequest, node: &Node) -> Json {
+    let facts = cluster.api.node_facts(&cluster.view, node);
     let described = &node.description;
     let conditions = facts.conditions.iter();
     let conditions =
@@ -140,15 +140,15 @@ fn secret_or_config(file: &SecretOrConfig) -> Json {
     json!({ "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0 })
 }
 
-fn task(turn: &ClusterRequest, task: &Task) -> Json {
-    let status = super::objects::task(&turn.view, task).status;
+fn task(cluster: &ClusterRequest, task: &Task) -> Json {
+    let status = super::objects::task(&cluster.view, task).status;
     // A message of one word repeats the state, as does the explanation's first line.
     let message = Some(status.message).filter(|text| text.contains(' '));
     let cause = Some(status.err).filter(|text| !text.is_empty()).or(message);
-    let reason = cause.into_iter().chain(turn.explain_task(task).into_iter().skip(1));
+    let reason = cause.into_iter().chain(cluster.explain_task(task).into_iter().skip(1));
     json!({
         "ID": task.id.to_string(),
-        "Name": find::task_name(&turn.view, task),
+        "Name": find::task_name(&cluster.view, task),
         "Node": task.node.map(|node| node.to_string()),
         "State": task.status.state.name(),
         "Active": task.is_active(),

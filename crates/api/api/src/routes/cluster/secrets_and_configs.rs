@@ -21,28 +21,28 @@ macro_rules! of_kind {
 
             const KIND: SecretOrConfigKind = $kind;
 
-            pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::list(&turn, &request, KIND)
+            pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::list(&cluster, &request, KIND)
             }
 
-            pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::get(&turn, &request, KIND)
+            pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::get(&cluster, &request, KIND)
             }
 
-            pub(crate) async fn create(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::create(turn, request, KIND).await
+            pub(crate) async fn create(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::create(cluster, request, KIND).await
             }
 
-            pub(crate) async fn update(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::update(turn, request, KIND).await
+            pub(crate) async fn update(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::update(cluster, request, KIND).await
             }
 
-            pub(crate) async fn compare(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::compare(turn, request, KIND).await
+            pub(crate) async fn compare(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::compare(cluster, request, KIND).await
             }
 
-            pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-                super::remove(turn, request, KIND).await
+            pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+                super::remove(cluster, request, KIND).await
             }
         }
     };
@@ -51,7 +51,7 @@ macro_rules! of_kind {
 of_kind!(secrets, SecretOrConfigKind::Secret);
 of_kind!(configs, SecretOrConfigKind::Config);
 
-fn list(turn: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
+fn list(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let listed = |object: &&Arc<SecretOrConfig>| {
         object.kind == kind
@@ -60,7 +60,7 @@ fn list(turn: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -
             && filters.exact("names", &object.spec.name)
             && filters.labels("label", &object.spec.labels)
     };
-    let objects: Vec<SecretOrConfigObject> = turn
+    let objects: Vec<SecretOrConfigObject> = cluster
         .view
         .secrets_and_configs()
         .filter(listed)
@@ -69,9 +69,9 @@ fn list(turn: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -
     Ok(docker_api::list(objects.into_iter()))
 }
 
-fn get(turn: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
+fn get(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
     Ok(docker_api::json(&SecretOrConfigObject::from_record(resolve(
-        &turn.view,
+        &cluster.view,
         kind,
         &request.parameter,
     )?)))
@@ -94,47 +94,51 @@ fn resolve<'a>(
 }
 
 async fn create(
-    turn: ClusterRequest,
+    cluster: ClusterRequest,
     mut request: ApiRequest,
     kind: SecretOrConfigKind,
 ) -> ApiResult {
     let spec = request.json::<SecretOrConfigRequest>().await?.into_spec(None)?;
     set_object_name(&request, &spec.name);
-    let id = turn.create_secret_or_config(kind, spec).await?.to_string();
+    let id = cluster.create_secret_or_config(kind, spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings: None }))
 }
 
 async fn update(
-    turn: ClusterRequest,
+    cluster: ClusterRequest,
     mut request: ApiRequest,
     kind: SecretOrConfigKind,
 ) -> ApiResult {
     let expect = request.query.version(kind.name())?;
-    let object = Arc::clone(resolve(&turn.view, kind, &request.parameter)?);
+    let object = Arc::clone(resolve(&cluster.view, kind, &request.parameter)?);
     let mut spec =
         request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec.content))?;
     if spec.name.is_empty() {
         spec.name.clone_from(&object.spec.name);
     }
-    turn.update_secret_or_config(object.id, expect, spec).await?;
+    cluster.update_secret_or_config(object.id, expect, spec).await?;
     Ok(docker_api::empty())
 }
 
 /// Says whether an update with this body would change anything. A digest in a label would do the
 /// same, and let every reader of labels guess a password.
 async fn compare(
-    turn: ClusterRequest,
+    cluster: ClusterRequest,
     mut request: ApiRequest,
     kind: SecretOrConfigKind,
 ) -> ApiResult {
-    let object = Arc::clone(resolve(&turn.view, kind, &request.parameter)?);
+    let object = Arc::clone(resolve(&cluster.view, kind, &request.parameter)?);
     let spec =
         request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec.content))?;
     Ok(docker_api::json(&serde_json::json!({ "Equal": spec == object.spec })))
 }
 
-async fn remove(turn: ClusterRequest, request: ApiRequest, kind: SecretOrConfigKind) -> ApiResult {
-    turn.remove_secret_or_config(resolve(&turn.view, kind, &request.parameter)?.id).await?;
+async fn remove(
+    cluster: ClusterRequest,
+    request: ApiRequest,
+    kind: SecretOrConfigKind,
+) -> ApiResult {
+    cluster.remove_secret_or_config(resolve(&cluster.view, kind, &request.parameter)?.id).await?;
     Ok(docker_api::no_content())
 }
 

@@ -21,10 +21,10 @@ const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 /// What clients without a login send: an empty object, or nothing.
 const NO_AUTH: [&str; 2] = ["", "e30="];
 
-pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let filters = request.query.filters(FILTERS)?;
     let with_status = request.query.strict_flag("status")?;
-    let hindrances = turn.reachability_problems();
+    let hindrances = cluster.reachability_problems();
     let listed = |service: &&Arc<Service>| {
         filters.prefix("id", &service.id.to_string())
             && filters.prefix("name", &service.spec.name)
@@ -33,11 +33,11 @@ pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult
             && filters.labels("label", &service.spec.labels)
     };
     let shown = |service: &Arc<Service>| {
-        let mut shown = objects::service(&turn.view, service, hindrances.reasons(service));
-        shown.service_status = with_status.then(|| status(&turn.view, service));
+        let mut shown = objects::service(&cluster.view, service, hindrances.reasons(service));
+        shown.service_status = with_status.then(|| status(&cluster.view, service));
         shown
     };
-    let services: Vec<_> = turn.view.services().filter(listed).map(shown).collect();
+    let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
     Ok(docker_api::list(services.into_iter()))
 }
 
@@ -46,34 +46,34 @@ fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
     ServiceStatus { running_tasks, desired_tasks, completed_tasks: completed(view, service) }
 }
 
-pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let service = find::service(&turn.view, &request.parameter)?;
-    let hindrances = turn.reachability_problems();
-    let mut shown = objects::service(&turn.view, service, hindrances.reasons(service));
+pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    let hindrances = cluster.reachability_problems();
+    let mut shown = objects::service(&cluster.view, service, hindrances.reasons(service));
     if request.query.strict_flag("insertDefaults")? {
         shown.spec = Arc::new(with_defaults(&shown.spec));
     }
     if request.query.strict_flag("status")? {
-        shown.service_status = Some(status(&turn.view, service));
+        shown.service_status = Some(status(&cluster.view, service));
     }
     Ok(docker_api::json(&shown))
 }
 
-pub(crate) async fn create(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let mut spec = read_spec(&mut request).await?;
     if spec.name.is_empty() {
-        spec.name = random_name(turn.api.new_id().as_u128() as u64);
+        spec.name = random_name(cluster.api.new_id().as_u128() as u64);
     }
     set_object_name(&request, &spec.name);
-    let kept = store_credentials(&turn, &mut spec, request.headers());
-    let source = worker_image_warning(&turn.view, &spec.task.container.image);
+    let kept = store_credentials(&cluster, &mut spec, request.headers());
+    let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let warnings = warnings(&spec, kept, source);
-    let id = turn.create_service(spec).await?.to_string();
+    let id = cluster.create_service(spec).await?.to_string();
     Ok(docker_api::created(&Created { id, warnings }))
 }
 
-pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let service = Arc::clone(find::service(&turn.view, &request.parameter)?);
+pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let service = Arc::clone(find::service(&cluster.view, &request.parameter)?);
     // Docker's command names a service by its ID.
     set_object_name(&request, &service.spec.name);
     let spec_version = request.query.version("service")?;
@@ -85,14 +85,14 @@ pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> Api
                 let message = format!("service {name} does not have a previous spec");
                 Fault::new(ErrorCode::FailedPrecondition, message)
             })?;
-            if turn.view.format_level() >= 2 {
-                turn.roll_back_service(service.id, spec_version).await?;
+            if cluster.view.format_level() >= 2 {
+                cluster.roll_back_service(service.id, spec_version).await?;
                 return Ok(docker_api::json(&json!({ "Warnings": Value::Null })));
             }
             previous
         }
     };
-    let kept = store_credentials(&turn, &mut spec, request.headers());
+    let kept = store_credentials(&cluster, &mut spec, request.headers());
     let login = &mut spec.task.container.registry_auth;
     match request.query.get("registryAuthFrom") {
         "" | "spec" => {}
@@ -108,9 +108,9 @@ pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> Api
         }
     }
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
-    let source = worker_image_warning(&turn.view, &spec.task.container.image);
+    let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
-    turn.update_service(service.id, spec_version, spec).await?;
+    cluster.update_service(service.id, spec_version, spec).await?;
     Ok(docker_api::json(&json!({ "Warnings": warnings })))
 }
 
@@ -127,14 +127,14 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
 }
 
 /// Moves tasks from crowded nodes to others.
-pub(crate) async fn rebalance(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let service = find::service(&turn.view, &request.parameter)?;
-    let moves = turn.rebalance_service(service).await?;
+pub(crate) async fn rebalance(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    let moves = cluster.rebalance_service(service).await?;
     Ok(docker_api::json(&json!({ "Moves": moves })))
 }
 
-pub(crate) async fn remove(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    turn.remove_service(find::service(&turn.view, &request.parameter)?.id).await?;
+pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.remove_service(find::service(&cluster.view, &request.parameter)?.id).await?;
     Ok(docker_api::empty())
 }
 
@@ -161,10 +161,14 @@ fn move_networks(spec: &mut Value) {
 
 /// Puts the caller's registry credentials into the spec. Returns `false` if some manager is too old
 /// for that.
-fn store_credentials(turn: &ClusterRequest, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool {
+fn store_credentials(
+    cluster: &ClusterRequest,
+    spec: &mut ServiceSpec,
+    headers: &HeaderMap,
+) -> bool {
     let login = headers.get("x-registry-auth").and_then(|value| value.to_str().ok());
     let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) else { return true };
-    let can_be_kept = turn.view.format_level() >= 2;
+    let can_be_kept = cluster.view.format_level() >= 2;
     if can_be_kept {
         spec.task.container.registry_auth = RedactedString(login.to_owned());
     }

@@ -12,9 +12,9 @@ use types::{ErrorCode, Fault, NodeRole};
 
 use super::objects;
 
-pub(crate) async fn get(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let cluster = cluster_record(&turn.view)?;
-    let tokens = turn.api.join_tokens(&turn.view)?;
+pub(crate) async fn get(cluster_request: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let cluster = cluster_record(&cluster_request.view)?;
+    let tokens = cluster_request.api.join_tokens(&cluster_request.view)?;
     Ok(docker_api::json(&Swarm {
         join_tokens: Some(JoinTokens { worker: tokens.worker, manager: tokens.manager }),
         join_address: tokens.address,
@@ -42,7 +42,7 @@ pub(crate) fn to_api(cluster: &types::Cluster) -> Swarm {
     }
 }
 
-pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let spec_version = request.query.version("swarm")?;
     let rotate_worker = request.query.strict_flag("rotateWorkerToken")?;
     let rotate_manager = request.query.strict_flag("rotateManagerToken")?;
@@ -54,23 +54,23 @@ pub(crate) async fn update(turn: ClusterRequest, mut request: ApiRequest) -> Api
             "invalid Name \"".to_owned() + &spec.name + "\": swarm spec must be named \"default\"";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
-    let known = cluster_record(&turn.view)?;
+    let known = cluster_record(&cluster.view)?;
     spec.reject_unsupported()?;
-    turn.update_cluster(spec_version, spec.to_spec(&known.spec), add_address_pools).await?;
+    cluster.update_cluster(spec_version, spec.to_spec(&known.spec), add_address_pools).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {
         if wanted {
-            turn.rotate_join_token(role).await?;
+            cluster.rotate_join_token(role).await?;
         }
     }
     if rotate_unlock_key {
-        turn.rotate_unlock_key().await?;
+        cluster.rotate_unlock_key().await?;
     }
     Ok(docker_api::empty())
 }
 
 /// Empty when managers are not locked.
-pub(crate) async fn unlock_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let unlock_key = cluster_record(&turn.view)?.unlock_key.clone();
+pub(crate) async fn unlock_key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let unlock_key = cluster_record(&cluster.view)?.unlock_key.clone();
     Ok(docker_api::json(&UnlockKey { unlock_key }))
 }
 
@@ -89,11 +89,11 @@ fn progress(view: &Snapshot) -> ApiResult {
     }))
 }
 
-pub(crate) async fn network_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    progress(&turn.view)
+pub(crate) async fn network_key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    progress(&cluster.view)
 }
 
-pub(crate) async fn rotate_network_key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    turn.rotate_network_key().await?;
-    progress(&turn.api.snapshot())
+pub(crate) async fn rotate_network_key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    cluster.rotate_network_key().await?;
+    progress(&cluster.api.snapshot())
 }

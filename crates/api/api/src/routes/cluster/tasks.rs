@@ -16,13 +16,13 @@ use super::objects;
 const FILTERS: &[&str] =
     &["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
-pub(crate) async fn get(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let task = find::task(&turn.view, &request.parameter)?;
-    Ok(docker_api::json(&objects::task(&turn.view, task)))
+pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let task = find::task(&cluster.view, &request.parameter)?;
+    Ok(docker_api::json(&objects::task(&cluster.view, task)))
 }
 
-pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let view = turn.view;
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let view = cluster.view;
     let wanted = TaskFilters::resolve(&view, request.query.filters(FILTERS)?)?;
     let listed = |task: &&Arc<Task>| wanted.matches(&view, task);
     let tasks: Vec<Arc<Task>> = match (wanted.services.is_empty(), wanted.nodes.is_empty()) {

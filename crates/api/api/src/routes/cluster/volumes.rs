@@ -16,63 +16,63 @@ fn message_response(message: Result<String, Fault>) -> ApiResult {
     Ok(docker_api::json(&json!({ "Message": message? })))
 }
 
-pub(crate) async fn list(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    Ok(docker_api::list(turn.api.volumes().into_iter().map(|(volume, _)| volume)))
+pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    Ok(docker_api::list(cluster.api.volumes().into_iter().map(|(volume, _)| volume)))
 }
 
-pub(crate) async fn relocate(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn relocate(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = match request.query.get("node") {
         "" => return Err(Fault::invalid("node", "name the node that the volume moves to")),
-        name => find::node(&turn.view, name)?,
+        name => find::node(&cluster.view, name)?,
     };
-    message_response(turn.move_volume(&request.parameter, node).await)
+    message_response(cluster.move_volume(&request.parameter, node).await)
 }
 
-pub(crate) async fn start(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn start(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let accepts_loss = request.query.strict_flag("accept-loss")?;
-    message_response(turn.start_volume(&request.parameter, accepts_loss).await)
+    message_response(cluster.start_volume(&request.parameter, accepts_loss).await)
 }
 
-pub(crate) async fn use_retained(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let is_alone = request.query.strict_flag("only")?;
-    message_response(turn.use_volume(&request.parameter, is_alone).await)
+    message_response(cluster.use_volume(&request.parameter, is_alone).await)
 }
 
-pub(crate) async fn backup(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    run_job(&turn, request, VolumeAction::Backup).await
+pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    run_job(&cluster, request, VolumeAction::Backup).await
 }
 
-pub(crate) async fn cancel(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    message_response(turn.cancel_volume_job(&request.parameter).await)
+pub(crate) async fn cancel(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    message_response(cluster.cancel_volume_job(&request.parameter).await)
 }
 
-pub(crate) async fn verify(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    run_job(&turn, request, VolumeAction::Verify).await
+pub(crate) async fn verify(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    run_job(&cluster, request, VolumeAction::Verify).await
 }
 
-async fn run_job(turn: &ClusterRequest, request: ApiRequest, action: VolumeAction) -> ApiResult {
+async fn run_job(cluster: &ClusterRequest, request: ApiRequest, action: VolumeAction) -> ApiResult {
     let job = JobRequest {
         is_alone: request.query.strict_flag("only")?,
         accepts_repository: request.query.strict_flag("new-repository")?,
         ..JobRequest::new(action)
     };
-    message_response(turn.run_volume_job(&request.parameter, &job).await)
+    message_response(cluster.run_volume_job(&request.parameter, &job).await)
 }
 
-pub(crate) async fn restore(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let [at, name] = ["at", "as"]
         .map(|key| Some(request.query.get(key).to_owned()).filter(|text| !text.is_empty()));
     let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
     let at = at.map_err(|_| Fault::invalid("at", "write milliseconds since 1970"))?;
     name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
-    if let Some(name) = name.as_ref().filter(|name| turn.view.volume(name).is_some()) {
+    if let Some(name) = name.as_ref().filter(|name| cluster.view.volume(name).is_some()) {
         return Err(Fault::invalid("--as", format!("volume {name} exists: write a new name")));
     }
-    run_job(&turn, request, VolumeAction::Restore { at, name }).await
+    run_job(&cluster, request, VolumeAction::Restore { at, name }).await
 }
 
-pub(crate) async fn key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
-    match cluster_record(&turn.view)?.backup_key.0.as_str() {
+pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    match cluster_record(&cluster.view)?.backup_key.0.as_str() {
         "" => Err(Fault::new(
             ErrorCode::FailedPrecondition,
             "there is none until all managers are upgraded",
@@ -83,21 +83,22 @@ pub(crate) async fn key(turn: ClusterRequest, _: ApiRequest) -> ApiResult {
 
 /// Asks the primary, because a directory of backups may be mounted there alone. While the primary
 /// is unreachable, the leader reads the repository itself.
-pub(crate) async fn backups(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let volume = turn.volume(&request.parameter)?;
+pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let volume = cluster.volume(&request.parameter)?;
     let away = |reason: &dyn std::fmt::Display| {
         Fault::new(
             ErrorCode::Unavailable,
             format!("the node of {} cannot be asked: {reason}", volume.name),
         )
     };
-    let is_up = |node: &NodeId| turn.view.node(*node).is_some_and(|node| !node.is_lost());
+    let is_up = |node: &NodeId| cluster.view.node(*node).is_some_and(|node| !node.is_lost());
     let connection = match volume.primary.filter(is_up) {
-        Some(home) => turn.api.call_node(home).await.ok(),
+        Some(primary) => cluster.api.call_node(primary).await.ok(),
         None => None,
     };
     let Some(connection) = connection else {
-        let read = node_volumes::list_backups((*volume).clone(), turn.backup_keys(&volume)).await;
+        let read =
+            node_volumes::list_backups((*volume).clone(), cluster.backup_keys(&volume)).await;
         let hint = "the volume's node is unreachable, so the leader tried to read the backups";
         return listed(&read.map_err(|fault| fault.hint(hint))?);
     };

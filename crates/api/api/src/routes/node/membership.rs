@@ -28,7 +28,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
     check_addresses(&init.advertise_addr, &init.data_path_addr)?;
     let mut wanted = init.spec;
     wanted.encryption_config.auto_lock_managers |= init.auto_lock_managers;
-    let anew = init.force_new_cluster;
+    let fresh = init.force_new_cluster;
     let spec = wanted.clone().to_spec(&ClusterSpec::default());
     let caller = caller_of(request.extensions());
     let options = InitOptions {
@@ -41,11 +41,11 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         availability: init.availability,
         spec,
         encryption_ports: init.encryption_ports,
-        force_new_cluster: anew,
+        force_new_cluster: fresh,
     };
     let created = run_to_completion(async move {
         let created = node.membership.init(options).await?;
-        if anew {
+        if fresh {
             change_settings(&node, wanted, &caller).await?;
         }
         Ok(created)
@@ -71,13 +71,13 @@ async fn change_settings(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<
 
 async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), Fault> {
     let cluster = cluster_of(node).await?;
-    let turn = cluster.request(cluster.snapshot(), by.clone());
-    let known = cluster_record(&turn.view)?;
+    let cluster_request = cluster.request(cluster.snapshot(), by.clone());
+    let known = cluster_record(&cluster_request.view)?;
     let spec = wanted.merge_into(&known.spec);
     if spec == known.spec {
         return Ok(());
     }
-    turn.update_cluster(known.meta.spec_version, spec, Vec::new()).await
+    cluster_request.update_cluster(known.meta.spec_version, spec, Vec::new()).await
 }
 
 /// How long the node may take to lead its new cluster.

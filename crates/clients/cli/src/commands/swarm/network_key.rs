@@ -38,7 +38,7 @@ fn summary(now: &KeyRotationStatus, wanted: u32, detached: bool) -> String {
     match now.away {
         0 => text,
         1 => format!("{text}\n1 node is away and gets its key when it is back."),
-        away => format!("{text}\n{away} nodes are away and get their keys when they are back."),
+        down => format!("{text}\n{down} nodes are away and get their keys when they are back."),
     }
 }
 
@@ -96,10 +96,10 @@ mod tests {
             summary(&at(3, 0, &[]), 2, false),
             "Successfully rotated the keys of encrypted networks: generation 2, on 3 nodes."
         );
-        let away = summary(&at(1, 1, &[]), 2, false);
-        assert!(away.ends_with("on 1 node.\n1 node is away and gets its key when it is back."));
-        let away = summary(&at(1, 2, &["a"]), 2, true);
-        assert!(away.starts_with("Nodes change their keys"), "{away}");
-        assert!(away.ends_with("2 nodes are away and get their keys when they are back."));
+        let down = summary(&at(1, 1, &[]), 2, false);
+        assert!(down.ends_with("on 1 node.\n1 node is away and gets its key when it is back."));
+        let down = summary(&at(1, 2, &["a"]), 2, true);
+        assert!(down.starts_with("Nodes change their keys"), "{down}");
+        assert!(down.ends_with("2 nodes are away and get their keys when they are back."));
     }
 }

@@ -187,8 +187,8 @@ fn default_row(volume: &ClusterVolume) -> Row {
 fn row(volume: &ClusterVolume) -> Row {
     let none = |is_wanted| if is_wanted { "none yet" } else { "none" }.to_owned();
     let copy = match (&volume.holder, volume.copy_age_ms) {
-        (Some(holder), Some(ms)) => format!("{holder}, {} old", age(ms)),
-        (Some(holder), None) => format!("{holder}, not confirmed"),
+        (Some(standby), Some(ms)) => format!("{standby}, {} old", age(ms)),
+        (Some(standby), None) => format!("{standby}, not confirmed"),
         (None, _) => none(volume.copied),
     };
     let backup = volume.backup_age_ms.map(|ms| format!("{} ago", age(ms)));

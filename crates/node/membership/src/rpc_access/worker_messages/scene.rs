@@ -145,13 +145,13 @@ impl Scene {
         let volumes = scene.volume_report(0);
         scene.victim.send(FromNode::Volumes(volumes)).await;
         let attachment = v1::Attachment { network: id_bytes(NETWORK.0), ..Default::default() };
-        let guest = v1::Guest {
+        let endpoint = v1::Guest {
             id: id_bytes(GUEST.0),
             node: id_bytes(VICTIM.0),
             connections: vec![v1::Connection { attachment: Some(attachment), aliases: Vec::new() }],
             ..v1::Guest::default()
         };
-        scene.victim.client().set_guest(guest).await.unwrap();
+        scene.victim.client().set_guest(endpoint).await.unwrap();
         let own = image(VICTIMS_IMAGE, 'a', ImageOrigin::Built);
         scene.victim.report_image(Report::Named(own)).await.unwrap();
         scene.settle().await;

@@ -92,25 +92,25 @@ fn least_loaded(candidates: Vec<Candidate>) -> Option<Candidate> {
 }
 
 /// On the leader: the nodes that would build for the node `for`.
-pub(crate) async fn list(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let requested = manager::api::find::node(&turn.view, request.query.get("for"))?;
+pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let requested = manager::api::find::node(&cluster.view, request.query.get("for"))?;
     let mut surveys = futures::stream::SelectAll::new();
-    for node in turn.view.nodes().filter(|node| builds_for(node, requested)) {
-        surveys.push(ask_nodes::<f64>(&turn, &node.id.to_string(), NODE_PATH.into())?);
+    for node in cluster.view.nodes().filter(|node| builds_for(node, requested)) {
+        surveys.push(ask_nodes::<f64>(&cluster, &node.id.to_string(), NODE_PATH.into())?);
     }
     let loads = surveys.collect::<Vec<_>>().await.into_iter().flatten();
     Ok(docker_api::json(&Vec::<Candidate>::from_iter(
-        loads.map(|(id, load)| (load, turn.view.node_name(id), id.to_string())),
+        loads.map(|(id, load)| (load, cluster.view.node_name(id), id.to_string())),
     )))
 }
 
 /// On the leader: joins the caller to the builder of a node.
-pub(crate) async fn connect(turn: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let node = manager::api::find::node(&turn.view, &request.parameter)?;
+pub(crate) async fn connect(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let node = manager::api::find::node(&cluster.view, &request.parameter)?;
     let away = |reason: String| {
         Fault::new(ErrorCode::Unavailable, format!("node {}: {reason}", node.hostname()))
     };
-    let connection = turn.api.call_node(node.id).await.map_err(|reason| away(reason.into()))?;
+    let connection = cluster.api.call_node(node.id).await.map_err(|reason| away(reason.into()))?;
     let mut line =
         HttpConnection::open(connection).await.map_err(|error| away(error.to_string()))?;
     let mut request = request.into_request();
