@@ -265,7 +265,8 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     // Without a copy, a lost directory comes back from the backup.
     fs::rename(primary.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
-    assert!(ok(manager, "volume start data --accept-loss").contains("began empty"));
+    let output = ok(manager, "volume start data --accept-loss");
+    assert!(output.contains("began empty"), "{output}");
     wait_for_column(manager, "Status", "backups are paused");
     fs::write(file(primary, "data", "note"), "after the loss").unwrap();
     wait_until("the task", LONG, || {
