@@ -1,4 +1,4 @@
-// Makes docs/page.png: the shop after six minutes of requests in waves, and a bad deploy.
+// Makes docs/dashboard.png: the shop after six minutes of requests in waves, and a bad deploy.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { breakCheckout, button, deployShop, drive, root, see, settled, sockets } from './rig.mjs';
@@ -17,5 +17,5 @@ await drive(async ({ page }) => {
   await button(page, 'Hour').click();
   await see(page, 'keeps ending');
   await settled(page);
-  await page.screenshot({ path: `${root}docs/page.png`, caret: 'initial' });
+  await page.screenshot({ path: `${root}docs/dashboard.png`, caret: 'initial' });
 }, ['unshare', '--mount', 'sh', '-c', mounted, 'sh', sockets[0].replace(/[^/]*$/, '')]);
