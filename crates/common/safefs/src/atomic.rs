@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+#[cfg(target_os = "linux")]
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,6 +38,7 @@ pub fn write_atomic_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Resul
 }
 
 /// Replaces `path` atomically without waiting for the disk. A power cut may damage the file.
+#[cfg(target_os = "linux")]
 pub fn write_volatile(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(path)?;
     fs::write(&temporary, bytes)?;
@@ -53,6 +55,7 @@ pub fn write_record<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
 }
 
 /// Writes `value` as JSON with [`write_volatile`].
+#[cfg(target_os = "linux")]
 pub fn write_volatile_record<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     write_volatile(path, &serde_json::to_vec(value)?)
 }

@@ -6,19 +6,23 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
+use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::sys::stat::{
     FchmodatFlags, FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, futimens, mkdirat,
-    mknodat, utimensat,
+    utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, symlinkat};
+use nix::unistd::symlinkat;
 
+use crate::platform::{
+    DIR_HANDLE, HANDLE, NO_ENTRY, fd_path, get_xattr, list_xattrs, make_node, set_xattr,
+};
 use crate::{TreeError, check_path};
 
 /// Opens the entry `name` itself, whatever its type. Returns `None` if it doesn't exist.
@@ -31,7 +35,7 @@ pub fn find(parent: impl AsFd, name: &OsStr) -> io::Result<Option<(OwnedFd, File
             let stat = fstat(&fd)?;
             Ok(Some((fd, stat)))
         }
-        Err(Errno::ENOENT) => Ok(None),
+        Err(error) if NO_ENTRY.contains(&error) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
@@ -71,7 +75,7 @@ pub fn create_dir(parent: impl AsFd, name: &OsStr) -> io::Result<OwnedFd> {
         Ok(()) | Err(Errno::EEXIST) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(openat(parent, name, HANDLE | OFlag::O_DIRECTORY, Mode::empty())?)
+    Ok(openat(parent, name, DIR_HANDLE | OFlag::O_NOFOLLOW, Mode::empty())?)
 }
 
 /// Creates a symlink. Fails if the name exists.
@@ -89,7 +93,7 @@ pub fn create_node(
     device: u64,
 ) -> io::Result<OwnedFd> {
     check_name(name)?;
-    mknodat(&parent, name, kind, Mode::empty(), device)?;
+    make_node(&parent, name, kind, device)?;
     let is_device = kind == SFlag::S_IFCHR || kind == SFlag::S_IFBLK;
     open_created(parent, name, kind, if is_device { device } else { 0 })
 }
@@ -102,17 +106,22 @@ fn open_created(
     wanted: SFlag,
     device: u64,
 ) -> io::Result<OwnedFd> {
-    let is_new = |stat: &FileStat| {
-        kind(stat) == wanted && stat.st_nlink <= 1 && (device == 0 || stat.st_rdev == device)
-    };
-    match find(parent, name)? {
-        Some((fd, stat)) if is_new(&stat) => Ok(fd),
-        _ => Err(TreeError::Replaced { name: name.display().to_string() }.into()),
+    if let Some((fd, stat)) = find(parent, name)? {
+        let entry = File::from(fd);
+        let is_right_device = device == 0 || entry.metadata()?.rdev() == device;
+        if kind(&stat) == wanted && stat.st_nlink <= 1 && is_right_device {
+            return Ok(entry.into());
+        }
     }
+    Err(TreeError::Replaced { name: name.display().to_string() }.into())
 }
 
 /// Changes the owner. Call it first: it clears the setuid bit and file capabilities.
+#[cfg(target_os = "linux")]
 pub fn set_owner(fd: impl AsFd, uid: u32, gid: u32) -> io::Result<()> {
+    use nix::fcntl::AtFlags;
+    use nix::unistd::{Gid, Uid};
+
     let uid = Some(Uid::from_raw(uid));
     let gid = Some(Gid::from_raw(gid));
     #[expect(clippy::disallowed_methods, reason = "the empty path means the descriptor itself")]
@@ -121,7 +130,7 @@ pub fn set_owner(fd: impl AsFd, uid: u32, gid: u32) -> io::Result<()> {
 
 /// Changes the permission bits. A symlink has none and is left alone.
 pub fn set_mode(fd: impl AsFd, mode: u32) -> io::Result<()> {
-    let mode = Mode::from_bits_truncate(mode);
+    let mode = Mode::from_bits_truncate(mode as nix::libc::mode_t);
     match fchmod(&fd, mode) {
         // `fchmod` rejects `O_PATH` descriptors.
         Err(Errno::EBADF) if kind(&fstat(&fd)?) == SFlag::S_IFLNK => Ok(()),
@@ -147,12 +156,12 @@ pub fn set_times(fd: impl AsFd, accessed: TimeSpec, modified: TimeSpec) -> io::R
 
 /// Sets an extended attribute.
 pub fn set_attribute(fd: impl AsFd, name: &[u8], value: &[u8]) -> io::Result<()> {
-    xattr::set_deref(fd_path(&fd), OsStr::from_bytes(name), value)
+    set_xattr(fd_path(&fd), OsStr::from_bytes(name), value)
 }
 
 /// Reads an extended attribute. Returns `None` if it is missing or the file system has none.
 pub fn attribute(fd: impl AsFd, name: &[u8]) -> io::Result<Option<Vec<u8>>> {
-    match xattr::get_deref(fd_path(&fd), OsStr::from_bytes(name)) {
+    match get_xattr(fd_path(&fd), OsStr::from_bytes(name)) {
         Err(error) if is_unsupported(&error) => Ok(None),
         value => value,
     }
@@ -160,7 +169,7 @@ pub fn attribute(fd: impl AsFd, name: &[u8]) -> io::Result<Option<Vec<u8>>> {
 
 /// Lists the extended attributes.
 pub fn attribute_names(fd: impl AsFd) -> io::Result<Vec<Vec<u8>>> {
-    match xattr::list_deref(fd_path(&fd)) {
+    match list_xattrs(fd_path(&fd)) {
         Err(error) if is_unsupported(&error) => Ok(Vec::new()),
         names => Ok(names?.map(OsString::into_encoded_bytes).collect()),
     }
@@ -168,13 +177,6 @@ pub fn attribute_names(fd: impl AsFd) -> io::Result<Vec<Vec<u8>>> {
 
 fn is_unsupported(error: &io::Error) -> bool {
     matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EOPNOTSUPP | Errno::ENODATA))
-}
-
-/// Returns a path to a descriptor's inode, for system calls that take no descriptor.
-///
-/// The kernel jumps straight to that inode and stops there, even if it is a symlink.
-pub fn fd_path(fd: &impl AsFd) -> PathBuf {
-    format!("/proc/self/fd/{}", fd.as_fd().as_raw_fd()).into()
 }
 
 /// Returns the file type.
@@ -196,5 +198,3 @@ pub(crate) fn check_name(name: &OsStr) -> io::Result<()> {
     }
     Ok(())
 }
-
-const HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);

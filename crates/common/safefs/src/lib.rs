@@ -16,8 +16,13 @@
 
 mod atomic;
 mod entry;
+#[cfg(target_os = "linux")]
+mod in_root;
+#[cfg(target_os = "linux")]
 pub mod mount;
+#[cfg(target_os = "linux")]
 pub mod passwd;
+mod platform;
 mod remove;
 mod root;
 mod walk;
@@ -26,16 +31,20 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-pub use crate::atomic::{
-    read_record, write_atomic, write_atomic_with_mode, write_record, write_volatile,
-    write_volatile_record,
-};
+pub use crate::atomic::{read_record, write_atomic, write_atomic_with_mode, write_record};
+#[cfg(target_os = "linux")]
+pub use crate::atomic::{write_volatile, write_volatile_record};
+#[cfg(target_os = "linux")]
+pub use crate::entry::set_owner;
 pub use crate::entry::{
-    attribute, attribute_names, create_dir, create_file, create_node, create_symlink, fd_path,
-    find, is_dir, kind, names, open, open_regular, set_attribute, set_mode, set_owner, set_times,
+    attribute, attribute_names, create_dir, create_file, create_node, create_symlink, find, is_dir,
+    kind, names, open, open_regular, set_attribute, set_mode, set_times,
 };
+#[cfg(target_os = "linux")]
+pub use crate::in_root::resolve;
+pub use crate::platform::{fd_path, join_device, read_link, split_device};
 pub use crate::remove::{remove, remove_at};
-pub use crate::root::{Root, resolve};
+pub use crate::root::Root;
 pub use crate::walk::{Cursor, Mounts, Step, Walk, size};
 
 /// Why a tree was refused. It reaches callers inside an [`io::Error`].

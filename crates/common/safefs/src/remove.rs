@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use crate::entry::check_name;
+use crate::platform::UNLINK_OF_DIR;
 use crate::walk::open_child;
 use crate::{Mounts, Root, Step, TreeError, Walk, find};
 
@@ -70,7 +71,7 @@ fn remove_contents(dir: impl AsFd) -> io::Result<()> {
 fn remove_file(parent: impl AsFd, name: &OsStr) -> io::Result<bool> {
     match unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(true),
-        Err(Errno::EISDIR) => Ok(false),
+        Err(UNLINK_OF_DIR) => Ok(false),
         // The kernel reports a read-only file system before it looks for the name.
         Err(Errno::EROFS) if find(&parent, name)?.is_none() => Ok(true),
         Err(error) => Err(error.into()),

@@ -10,10 +10,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::{Mode, SFlag, fstat, fstatat};
 
 use crate::entry::check_name;
+use crate::platform::open_on_same_mount;
 use crate::{Root, TreeError, kind, names};
 
 /// What happens at a mount point below the top.
@@ -32,7 +34,7 @@ pub struct Cursor {
     current: Option<OwnedFd>,
     path: PathBuf,
     /// Device and inode number for each component of `path`.
-    identities: Vec<(u64, u64)>,
+    identities: Vec<(dev_t, ino_t)>,
     mounts: Mounts,
 }
 
@@ -214,10 +216,7 @@ pub(crate) fn open_child(
     check_name(name)?;
     let opened = match mounts {
         Mounts::Enter => openat(parent, name, DIRECTORY, Mode::empty()),
-        Mounts::Refuse => {
-            let how = OpenHow::new().flags(DIRECTORY).resolve(ResolveFlag::RESOLVE_NO_XDEV);
-            openat2(parent, name, how)
-        }
+        Mounts::Refuse => open_on_same_mount(parent, name, DIRECTORY),
     };
     match opened {
         Ok(dir) => Ok(Some(dir)),
@@ -227,7 +226,7 @@ pub(crate) fn open_child(
     }
 }
 
-fn identity(dir: &OwnedFd) -> io::Result<(u64, u64)> {
+fn identity(dir: &OwnedFd) -> io::Result<(dev_t, ino_t)> {
     let stat = fstat(dir)?;
     Ok((stat.st_dev, stat.st_ino))
 }

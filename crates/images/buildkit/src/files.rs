@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
 use tonic::Status;
 
 pub(crate) use self::receive::{Destination, receive, request_queue};
@@ -46,7 +45,8 @@ impl Stat {
             let value = safefs::attribute(fd, &key).ok()??;
             Some((String::from_utf8(key).ok()?, value.into()))
         };
-        let link = meta.is_symlink().then(|| nix::fcntl::readlinkat(fd, "")).transpose()?;
+        let link = meta.is_symlink().then(|| safefs::read_link(fd)).transpose()?;
+        let (major, minor) = safefs::split_device(meta.rdev());
         Ok(Self {
             path: bytes_of(name),
             mode: meta.mode() & 0o777 | kind | special,
@@ -54,9 +54,9 @@ impl Stat {
             gid: meta.gid(),
             size: if meta.is_file() { meta.len() as i64 } else { 0 },
             modified_ns: modified_ns(meta),
-            link: bytes_of(link.unwrap_or_default().as_ref()),
-            major: nix::sys::stat::major(meta.rdev()),
-            minor: nix::sys::stat::minor(meta.rdev()),
+            link: bytes_of(&link.unwrap_or_default()),
+            major,
+            minor,
             xattrs: safefs::attribute_names(fd)
                 .into_iter()
                 .flatten()
@@ -107,6 +107,15 @@ async fn blocking<T: Send + 'static>(
 fn path_error(path: &Path) -> impl Fn(io::Error) -> Status {
     move |error| Status::unknown(format!("{}: {error}", safefs::abbreviate(path, SHOWN_BYTES_MAX)))
 }
+
+// The file types of `st_mode`. The C library's constants have 16 bits on macOS and 32 on Linux.
+const S_IFMT: u32 = 0o170_000;
+const S_IFLNK: u32 = 0o120_000;
+const S_IFREG: u32 = 0o100_000;
+const S_IFBLK: u32 = 0o060_000;
+const S_IFDIR: u32 = 0o040_000;
+const S_IFCHR: u32 = 0o020_000;
+const S_IFIFO: u32 = 0o010_000;
 
 /// Bits of Linux, and of Go's `FileMode`.
 const KINDS: [(u32, u32); 5] = [

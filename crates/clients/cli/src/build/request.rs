@@ -208,7 +208,9 @@ impl Request {
                 // Without a name, so that an interrupted command leaves no archive behind.
                 let file = scratch.upload.insert(tempfile::tempfile().map_err(unsaved)?);
                 io::copy(&mut io::stdin(), file).map_err(unsaved)?;
-                options.upload = Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+                // On macOS, opening this path shares the descriptor's offset.
+                io::Seek::rewind(file).map_err(unsaved)?;
+                options.upload = Some(format!("{OPEN_FILES}/{}", file.as_raw_fd()).into());
             }
             url if is_remote(url) => drop(options.attrs.insert("context".into(), url.into())),
             path => {
@@ -298,3 +300,6 @@ fn parse_all<T, C: FromIterator<T>>(
 }
 
 const IGNORE_FILE: &str = ".dockerignore";
+
+/// The directory with an entry for each of this process's descriptors.
+const OPEN_FILES: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };

@@ -1,6 +1,7 @@
 //! `shoal ui`: serves the dashboard and opens it in the browser. The address is only printed once a
 //! manager has responded.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use tokio::process::Command;
@@ -27,8 +28,7 @@ pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliErr
         port: args.port,
         title: manager_name(&host).await?,
         prefix: if url == DEFAULT_HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
-        // This very executable, even after an upgrade has replaced its file.
-        program: dashboard::CliProgram { path: "/proc/self/exe".into(), host: url },
+        program: dashboard::CliProgram { path: own_executable()?, host: url },
     };
     let dialer: dashboard::Dialer = Box::new(move || {
         let host = host.clone();
@@ -59,6 +59,14 @@ pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliErr
     Ok(())
 }
 
+fn own_executable() -> std::io::Result<PathBuf> {
+    if cfg!(target_os = "linux") {
+        // This is still the running executable after an upgrade has replaced its file.
+        return Ok("/proc/self/exe".into());
+    }
+    std::env::current_exe()
+}
+
 async fn manager_name(host: &Host) -> Result<String, CliError> {
     let mut daemon = connect(host).await?;
     daemon.get_raw("/shoal/overview").await.map_err(|error| match error.is_not_found() {
@@ -72,7 +80,8 @@ async fn manager_name(host: &Host) -> Result<String, CliError> {
 
 async fn open_browser(link: &str) {
     let chosen = std::env::var("BROWSER").ok().filter(|name| !name.is_empty());
-    let program = chosen.as_deref().unwrap_or("xdg-open");
+    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+    let program = chosen.as_deref().unwrap_or(default);
     let mut command = Command::new(program);
     // In a group of its own, or Ctrl+C would close the browser too.
     command.arg(link).process_group(0);

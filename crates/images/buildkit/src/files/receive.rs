@@ -16,9 +16,9 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use nix::fcntl::{AtFlags, OFlag};
-use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
-use nix::sys::stat::{SFlag, makedev};
+use nix::fcntl::AtFlags;
+use nix::libc::mode_t;
+use nix::sys::stat::SFlag;
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 use prost::Message;
@@ -27,7 +27,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Packets, blocking, connection_lost, modified_ns, next_packet, path_error};
+use super::{
+    Packets, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, blocking, connection_lost, modified_ns,
+    next_packet, path_error,
+};
 use crate::Vertex;
 use crate::proto::{Packet, PacketKind, Stat};
 
@@ -164,8 +167,8 @@ impl<P: Packets> Receiver<P> {
                 finish(safefs::create_symlink(&parent, name, target)?, &stat)?;
             }
             other => {
-                let kind = SFlag::from_bits_truncate(other);
-                let device = makedev(stat.major, stat.minor);
+                let kind = SFlag::from_bits_truncate(other as mode_t);
+                let device = safefs::join_device(stat.major, stat.minor);
                 finish(safefs::create_node(&parent, name, kind, device)?, &stat)?;
             }
         }
@@ -176,7 +179,7 @@ impl<P: Packets> Receiver<P> {
         let dirs =
             self.last.iter().filter(|stat| kind(stat) == S_IFDIR).map(|stat| path_of(&stat.path));
         for dir in dirs.chain([Path::new("")]) {
-            let fd = self.root.open_no_symlinks(dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+            let fd = self.root.open_dir(dir)?;
             for name in safefs::names(&fd)? {
                 if !self.kinds.contains_key(dir.join(&name).as_os_str().as_bytes()) {
                     safefs::remove_at(&fd, &name)?;

@@ -8,11 +8,12 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, readlinkat};
-use nix::sys::stat::{SFlag, fstat, major, minor};
+use nix::fcntl::{AtFlags, OFlag};
+use nix::sys::stat::{SFlag, fstat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 use safefs::{Mounts, Root, Walk};
@@ -54,16 +55,18 @@ fn append(archive: &mut Builder<&mut dyn Write>, fd: OwnedFd, path: &Path) -> io
     let stat = fstat(&fd)?;
     let handle = File::from(fd);
     let mut header = Header::new_gnu();
-    header.set_metadata(&handle.metadata()?);
+    let metadata = handle.metadata()?;
+    header.set_metadata(&metadata);
     match safefs::kind(&stat) {
         SFlag::S_IFSOCK => {}
         SFlag::S_IFREG => {
             archive.append_file(path, &mut safefs::open_regular(&handle, OFlag::empty())?)?;
         }
-        SFlag::S_IFLNK => archive.append_link(&mut header, path, readlinkat(&handle, "")?)?,
+        SFlag::S_IFLNK => archive.append_link(&mut header, path, safefs::read_link(&handle)?)?,
         _ => {
-            header.set_device_major(major(stat.st_rdev) as u32)?;
-            header.set_device_minor(minor(stat.st_rdev) as u32)?;
+            let (major, minor) = safefs::split_device(metadata.rdev());
+            header.set_device_major(major as u32)?;
+            header.set_device_minor(minor as u32)?;
             archive.append_data(&mut header, path, io::empty())?;
         }
     }
@@ -162,7 +165,7 @@ fn escape_error(name: &Path) -> io::Error {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::{MetadataExt, symlink};
+    use std::os::unix::fs::symlink;
 
     use super::*;
 
