@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use base::Millis;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::{TaskId, TaskSpec};
@@ -125,10 +125,6 @@ impl TaskDb {
         Ok(Self { open: Mutex::new(open), path: path.to_owned() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, OpenFile> {
-        self.open.lock()
-    }
-
     fn failed(&self, source: redb::Error) -> DbError {
         DbError::Database { path: self.path.clone(), source: Box::new(source) }
     }
@@ -179,7 +175,7 @@ impl TaskDb {
 
     #[allow(clippy::type_complexity)]
     fn load_bytes(&self) -> Result<(Vec<Vec<u8>>, Option<Vec<u8>>), redb::Error> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let read = opened(&mut open.db, &self.path)?.begin_read()?;
         let mut tasks = Vec::new();
         for entry in read.open_table(TASKS)?.iter()? {
@@ -204,7 +200,7 @@ impl TaskDb {
     /// one, because a node that stopped here could not free any space. The managers resend whatever
     /// a crash then loses.
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), DbError> {
-        let OpenFile { db, late } = &mut *self.lock();
+        let OpenFile { db, late } = &mut *self.open.lock();
         late.add(batch);
         match opened(db, &self.path).and_then(|db| commit(db, late)) {
             Ok(()) => *late = Batch::default(),

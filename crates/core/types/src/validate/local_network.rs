@@ -66,12 +66,12 @@ fn validate_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     let drivers = [NetworkDriver::Bridge, NetworkDriver::Macvlan, NetworkDriver::Ipvlan];
     let mut worst = Ok(());
     for driver in drivers {
+        let knows_options =
+            spec.options.keys().all(|key| known_options(driver).contains(&key.as_str()));
         match validate_complete(&NetworkSpec { driver, ..spec.clone() }) {
             Ok(()) => return Ok(()),
             // "Unknown option" from one driver is less useful than another driver's specific error.
-            Err(fault) if worst.is_ok() || !fault.message.starts_with(UNKNOWN) => {
-                worst = Err(fault)
-            }
+            Err(fault) if worst.is_ok() || knows_options => worst = Err(fault),
             Err(_) => {}
         }
     }
@@ -110,8 +110,6 @@ fn validate_complete(spec: &NetworkSpec) -> Result<(), Fault> {
     validate_aux_addresses(spec)
 }
 
-const UNKNOWN: &str = "unknown option";
-
 fn known_options(driver: NetworkDriver) -> &'static [&'static str] {
     match driver {
         NetworkDriver::Bridge => {
@@ -131,7 +129,8 @@ pub(super) fn validate_options(spec: &NetworkSpec) -> Result<(), Fault> {
     for (key, value) in &spec.options {
         let bad = |what: String| Err(Fault::invalid("--opt", format!("{key}={value}: {what}")));
         if !known.contains(&key.as_str()) {
-            let message = format!("{UNKNOWN} {key}: {driver} networks have {}", known.join(", "));
+            let message =
+                format!("unknown option {key}: {driver} networks have {}", known.join(", "));
             return Err(Fault::invalid("--opt", message));
         }
         let words: &[&str] = match key.as_str() {

@@ -10,7 +10,7 @@ use base::{Millis, chain};
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use types::NetworkMapUpdate;
 use wire::v1::node_message::Message as Out;
@@ -54,7 +54,7 @@ pub(crate) struct Queue {
 impl Queue {
     /// Returns `false` if the queue is full. A full update replaces all earlier ones.
     fn push(&self, item: Item) -> bool {
-        let mut items = self.lock();
+        let mut items = self.items.lock();
         if item.update.full {
             items.clear();
         }
@@ -73,7 +73,7 @@ impl Queue {
 
     async fn pop(&self) -> Item {
         loop {
-            if let Some(item) = self.lock().pop_front() {
+            if let Some(item) = self.items.lock().pop_front() {
                 return item;
             }
             self.filled.notified().await;
@@ -81,11 +81,7 @@ impl Queue {
     }
 
     fn has_full(&self) -> bool {
-        self.lock().iter().any(|item| item.update.full)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Item>> {
-        self.items.lock()
+        self.items.lock().iter().any(|item| item.update.full)
     }
 }
 

@@ -95,11 +95,11 @@ fn status(view: &NetworkView) -> Option<serde_json::Value> {
     (!network.swarm).then(|| json!({ "IPAM": { "Subnets": subnets } }))
 }
 
-/// Docker returns 409 only for a taken name, and 403 for other conflicts of local networks.
+/// Docker returns 403 for the conflicts of local networks, and 409 only for a taken name.
 fn forbidden(fault: Fault) -> Fault {
-    match fault.code == ErrorCode::Conflict && !fault.message.ends_with("already exists") {
-        true => Fault { code: ErrorCode::PermissionDenied, ..fault },
-        false => fault,
+    match fault.code {
+        ErrorCode::Conflict => Fault { code: ErrorCode::PermissionDenied, ..fault },
+        _ => fault,
     }
 }
 
@@ -236,12 +236,13 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     let spec = wanted.spec()?;
     let name = spec.name.clone();
     let driver = spec.driver.name();
-    let id =
-        run_to_completion(
-            async move { node.attacher.create_network(spec).await.map_err(forbidden) },
-        )
-        .await?
-        .to_string();
+    let name_taken = node_network::name_taken(&name);
+    let id = run_to_completion(async move {
+        let created = node.attacher.create_network(spec).await;
+        created.map_err(|fault| if fault == name_taken { fault } else { forbidden(fault) })
+    })
+    .await?
+    .to_string();
     emit(&server, "create", &id, (&name, driver));
     Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
