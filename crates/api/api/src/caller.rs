@@ -5,13 +5,11 @@
 //! trusted.
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use docker_api::{Body, Query, percent_encode};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use nix::unistd::{Group, User, getgrouplist};
 use parking_lot::Mutex;
 use types::{AccessRole, Caller, CallerTransport, NodeId, Permission};
 
@@ -35,10 +33,11 @@ impl UserCache {
             return Arc::clone(caller);
         }
         // The lookup may query a server such as LDAP, which may be down.
-        let requested = tokio::task::spawn_blocking(move || look_up(uid));
+        let requested = tokio::task::spawn_blocking(move || nss::user(uid));
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, requested).await.ok().and_then(Result::ok);
-        let (name, groups) = found.flatten().unwrap_or_else(|| (format!("uid {uid}"), Vec::new()));
-        let caller = Arc::new(administrator(name, groups, CallerTransport::Socket));
+        let unknown = || nss::HostUser { name: format!("uid {uid}"), groups: Vec::new() };
+        let user = found.flatten().unwrap_or_else(unknown);
+        let caller = Arc::new(administrator(user.name, user.groups, CallerTransport::Socket));
         let mut known = lock();
         if known.len() >= USERS_MAX {
             known.clear();
@@ -46,14 +45,6 @@ impl UserCache {
         known.insert(uid, (Instant::now(), Arc::clone(&caller)));
         caller
     }
-}
-
-fn look_up(uid: u32) -> Option<(String, Vec<String>)> {
-    let user = User::from_uid(uid.into()).ok()??;
-    let name = CString::new(user.name.as_str()).ok()?;
-    let groups = getgrouplist(&name, user.gid).unwrap_or_default();
-    let groups = groups.into_iter().filter_map(|gid| Group::from_gid(gid).ok()?);
-    Some((user.name, groups.map(|group| group.name).collect()))
 }
 
 /// For now, every authenticated caller is an administrator.

@@ -15,4 +15,4 @@ mod socket;
 
 pub use connections::TlsPort;
 pub use server::ApiServer;
-pub use socket::{InheritedSocket, bind, store_with_systemd};
+pub use socket::{InheritedSocket, bind, report_ready_to_systemd, store_with_systemd};

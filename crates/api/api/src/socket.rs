@@ -69,8 +69,8 @@ pub fn bind(path: &Path, kept: InheritedSocket) -> Result<UnixListener> {
     let bound = UnixListener::bind(path);
     nix::sys::stat::umask(before);
     let listener = bound.with_context(|| format!("cannot listen on {}", path.display()))?;
-    if let Ok(Some(group)) = nix::unistd::Group::from_name(GROUP) {
-        chown(path, None, Some(group.gid.as_raw())).context("cannot give the socket its group")?;
+    if let Some(gid) = nss::group_id(GROUP) {
+        chown(path, None, Some(gid)).context("cannot give the socket its group")?;
     }
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
         .context("cannot set the socket's mode")?;
@@ -88,6 +88,14 @@ pub fn store_with_systemd(listener: &UnixListener) -> bool {
         tracing::warn!(%error, "systemd does not keep the socket; containers that use it lose it");
     }
     reported.is_ok()
+}
+
+/// Tells systemd that the socket is being served, which ends the wait of `systemctl start`.
+pub fn report_ready_to_systemd() {
+    let Some(manager) = std::env::var_os(NOTIFY_SOCKET) else { return };
+    if let Err(error) = notify(&manager, "READY=1", None) {
+        tracing::warn!(%error, "cannot tell systemd that the daemon is ready");
+    }
 }
 
 fn notify(manager: &OsString, words: &str, file: Option<BorrowedFd<'_>>) -> nix::Result<()> {

@@ -85,7 +85,7 @@ async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()>
         let node = Arc::clone(&node);
         async move { node.membership.resume().await }
     });
-    wait_for_stop_signal().await?;
+    report_ready_and_wait_for_stop().await?;
     tracing::info!("daemon stops; containers go on");
     resuming.abort();
     measuring.inspect(|task| task.abort());
@@ -151,9 +151,11 @@ fn create_run_dir(config: &DaemonConfig) -> Result<()> {
     Ok(())
 }
 
-async fn wait_for_stop_signal() -> Result<()> {
+/// The signal handlers come first, so that a stop right after the start is an orderly one.
+async fn report_ready_and_wait_for_stop() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT")?;
+    api::report_ready_to_systemd();
     tokio::select! {
         biased;
         _ = terminate.recv() => {}

@@ -1,23 +1,31 @@
 //! The entry point. One binary is the daemon, the CLI, the container shim and netd.
 //!
-//! The shim and netd must branch off before any thread exists.
+//! The shim and netd must branch off before any thread exists. Without the `daemon` feature, only
+//! the CLI is built.
 
+#[cfg(feature = "daemon")]
 mod config;
+#[cfg(feature = "daemon")]
 mod daemon;
+#[cfg(feature = "daemon")]
 mod instance;
+#[cfg(feature = "daemon")]
 mod log_filter;
+#[cfg(feature = "daemon")]
 mod metrics;
 
 use std::process::ExitCode;
 
-use cli::{BuildInfo, Invocation};
-use mimalloc::MiMalloc;
+use cli::{BuildInfo, DaemonArgs, Invocation};
 
-/// Tables of a million tasks free thousands of small nodes with each change; glibc sorts them all
-/// at the next large request, and places 2.8 million tasks a second where this one places 4.9
-/// (`cargo xtask bench scheduler`, 2 cores).
+#[cfg(all(feature = "daemon", not(target_os = "linux")))]
+compile_error!("the daemon only runs on Linux: build the client with --no-default-features");
+
+/// Each change to a large task table frees thousands of small nodes. glibc's allocator sorts them
+/// all at the next large request, which slows the scheduler down considerably.
+#[cfg(feature = "daemon")]
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const BUILD: BuildInfo = BuildInfo {
     version: env!("CARGO_PKG_VERSION"),
@@ -28,17 +36,33 @@ const BUILD: BuildInfo = BuildInfo {
 };
 
 fn main() -> ExitCode {
-    shim::run_if_shim();
-    netd::run_if_netd();
+    nss::init();
+    #[cfg(feature = "daemon")]
+    {
+        shim::run_if_shim();
+        netd::run_if_netd();
+    }
     match cli::parse(BUILD) {
-        Ok(Invocation::Daemon(args)) => match daemon::main(&args) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("shoal daemon: {error:#}");
-                ExitCode::FAILURE
-            }
-        },
+        Ok(Invocation::Daemon(args)) => run_daemon(&args),
         Ok(Invocation::Client(client)) => client.run(BUILD),
         Err(code) => code,
     }
+}
+
+#[cfg(feature = "daemon")]
+fn run_daemon(args: &DaemonArgs) -> ExitCode {
+    match daemon::main(args) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("shoal daemon: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+#[cfg(not(feature = "daemon"))]
+fn run_daemon(_: &DaemonArgs) -> ExitCode {
+    eprintln!("shoal daemon: this is a client-only build, which doesn't include the daemon");
+    eprintln!("  hint: install the full package on a Linux host, and connect with -H ssh://HOST");
+    ExitCode::FAILURE
 }

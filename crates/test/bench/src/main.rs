@@ -90,6 +90,7 @@ const BENCHMARKS: [&str; 20] = [
 ];
 
 fn main() -> Result<()> {
+    nss::init();
     // The DNS benchmark starts this binary as its resolver.
     netd::run_if_netd();
     // The container benchmark starts this binary as its shim.

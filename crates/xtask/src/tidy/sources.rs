@@ -222,6 +222,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 140;
 /// The only code that may use `unsafe`.
 const UNSAFE_ALLOWED: &[&str] = &[
+    "crates/common/nss",
     "crates/containers/logs/src/driver",
     "crates/containers/runtime",
     "crates/containers/shim",

@@ -33,6 +33,9 @@ fn a_mounted_socket_reaches_the_daemon_that_replaces_another() {
     host.set_wrapper_command(&["env", &notify]);
     host.start().unwrap();
     let kept = left_with(&manager);
+    let mut text = [0; 64];
+    let length = manager.recv(&mut text).unwrap();
+    assert_eq!(&text[..length], b"READY=1");
     load_image(&lab).unwrap();
     let shoal = |args: &[&str]| host.shoal(args).unwrap().ok().unwrap();
     shoal(&["swarm", "init", "--advertise-addr", host.address()]);
