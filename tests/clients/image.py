@@ -74,7 +74,7 @@ def image(settings, files):
     """Returns layer, configuration and manifest."""
     content = layer(files)
     config = json.dumps({
-        "architecture": "amd64",
+        "architecture": "arm64" if os.uname().machine == "aarch64" else "amd64",
         "os": "linux",
         "created": CREATED,
         "config": {"Env": [PATH], **settings},

@@ -8,6 +8,7 @@ mod docs;
 mod mutants;
 mod package;
 mod pass_cache;
+mod static_build;
 mod test_runner;
 mod tidy;
 
@@ -50,8 +51,8 @@ enum Chore {
         /// Only those whose file or line has this in it.
         only: Option<String>,
     },
-    /// Builds the program for production and makes a Debian package of it.
-    Package,
+    /// Build a static release binary and package it as a tarball, a .deb and an .rpm
+    Package(package::PackageOptions),
     /// Builds and runs the benchmarks (release), all or the named ones.
     #[command(trailing_var_arg = true)]
     Bench {
@@ -81,7 +82,7 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Mutants { only, volumes } => {
             mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
         }
-        Chore::Package => package::run(&root),
+        Chore::Package(options) => package::run(&root, options),
         Chore::Bench { args } => bench(&root, args),
     }
 }
@@ -116,42 +117,30 @@ fn write_or_check(path: &Path, text: &str, mode: Mode) -> Result<()> {
     Ok(())
 }
 
-/// Builds the binaries for the multi-host benchmarks in release mode, as users run them.
-fn build_programs(root: &Path) -> Result<()> {
-    let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-    let builds: [(&str, &[&str], &str); 2] = [
-        ("shoal", &[], ""),
-        // It runs in a container without an operating system.
-        ("whoami", &["--target", &triple], "-C target-feature=+crt-static"),
-    ];
-    for (package, options, flags) in builds {
-        let mut command = cargo();
-        command.args(["build", "--release", "--bin", package]).args(options);
-        if !flags.is_empty() {
-            command.env("RUSTFLAGS", flags);
+/// Measures the same static binary that the packages contain.
+fn bench(root: &Path, args: &[String]) -> Result<()> {
+    let programs = static_build::build(root, &["shoal", "whoami", "bench"])?;
+    let mut bench = Command::new(programs.join("bench"));
+    for (variable, name) in [("SHOAL_BIN", "shoal"), ("WHOAMI_BIN", "whoami")] {
+        if std::env::var_os(variable).is_none() {
+            bench.env(variable, programs.join(name));
         }
-        let status = command.current_dir(root).status().context("cannot start cargo")?;
-        if !status.success() {
-            bail!("{package} cannot be built: {status}");
-        }
+    }
+    let status = bench.args(args).current_dir(root).status().context("cannot start bench")?;
+    if !status.success() {
+        bail!("the benchmarks failed: {status}");
     }
     Ok(())
 }
 
-fn bench(root: &Path, args: &[String]) -> Result<()> {
-    if std::env::var_os("SHOAL_BIN").is_none() || std::env::var_os("WHOAMI_BIN").is_none() {
-        build_programs(root)?;
+/// Runs a command and returns its output.
+fn output_of(command: &mut Command) -> Result<String> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let output = command.output().with_context(|| format!("cannot start {name}"))?;
+    if !output.status.success() {
+        bail!("{name}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
-    let status = cargo()
-        .args(["run", "--release", "--bin", "bench", "--"])
-        .args(args)
-        .current_dir(root)
-        .status()
-        .context("cannot start cargo")?;
-    if !status.success() {
-        bail!("the benchmarks ended with {status}");
-    }
-    Ok(())
+    String::from_utf8(output.stdout).with_context(|| format!("the output of {name} is not UTF-8"))
 }
 
 /// Returns a command for the cargo that started this process.

@@ -1,152 +1,100 @@
-//! Builds the Debian package with the program, its systemd unit, shell completions and the licence.
-//!
-//! The package depends on the oldest C library that the program can run with. The maintainer
-//! scripts are in `deploy/debian`.
+//! Builds a release: a tarball, a `.deb` and an `.rpm` of one static binary, with `install.sh` and
+//! `SHA256SUMS`. The scripts and metadata that go into them are in `deploy/`.
 
-use std::collections::BTreeSet;
+mod formats;
+mod tree;
+
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
-pub(crate) fn run(root: &Path) -> Result<()> {
-    let program = build(root)?;
-    let work = crate::target(root).join("package");
-    if work.exists() {
-        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-        fs::remove_dir_all(&work).context("cannot clear the last package")?;
-    }
-    let tree = work.join("shoal");
-    lay_out(root, &program, &tree)?;
-    let architecture = output_of(Command::new("dpkg").arg("--print-architecture"))?;
-    let architecture = architecture.trim();
-    let control = control(architecture, &library_version(&fs::read(&program)?)?);
-    put(&tree, "DEBIAN/control", 0o644, control.as_bytes())?;
-    for script in ["postinst", "prerm", "postrm"] {
-        let text = fs::read(root.join("deploy/debian").join(script))?;
-        put(&tree, &format!("DEBIAN/{script}"), 0o755, &text)?;
-    }
-    let package = work.join(format!("shoal_{VERSION}_{architecture}.deb"));
-    // Use gzip, because Debian 11's dpkg can't read zstd.
-    let build = ["--root-owner-group", "-Zgzip", "--build"];
-    output_of(Command::new("dpkg-deb").args(build).arg(&tree).arg(&package))?;
-    println!("{}", package.display());
-    Ok(())
+use crate::{output_of, static_build};
+
+#[derive(clap::Args)]
+pub(crate) struct PackageOptions {
+    /// Package this binary as it is, instead of building one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Version to give the packages
+    #[arg(long, value_name = "VERSION", default_value = env!("CARGO_PKG_VERSION"))]
+    package_version: String,
+    /// Directory for the packages [default: target/package]
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
 }
 
-/// Builds the production binary.
-fn build(root: &Path) -> Result<PathBuf> {
-    let mut cargo = crate::cargo();
-    cargo.args(["build", "--release", "--locked", "--bin", "shoal"]).current_dir(root);
-    // `shoal version` shows the commit. Sources outside git have none.
-    let head =
-        Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(root).output();
-    if let Some(head) = head.ok().filter(|output| output.status.success()) {
-        cargo.env("SHOAL_COMMIT", String::from_utf8_lossy(&head.stdout).trim());
-    }
-    let status = cargo.status().context("cannot start cargo")?;
-    if !status.success() {
-        bail!("shoal cannot be built: {status}");
-    }
-    Ok(crate::target(root).join("release/shoal"))
+/// What all formats are made from.
+struct Release<'a> {
+    /// The repository.
+    root: &'a Path,
+    binary: &'a Path,
+    version: &'a str,
+    /// A directory for intermediate files.
+    work: &'a Path,
+    output: &'a Path,
 }
 
-fn lay_out(root: &Path, program: &Path, tree: &Path) -> Result<()> {
-    put(tree, "usr/bin/shoal", 0o755, &fs::read(program)?)?;
-    for name in ["shoal.service", "shoal-containers.service"] {
-        let unit = fs::read(root.join("deploy/systemd").join(name))?;
-        put(tree, &format!("usr/lib/systemd/system/{name}"), 0o644, &unit)?;
+/// The programs that make the packages, and the Debian package of each.
+const TOOLS: [(&str, &str); 4] =
+    [("tar", "tar"), ("dpkg-deb", "dpkg"), ("rpmbuild", "rpm"), ("strip", "binutils")];
+
+pub(crate) fn run(root: &Path, options: &PackageOptions) -> Result<()> {
+    let version = &options.package_version;
+    check_version(version)?;
+    // The build takes minutes, so look for the tools first.
+    for (tool, package) in TOOLS {
+        output_of(Command::new(tool).arg("--version"))
+            .with_context(|| format!("{tool} is needed: run `apt install {package}`"))?;
     }
-    put(tree, "usr/share/doc/shoal/copyright", 0o644, &fs::read(root.join("LICENSE"))?)?;
-    for (shell, path) in [
-        ("bash", "usr/share/bash-completion/completions/shoal"),
-        ("zsh", "usr/share/zsh/vendor-completions/_shoal"),
-        ("fish", "usr/share/fish/vendor_completions.d/shoal.fish"),
-    ] {
-        let script = output_of(Command::new(program).args(["completion", shell]))?;
-        put(tree, path, 0o644, script.as_bytes())?;
+    let output = options.output.clone().unwrap_or_else(|| crate::target(root).join("package"));
+    fs::create_dir_all(&output).with_context(|| format!("cannot create {}", output.display()))?;
+    let output = output.canonicalize()?;
+    let work = tempfile::tempdir()?;
+    let binary = match &options.binary {
+        Some(binary) => binary.canonicalize().context("--binary")?,
+        None => build_stripped(root, work.path())?,
+    };
+    let release = Release { root, binary: &binary, version, work: work.path(), output: &output };
+    for name in write_all(&release)? {
+        println!("{}", output.join(name).display());
     }
     Ok(())
 }
 
-/// Writes a file of the package, and the directories above it.
-fn put(tree: &Path, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
-    let path = tree.join(path);
-    let dir = path.parent().context("a file of the package has no folder")?;
-    fs::create_dir_all(dir)?;
-    for dir in dir.ancestors().take_while(|dir| dir.starts_with(tree)) {
-        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
-    }
-    fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
-    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-    fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+/// Accepts what both dpkg and rpm do.
+fn check_version(version: &str) -> Result<()> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".+~".contains(c);
+    ensure!(
+        version.starts_with(|c: char| c.is_ascii_digit()) && version.chars().all(is_allowed),
+        "--package-version: `{version}` must start with a digit and contain only letters, digits \
+         and `.+~`"
+    );
     Ok(())
 }
 
-fn control(architecture: &str, library: &str) -> String {
-    format!(
-        "Package: shoal\n\
-         Version: {VERSION}\n\
-         Architecture: {architecture}\n\
-         Maintainer: the Shoal project\n\
-         Section: admin\n\
-         Priority: optional\n\
-         Depends: libc6 (>= {library}), libgcc-s1, passwd\n\
-         Recommends: ca-certificates\n\
-         Description: containers on a cluster of hosts\n \
-          One program is manager, worker and client: services with replicas, rolling updates,\n \
-          overlay networks and a routing mesh, with the commands of Docker's Swarm mode.\n"
-    )
+/// The binary in `target/` keeps its symbols, for profiling and debugging.
+fn build_stripped(root: &Path, work: &Path) -> Result<PathBuf> {
+    let built = static_build::build(root, &["shoal"])?.join("shoal");
+    let stripped = work.join("shoal");
+    output_of(Command::new("strip").arg("-o").arg(&stripped).arg(built))?;
+    Ok(stripped)
 }
 
-/// The newest glibc version that the program needs. The linker stores each one as a string.
-fn library_version(program: &[u8]) -> Result<String> {
-    let texts = program.split(|byte| *byte == 0);
-    let numbers = texts.filter_map(|text| text.strip_prefix(b"GLIBC_"));
-    let versions: BTreeSet<Vec<u32>> = numbers
-        .filter_map(|number| std::str::from_utf8(number).ok())
-        .filter_map(|number| number.split('.').map(|part| part.parse().ok()).collect())
-        .collect();
-    let newest = versions.last().context("the program asks for no version of the C library")?;
-    Ok(newest.iter().map(ToString::to_string).collect::<Vec<_>>().join("."))
+/// Writes the files of a release, and returns their names.
+fn write_all(release: &Release<'_>) -> Result<Vec<String>> {
+    let mut names =
+        vec![formats::tarball(release)?, formats::deb(release)?, formats::rpm(release)?];
+    fs::copy(release.root.join("deploy/install.sh"), release.output.join("install.sh"))?;
+    names.push("install.sh".to_owned());
+    let sums = output_of(Command::new("sha256sum").args(&names).current_dir(release.output))?;
+    fs::write(release.output.join("SHA256SUMS"), sums)?;
+    names.push("SHA256SUMS".to_owned());
+    Ok(names)
 }
-
-/// Runs a command and returns its output.
-fn output_of(command: &mut Command) -> Result<String> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output().with_context(|| format!("cannot start {name}"))?;
-    if !output.status.success() {
-        bail!("{name}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    String::from_utf8(output.stdout).with_context(|| format!("{name} printed no text"))
-}
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_newest_library_version_counts_by_number() {
-        let program = b"\x7fELF\0GLIBC_2.9\0GLIBC_2.34\0GLIBC_2.2.5\0GLIBC_PRIVATE\0GLIBC_\0";
-        assert_eq!(library_version(program).unwrap(), "2.34");
-        assert!(library_version(b"static").is_err());
-    }
-
-    #[test]
-    fn dpkg_reads_the_control_file() {
-        let dir = tempfile::tempdir().unwrap();
-        put(dir.path(), "x/DEBIAN/control", 0o644, control("amd64", "2.34").as_bytes()).unwrap();
-        let tree = dir.path().join("x");
-        let package = dir.path().join("x.deb");
-        output_of(Command::new("dpkg-deb").arg("--build").arg(&tree).arg(&package)).unwrap();
-        let field = |name| output_of(Command::new("dpkg-deb").arg("-f").arg(&package).arg(name));
-        assert_eq!(field("Depends").unwrap(), "libc6 (>= 2.34), libgcc-s1, passwd\n");
-        let text = field("Description").unwrap();
-        assert_eq!(text.lines().count(), 3, "{text}");
-    }
-}
+mod install_tests;
+#[cfg(test)]
+mod tests;

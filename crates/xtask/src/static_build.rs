@@ -1,0 +1,60 @@
+//! Builds programs for release, statically linked with glibc so that they run on any distribution.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::output_of;
+
+/// Older versions need plugins even to read `/etc/passwd` or to query DNS.
+const GLIBC_MIN: (u32, u32) = (2, 34);
+
+/// Builds the named binaries, and returns the directory that holds them.
+pub(crate) fn build(root: &Path, binaries: &[&str]) -> Result<PathBuf> {
+    check_glibc(&output_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?)?;
+    // With an explicit target, the flags don't apply to procedural macros, which can't be static.
+    let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let mut cargo = crate::cargo();
+    cargo.args(["build", "--release", "--locked", "--target", &triple]).current_dir(root);
+    cargo.args(binaries.iter().flat_map(|name| ["--bin", name]));
+    // This variable takes precedence over `RUSTFLAGS` and Cargo's configuration.
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static");
+    // `shoal version` shows the commit. Sources outside git have none.
+    let mut git = Command::new("git");
+    if let Ok(commit) = output_of(git.args(["rev-parse", "--short", "HEAD"]).current_dir(root)) {
+        cargo.env("SHOAL_COMMIT", commit.trim());
+    }
+    let status = cargo.status().context("cannot start cargo")?;
+    ensure!(status.success(), "the release build failed: {status}");
+    Ok(crate::target(root).join(triple).join("release"))
+}
+
+/// Checks a version as `getconf` prints it, such as `glibc 2.36`.
+fn check_glibc(text: &str) -> Result<()> {
+    let text = text.trim();
+    let mut numbers = text.trim_start_matches("glibc ").split('.').map(str::parse::<u32>);
+    let version = numbers.next().and_then(Result::ok).zip(numbers.next().and_then(Result::ok));
+    let (major, minor) = GLIBC_MIN;
+    ensure!(
+        version.is_some_and(|version| version >= GLIBC_MIN),
+        "a static build needs glibc {major}.{minor} or later, but this host has {text}: build on \
+         Debian 12, Ubuntu 22.04 or later"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn glibc_versions_are_compared_by_number() {
+        for version in ["glibc 2.34\n", "glibc 2.100", "glibc 2.41.9000", "glibc 3.0"] {
+            assert!(check_glibc(version).is_ok(), "{version}");
+        }
+        for version in ["glibc 2.31", "glibc 2.9", "musl", ""] {
+            assert!(check_glibc(version).is_err(), "{version}");
+        }
+    }
+}
