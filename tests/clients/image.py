@@ -7,6 +7,7 @@
 import hashlib
 import io
 import json
+import platform
 import shutil
 import subprocess
 import sys
@@ -74,7 +75,7 @@ def image(settings, files):
     """Returns layer, configuration and manifest."""
     content = layer(files)
     config = json.dumps({
-        "architecture": "arm64" if os.uname().machine == "aarch64" else "amd64",
+        "architecture": "arm64" if platform.machine() == "aarch64" else "amd64",
         "os": "linux",
         "created": CREATED,
         "config": {"Env": [PATH], **settings},
