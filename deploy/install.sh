@@ -160,6 +160,7 @@ replace_files() {
 lifecycle() { sh "$OWN/lifecycle" "$@" 9>&-; }
 
 first_install() {
+    [ ! -d "$PREVIOUS" ] || discard_previous
     replace_files "$WORK/new"
     lifecycle installed || [ $? = 3 ] ||
         die "the files are installed, but the daemon isn't running. Fix the cause and run this again."
@@ -181,6 +182,8 @@ upgrade() {
         say "upgraded to $version"
         return
     fi
+    # A daemon that is recovering many containers must not be interrupted.
+    [ "$status" != 4 ] || die "the new files are installed. Once the daemon is up, run this again."
     say "the upgrade failed, restoring the previous version" >&2
     replace_files "$PREVIOUS"
     discard_previous
@@ -199,25 +202,19 @@ install() {
     if [ -e "$COMPLETE" ]; then upgrade; else first_install; fi
 }
 
-is_in_cluster() {
-    case $(lifecycle state) in
-        inactive) return 1 ;;
-        "") [ -n "$(ls -A /var/lib/shoal/swarm/certificates 2>/dev/null)" ] ;;
-    esac
-}
-
 uninstall() {
     [ -f "$MANIFEST" ] ||
         die "Shoal wasn't installed by this script. If it is a package, remove it with apt or dnf."
     # An interrupted uninstall may have stopped the daemon and removed the binary already.
     if [ -f "$PREFIX/bin/shoal" ]; then
-        if [ -z "$force" ] && is_in_cluster; then
+        if [ -z "$force" ] && lifecycle is-member; then
             die "this node is in a cluster. Run 'shoal swarm leave' first, or pass --force."
         fi
         # The daemon is disabled from here on, so a later install must enable it again.
         rm -f "$COMPLETE"
         lifecycle removing || { [ $? = 3 ] && [ -n "$force" ]; } ||
-            die "no files were removed. To remove them while containers are running, pass --force."
+            die "the daemon is stopped and disabled, but no files were removed. To remove them" \
+                "anyway, pass --force. To keep Shoal, run 'systemctl enable --now shoal'."
         rm "$PREFIX/bin/shoal"
     fi
     grep -v '^lib/shoal/' "$MANIFEST" | while read -r file; do rm -f "$PREFIX/$file"; done

@@ -10,6 +10,7 @@ const SETUP: &str = r#"
     mount -t tmpfs none /run
     mount -t tmpfs none /var/lib
     [ ! -d /usr/lib/systemd/system ] || mount -t tmpfs none /usr/lib/systemd/system
+    [ ! -d /etc/shoal ] || mount -t tmpfs none /etc/shoal
     mkdir -p /run/systemd/system
     echo inactive >/run/state
     installer() { ./1/install.sh "$@" 2>&1; }
@@ -24,9 +25,11 @@ const SYSTEMCTL: &str = r#"
             version=$(shoal --version)
             [ ! -e "/run/crash-${version#* }" ] || { echo nothing >/run/running; exit 1; }
             [ ! -e /run/interrupt ] || { rm /run/interrupt; kill -9 $(cat /run/installer); exit 1; }
+            [ ! -e /run/slow ] || exit 124
             echo "$version" >/run/running ;;
         stop*) rm -f /run/running ;;
         *ActiveState*) [ -e /run/running ] && echo active || echo inactive ;;
+        *NRestarts*) echo 0 ;;
         *MainPID*) echo daemon ;;
         *disable*) rm -f /run/enabled ;;
         *enable*) touch /run/enabled ;;
@@ -145,4 +148,13 @@ fn a_cluster_member_is_only_uninstalled_by_force() {
     );
     let refusal = "this node is in a cluster. Run 'shoal swarm leave' first, or pass --force.";
     assert_eq!(printed, format!("{refusal}\nshoal 1\n{refusal}\n"));
+}
+
+#[test]
+fn a_daemon_that_starts_slowly_is_not_rolled_back() {
+    let printed = run_on_new_host(
+        "installer 1/*.tar.gz >/dev/null; touch /run/slow; fails 2/*.tar.gz; shoal --version",
+    );
+    let failure = "the new files are installed. Once the daemon is up, run this again.";
+    assert_eq!(printed, format!("{failure}\nshoal 2\n"));
 }

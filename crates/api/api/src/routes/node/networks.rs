@@ -95,7 +95,7 @@ fn status(view: &NetworkView) -> Option<serde_json::Value> {
     (!network.swarm).then(|| json!({ "IPAM": { "Subnets": subnets } }))
 }
 
-/// Docker returns 403 for the conflicts of local networks, and 409 only for a taken name.
+/// Docker returns 403 for the conflicts of local networks. A taken name is the exception.
 fn forbidden(fault: Fault) -> Fault {
     match fault.code {
         ErrorCode::Conflict => Fault { code: ErrorCode::PermissionDenied, ..fault },
