@@ -1,8 +1,10 @@
 //! Checks the repository's rules that clippy cannot. Each rule has its own module. All findings are
 //! printed, and any finding fails the run.
 
+mod api_reference;
 mod dependencies;
 mod lexer;
+mod links;
 mod lints;
 mod manifest;
 mod modules;
@@ -43,6 +45,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let mut findings = dependencies::check(root, &metadata)?;
     findings.extend(manifest::check(root, &metadata)?);
     findings.extend(lints::check(root)?);
+    findings.extend(links::check(root)?);
+    findings.extend(api_reference::check(root)?);
     let mut files = 0;
     for package in metadata.workspace_packages() {
         let dir = package_dir(package);
