@@ -37,7 +37,7 @@ async function terminal(page) {
   await page.keyboard.type(':wq\n');
   await see(page, '/ #');
   await page.keyboard.type('exit\n');
-  await see(page, 'The shell has ended.');
+  await see(page, 'The shell has exited.');
   assert.equal(shoal('exec shop_db cat /data/note'), 'hello');
   await page.keyboard.press('Shift+Tab');
   assert.equal(await page.evaluate(() => document.activeElement.tagName), 'SELECT');
@@ -45,11 +45,11 @@ async function terminal(page) {
 
 async function deploy(page) {
   await go(page, 'deploy');
-  await page.getByLabel('Name of the stack').fill('blog');
-  for (const [field, answer] of [['imag', 'It has failed.'], ['image', '+ service blog_site']]) {
+  await page.getByLabel('Stack name').fill('blog');
+  for (const [field, answer] of [['imag', 'The command failed.'], ['image', '+ service blog_site']]) {
     assert.equal(await button(page, 'Deploy blog').count(), 0);
     await page.getByLabel('Compose file').fill(`services:\n  site:\n    ${field}: shoal/whoami\n`);
-    await button(page, 'Show the difference').click();
+    await button(page, 'Preview changes').click();
     await see(page, answer);
   }
   assert.doesNotMatch(shoal('stack ls'), /blog/);
@@ -67,17 +67,17 @@ async function changes(page) {
   await see(page.getByRole('alert'), /sh.*not found/);
   await button(page, 'Scale blog_site').click();
   await page.getByLabel('Replicas').fill('2');
-  await confirm(page, 'service scale blog_site=2', /is scaled/);
+  await confirm(page, 'service scale blog_site=2', /Scaled blog_site/);
   const running = () => shoal('service ps -q -f desired-state=running blog_site').split('\n');
   const before = running();
   await button(page, 'Restart blog_site').click();
   await button(page, 'Restart').click();
   await button(page, 'Close').click();
-  await see(page, 'blog_site is restarted.');
+  await see(page, 'blog_site was restarted.');
   await button(page, 'Dismiss').click();
   assert.equal(new Set([...before, ...running()]).size, 4);
   await button(page, 'Remove blog_site').click();
-  await confirm(page, 'service rm blog_site', /is removed/);
+  await confirm(page, 'service rm blog_site', /was removed/);
   assert.doesNotMatch(shoal('service ls'), /blog/);
 
   await go(page, 'nodes');
@@ -91,7 +91,7 @@ async function changes(page) {
   await see(page, 'Node h2 is down');
   await inspect(page, 'node-down');
   await button(page, 'Remove h2').click();
-  await confirm(page, 'node rm h2', /is removed/);
+  await confirm(page, 'node rm h2', /was removed/);
 }
 
 /** A page on another port of the same machine, in the browser that has the session. */
@@ -112,7 +112,7 @@ deployShop();
 shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();
 await drive(async ({ page, browser, address, server }) => {
-  await see(page, 'keeps ending');
+  await see(page, 'keeps exiting');
   for (const steps of [looks, terminal, deploy, changes, guard]) await steps(page, address);
   const stranger = await browser.newPage();
   await stranger.goto(new URL('/#key=wrong', address).href);

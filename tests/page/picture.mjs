@@ -15,7 +15,7 @@ await drive(async ({ page }) => {
     if (second === 345) breakCheckout();
   }
   await button(page, 'Hour').click();
-  await see(page, 'keeps ending');
+  await see(page, 'keeps exiting');
   await settled(page);
   await page.screenshot({ path: `${root}docs/dashboard.png`, caret: 'initial' });
 }, ['unshare', '--mount', 'sh', '-c', mounted, 'sh', sockets[0].replace(/[^/]*$/, '')]);

@@ -6,7 +6,7 @@ import { breakCheckout, button, confirm, deployShop, drive, inspect, link, scree
 
 deployShop();
 await drive(async ({ page, address }) => {
-  const alerts = page.getByRole('list', { name: 'Things that need you' });
+  const alerts = page.getByRole('list', { name: 'Problems' });
   await see(page, '3 services with 9 running tasks on 3 nodes');
   const bytes = await page.evaluate(() => performance.getEntries().reduce((sum, entry) => sum + (entry.transferSize ?? 0), 0));
   assert(bytes > 10_000 && bytes <= 100_000, `${bytes} bytes before the first picture`);
@@ -17,7 +17,7 @@ await drive(async ({ page, address }) => {
   assert.equal(await page.evaluate(checkRedraw), undefined);
 
   breakCheckout();
-  await see(alerts, /shop_checkout\.\d keeps ending.*3/);
+  await see(alerts, /shop_checkout\.\d keeps exiting.*3/);
   await inspect(page, 'overview');
   await alerts.getByRole('link', { name: /shop_checkout/ }).click();
   await see(page.getByRole('row').filter({ hasText: 'failed' }), /exit.*3/);
@@ -48,7 +48,7 @@ await drive(async ({ page, address }) => {
   await button(alerts, 'Roll back shop_checkout').click();
   await see(page.getByRole('dialog').locator('ins'), 'db-next');
   await inspect(page, 'rollback');
-  await confirm(page, 'service rollback shop_checkout', /is rolled back/);
+  await confirm(page, 'service rollback shop_checkout', /Rolled back shop_checkout/);
   assert.deepEqual(JSON.parse(shoal('service inspect shop_checkout'))[0].Spec.TaskTemplate.ContainerSpec.Env, ['DATABASE=db']);
   await alerts.getByRole('link', { name: /shop_checkout/ }).waitFor({ state: 'detached' });
 });

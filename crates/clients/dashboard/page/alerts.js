@@ -14,13 +14,13 @@ const DISK_FULL = 2;
 
 /** Advice by `types::ConditionCode`. @type {Record<number, string>} */
 const ADVICE = {
-  1: 'Turn on time synchronisation there.',
-  [DISK_FULL]: 'Run `shoal system prune` there.',
+  1: 'Enable time synchronization on that node.',
+  [DISK_FULL]: 'Run `shoal system prune` on that node.',
   3: 'Restart its daemon.',
-  4: 'Stop the program that has the port.',
-  5: 'Allow it in that firewall.',
-  6: 'Raise `net.netfilter.nf_conntrack_max` there.',
-  8: '`shoal network check` shows the paths.',
+  4: 'Stop the process that is using the port.',
+  5: 'Allow the traffic in the firewall on that node.',
+  6: 'Raise `net.netfilter.nf_conntrack_max` on that node.',
+  8: 'Run `shoal network check` to test connectivity between nodes.',
 };
 
 /** @param {import('./changes.js').Change} change */
@@ -36,8 +36,8 @@ function serviceStep(service, { Code }) {
   if (Code === 'bad-path') return prose(ADVICE[8]);
   if (Code === 'port-taken') return ADVICE[4];
   if (service.HasPrevious && (isUpdating || isBadDeploy)) return changeStep(rollBack(service));
-  if (Code === 'task-failing') return linkStep('Read its log', href('services', service.Name, 'logs'));
-  return linkStep('See what it needs', href('services', service.Name));
+  if (Code === 'task-failing') return linkStep('View logs', href('services', service.Name, 'logs'));
+  return linkStep('View details', href('services', service.Name));
 }
 
 /** @type {(service: Service) => Alert[]} */
@@ -47,7 +47,7 @@ function ofService(service) {
   const reasons = Reasons.filter((reason) => reason.Code !== 'waits-for-service');
   if (!reasons.length) return [];
   const fails = reasons.some(({ Code }) => Code === 'task-failing' || Code === 'update-paused');
-  const state = Completed !== null ? 'does not complete' : `runs ${Running} of ${Desired} tasks`;
+  const state = Completed !== null ? 'is not completing' : `is running ${Running} of ${Desired} tasks`;
   return [{
     tone: fails || !Running ? 'bad' : 'warn', title: `${Name} ${state}`, link: href('services', Name),
     reason: reasons.map((reason) => reason.Message).join('; '), step: () => serviceStep(service, reasons[0]),
@@ -60,15 +60,15 @@ function ofNode(cluster, node, host) {
   /** @type {(tone: string, state: string, reason: string, advice: string) => Alert} */
   const alert = (tone, state, reason, advice) =>
     ({ tone, title: `Node ${node.Name} ${state}`, link, reason, step: () => h('span', {}, prose(advice)) });
-  if (node.Certificate === 'Expired') return [alert('bad', 'is locked out', 'Its certificate has expired.', 'Let it join again.')];
+  if (node.Certificate === 'Expired') return [alert('bad', 'is locked out', 'Its certificate has expired.', 'Join it to the swarm again.')];
   if (node.State === 'down') {
-    const reason = `${node.Message || 'no answer'}, ${ago(cluster.Now - node.Since)}. Start its daemon; if the machine is gone for good, take it out.`;
+    const reason = `${node.Message || 'not responding'}, ${ago(cluster.Now - node.Since)}. Start its daemon, or remove the node if the machine is permanently gone.`;
     return [{ ...alert('bad', 'is down', reason, ''), step: () => changeStep(nodeChanges(cluster, node).retire, 'danger') }];
   }
-  const alerts = node.Conditions.map(({ Code, Message }) => alert('warn', 'has a fault', Message, ADVICE[Code] ?? 'Read the log of its daemon.'));
-  if (node.Reachable === false) alerts.push(alert('bad', 'does not vote', 'The leader cannot reach this manager.', 'Check its daemon and its port.'));
+  const alerts = node.Conditions.map(({ Code, Message }) => alert('warn', 'has a problem', Message, ADVICE[Code] ?? 'Check the daemon log on that node.'));
+  if (node.Reachable === false) alerts.push(alert('bad', 'is unreachable', 'The leader cannot reach this manager.', 'Check its daemon and its port.'));
   if (host && host.Disk > DISK_SHARE_MAX && !node.Conditions.some(({ Code }) => Code === DISK_FULL)) {
-    alerts.push(alert('warn', 'is short of disk', `${percent(host.Disk)} of its disk are used.`, ADVICE[DISK_FULL]));
+    alerts.push(alert('warn', 'is low on disk space', `${percent(host.Disk)} of its disk is in use.`, ADVICE[DISK_FULL]));
   }
   return alerts;
 }
@@ -82,7 +82,7 @@ export const findAlerts = (cluster, usage) =>
 export function alertList(alerts) {
   const list = use('alerts', { size: PAGE_SIZE });
   const rest = alerts.length - list.size;
-  return alerts.length > 0 && h('ul.panel.alerts', { 'aria-label': 'Things that need you' },
+  return alerts.length > 0 && h('ul.panel.alerts', { 'aria-label': 'Problems' },
     alerts.slice(0, list.size).map(({ tone, title, link, reason, step }) =>
       h('li', { key: link, class: tone },
         h('div', {}, h('a.name', { href: link }, title), h('p', {}, reason)), h('div.actions', {}, step()))),

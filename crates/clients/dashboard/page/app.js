@@ -42,7 +42,7 @@ function toggleTheme() {
 /** @type {(section: string, cluster?: Cluster) => VNode} */
 const header = (section, cluster) =>
   h('header', {},
-    h('button.skip', { onclick: () => document.querySelector('main')?.focus() }, 'Skip to the content'),
+    h('button.skip', { onclick: () => document.querySelector('main')?.focus() }, 'Skip to content'),
     h('a.brand', { href: '#/' }, h('span.fish'), session.title),
     h('nav.menu', { 'aria-label': 'Main' }, MENU.map(([id, label]) => h('a', { href: href(id), 'aria-current': id === section && 'page' }, label))),
     search(cluster), h('button.theme', { 'aria-label': 'Switch between light and dark', onclick: toggleTheme }));
@@ -54,10 +54,10 @@ function content({ value, error, headers }, [section, ...parts]) {
   const isLeaderless = headers?.get('shoal-leader') === 'none';
   return [
     warning(error && `This is the last known state: ${error}`),
-    warning(isLeaderless && 'The managers have no leader: this may be old, and nothing can change. Start managers until a majority runs.'),
+    warning(isLeaderless && 'The swarm has no leader, so this view may be out of date and changes will fail. Bring a majority of the managers back online.'),
     section === '' && (error || isLeaderless)
-      ? overview(value, 'The cluster does not answer')
-      : SCREENS.get(section)?.(value, ...(section ? parts : [])) ?? heading('No such page', 'The menu leads on.'),
+      ? overview(value, 'The cluster is not responding')
+      : SCREENS.get(section)?.(value, ...(section ? parts : [])) ?? heading('Page not found', 'Choose a page from the menu.'),
   ];
 }
 

@@ -43,30 +43,30 @@ export function scale({ Name, Replicas }) {
   const form = { replicas: String(Replicas) };
   const field = { type: 'number', min: 0, required: true, autofocus: true };
   return {
-    verb: 'Scale', name: Name, result: `${Name} is scaled.`,
+    verb: 'Scale', name: Name, result: `Scaled ${Name}.`,
     words: () => ['service', 'scale', `${Name}=${form.replicas}`],
-    effect: () => h('label.field', {}, `Replicas, now ${Replicas}`, h('input', { ...field, ...bound(form, 'replicas') })),
+    effect: () => h('label.field', {}, `Replicas (currently ${Replicas})`, h('input', { ...field, ...bound(form, 'replicas') })),
   };
 }
 
 /** @type {(service: Service) => Change} */
 export const rollBack = (service) => ({
-  verb: 'Roll back', name: service.Name, result: `${service.Name} is rolled back.`,
+  verb: 'Roll back', name: service.Name, result: `Rolled back ${service.Name}.`,
   words: () => ['service', 'rollback', service.Name],
-  effect: () => [h('p', {}, 'This undoes its last change:'), h('div.panel', {}, lastChange(service))],
+  effect: () => [h('p', {}, 'This reverts the last update:'), h('div.panel', {}, lastChange(service))],
 });
 
 /** @param {Service} service */
 export const restart = ({ Name }) =>
-  simple('Restart', Name, ['service', 'restart', Name], 'Its tasks are replaced, at the pace of an update.', 'is restarted');
+  simple('Restart', Name, ['service', 'restart', Name], 'Its tasks will be replaced in a rolling update.', 'was restarted');
 
 /** @param {Service} service */
 export const start = ({ Name }) =>
-  simple('Start', Name, ['service', 'start', Name], 'It gets the tasks that it had before.', 'is started');
+  simple('Start', Name, ['service', 'start', Name], 'It will start with as many tasks as it had before.', 'was started');
 
 /** @type {(kind: string, name: string, effect: string, next?: string) => Change} */
 export const remove = (kind, name, effect, next) =>
-  ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'is removed'), next });
+  ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
 
 /** @param {Cluster} cluster @param {ClusterNode} node */
 export function nodeChanges(cluster, { ID, Name, Role }) {
@@ -75,11 +75,11 @@ export function nodeChanges(cluster, { ID, Name, Role }) {
   const set = ['node', 'update', '--availability'];
   return {
     drain: simple('Drain', Name, [...set, 'drain', target],
-      'Its tasks move to other nodes, and it gets no new ones. Its volumes stay.', 'is set to drain; its page shows the tasks that are left'),
-    activate: simple('Activate', Name, [...set, 'active', target], 'It gets new tasks again.', 'is active'),
+      'Its tasks will move to other nodes, and it will accept no new ones. Its volumes are kept.', 'is set to drain; its page shows the remaining tasks'),
+    activate: simple('Activate', Name, [...set, 'active', target], 'It will accept new tasks again.', 'is active'),
     retire: Role === 'worker'
-      ? remove('node', target, 'The machine has to join again if it returns.', '#/nodes')
-      : simple('Demote', Name, ['node', 'demote', target], 'It stops counting towards the majority of managers.', 'is a worker'),
+      ? remove('node', target, 'If the machine comes back, it will have to join the swarm again.', '#/nodes')
+      : simple('Demote', Name, ['node', 'demote', target], 'It will no longer count toward the manager quorum.', 'is now a worker'),
   };
 }
 
@@ -104,8 +104,8 @@ async function carryOut(change) {
 /** @type {(run: Run, result: string) => Child} */
 export const outcome = ({ code, output }, result) => [
   h('p.outcome', { role: 'status', class: code === null ? 'soft' : code ? 'bad' : 'ok' },
-    code === null ? 'Under way. It goes on if you leave.' : code ? 'It has failed.' : result),
-  output && h('div.output', { tabindex: 0, role: 'group', 'aria-label': 'Output of the command' }, h('pre', {}, output)),
+    code === null ? 'In progress. It will continue if you leave this page.' : code ? 'The command failed.' : result),
+  output && h('div.output', { tabindex: 0, role: 'group', 'aria-label': 'Command output' }, h('pre', {}, output)),
 ];
 
 /** @param {Change} change */
@@ -130,7 +130,7 @@ function dialog(change) {
 export function changeViews() {
   const { open, ended } = state;
   return [open && dialog(open), h('div', { role: 'status' }, ended && h('div.toast', {},
-    ended.run?.code ? `${ended.verb} ${ended.name} has failed.` : ended.result,
+    ended.run?.code ? `${ended.verb} ${ended.name} failed.` : ended.result,
     h('button', { onclick: () => update(state, { open: ended, ended: undefined }) }, 'Details'),
     h('button', { onclick: () => update(state, { ended: undefined }) }, 'Dismiss')))];
 }

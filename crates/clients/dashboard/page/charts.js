@@ -9,7 +9,7 @@ import { loaded, panel, withoutNodes } from './widgets.js';
  * @type {{ name: string, index: number, floor: number, text: (value: number) => string }[]} */
 const FIGURES = [
   { name: 'New connections', index: 2, floor: 1, text: (value) => `${rounded(value)} /s` },
-  { name: 'Processor', index: 0, floor: 0.02, text: (value) => `${rounded(value)} cores` },
+  { name: 'CPU', index: 0, floor: 0.02, text: (value) => `${rounded(value)} cores` },
   { name: 'Memory', index: 1, floor: 1 << 20, text: bytes },
   { name: 'Traffic', index: 3, floor: 1024, text: (value) => `${bytes(value)}/s` },
 ];
@@ -23,7 +23,7 @@ export const loadUsage = (scope = '') => load(`/shoal/usage?span=${choice.span}&
 export function charts(usage) {
   const spans = [['hour', 'Hour'], ['day', 'Day']].map(([span, label]) =>
     h('button', { 'aria-pressed': String(span === choice.span), onclick: () => update(choice, { span }) }, label));
-  return panel('Usage', h('div.switch', { role: 'group', 'aria-label': 'Time of the charts' }, spans),
+  return panel('Usage', h('div.switch', { role: 'group', 'aria-label': 'Time range' }, spans),
     h('div.usage', {}, loaded(usage, ({ Usage, Missing }) =>
       [h('div.charts', {}, FIGURES.map((figure) => chart(figure, Usage))), withoutNodes(Missing)])));
 }

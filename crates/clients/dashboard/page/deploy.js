@@ -39,19 +39,19 @@ export function deploy() {
   const onchange = async (/** @type {any} */ { target }) => target.files[0] && update(form, { text: await target.files[0].text() });
   const created = (/** @type {Element} */ element) => element.scrollIntoView({ block: 'nearest' });
   return [
-    heading('Deploy a Compose file', prose('Variables and relative paths are those of the place where `shoal ui` runs.')),
+    heading('Deploy a Compose file', prose('Variables and relative paths are resolved where `shoal ui` is running.')),
     h('div.halves', {},
       h('form.panel.stack.padded', { onsubmit },
-        h('label.field', {}, 'Name of the stack', h('input', { required: true, pattern: '[a-z0-9][a-z0-9_\\-]*', title: 'Lower-case letters, digits, - and _', ...bound(form, 'stack') })),
+        h('label.field', {}, 'Stack name', h('input', { required: true, pattern: '[a-z0-9][a-z0-9_\\-]*', title: 'Lowercase letters, digits, - and _', ...bound(form, 'stack') })),
         h('label.field', {}, 'Compose file', h('textarea', { required: true, rows: 14, spellcheck: 'false', ...bound(form, 'text') })),
-        h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Read it from a file', onchange }),
-        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'prune') }), ' Remove services that the file does not name (those of inactive profiles stay)'),
-        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'logins') }), ' Give the nodes my logins to registries'),
-        h('div.actions', {}, h('button', {}, 'Show the difference'))),
-      panel('Difference', null, h('div.stack.padded', { 'aria-live': 'polite' },
+        h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Load from a file', onchange }),
+        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'prune') }), ' Remove services that are not in the file (services in inactive profiles are kept)'),
+        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'logins') }), ' Send my registry credentials to the nodes'),
+        h('div.actions', {}, h('button', {}, 'Preview changes'))),
+      panel('Changes', null, h('div.stack.padded', { 'aria-live': 'polite' },
         runs.diff && runs.reviewed === JSON.stringify(form)
           ? h('div.stack', { created }, review(runs.diff))
-          : h('p.soft', {}, 'Nothing changes before you have seen it here.'),
+          : h('p.soft', {}, 'Preview the changes here before you deploy them.'),
         runs.deploy && outcome(runs.deploy, 'The stack is deployed.')))),
   ];
 }

@@ -46,5 +46,5 @@ const COLUMNS = [
 /** @param {(event: ClusterEvent) => boolean} isWanted */
 export function eventTable(isWanted) {
   const rows = [...ofOthers.values(), ...ofTasks.values()].filter(isWanted).sort((a, b) => b.timeNano - a.timeNano);
-  return [warning(followEvents().error), table('Events', COLUMNS, rows, 'None among the recent events of this manager.')];
+  return [warning(followEvents().error), table('Events', COLUMNS, rows, 'No recent events on this manager.')];
 }

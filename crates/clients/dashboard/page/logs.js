@@ -88,7 +88,7 @@ export function logs(service, task) {
   const resume = () => update(log, { held: undefined, size: PAGE_LINES });
   const onscroll = (/** @type {any} */ { target: box }) => void (box.scrollHeight - box.scrollTop - box.clientHeight > 30 && hold());
   const drawn = (/** @type {Element} */ box) => log.held || box.scrollTo(0, box.scrollHeight);
-  return panel(task ? 'Log of one task' : 'Logs of all tasks', [
+  return panel(task ? 'Logs of one task' : 'Logs of all tasks', [
     task && h('a', { href: href('services', service.Name, 'logs') }, 'All tasks'),
     filterField('Search the log', log), h('button', { onclick: log.held ? resume : hold }, log.held ? 'Follow' : 'Pause'),
   ],
@@ -96,6 +96,6 @@ export function logs(service, task) {
     h('div.console.log', { role: 'log', 'aria-label': 'Log', 'aria-live': 'off', tabindex: 0, onscroll, drawn, onselectstart: hold },
       found.length > log.size && h('button', { onclick: () => (hold(), (log.size += PAGE_LINES)) }, 'Earlier lines'),
       found.slice(-log.size).map((line) => lineView(line, query)),
-      !found.length && h('span.soft', {}, query ? 'No line has this.' : 'No lines yet.')),
+      !found.length && h('span.soft', {}, query ? 'No matching lines.' : 'No lines yet.')),
     h('div.between.note', {}, count(found.length, 'line'), command(['service', 'logs', '-f', task || service.Name])));
 }

@@ -12,6 +12,7 @@ import { heading, pairs, panel, tag } from './widgets.js';
 
 const CARDS_MAX = 8;
 const METERS = /** @type {const} */ (['Processor', 'Memory', 'Disk']);
+const meterLabel = (/** @type {string} */ field) => (field === 'Processor' ? 'CPU' : field);
 
 /** @param {ClusterNode} node */
 function nodeState({ State, Availability, Conditions }) {
@@ -25,7 +26,7 @@ const card = (node, host) =>
   h('a.card', { key: node.ID, href: href('nodes', node.ID) },
     h('div.between', {}, h('b', {}, node.Name), nodeState(node)),
     h('p.soft', {}, `${node.Role} · ${count(node.Tasks, 'task')}`),
-    METERS.map((name) => h('div.meter', {}, name,
+    METERS.map((name) => h('div.meter', {}, meterLabel(name),
       h('span.track', {}, host && h('span', { class: host[name] > 0.9 ? 'warn' : 'ok', style: { width: `${host[name] * 100}%` } })),
       h('span.number', {}, host ? percent(host[name]) : '–'))));
 
@@ -41,7 +42,7 @@ function nodeTable(cluster, usage) {
     { head: 'Tasks', class: 'number', cell: ({ Tasks }) => Tasks },
   ];
   for (const head of METERS) {
-    columns.push({ head, class: 'number wide', cell: ({ ID }) => (usage?.Hosts[ID] ? percent(usage.Hosts[ID][head]) : '–') });
+    columns.push({ head: meterLabel(head), class: 'number wide', cell: ({ ID }) => (usage?.Hosts[ID] ? percent(usage.Hosts[ID][head]) : '–') });
   }
   return table('Nodes', columns, cluster.Nodes, 'No nodes.');
 }
@@ -57,7 +58,7 @@ export function nodes(cluster, id) {
   const voters = cluster.Nodes.filter((node) => node.Reachable !== null);
   const spare = voters.filter((node) => node.Reachable).length - Math.floor(voters.length / 2) - 1;
   return [
-    heading('Nodes', `${count(voters.length, 'manager')}; changes go on if ${spare > 0 ? `at most ${spare} more` : 'none'} of them ${spare > 1 ? 'fail' : 'fails'}`),
+    heading('Nodes', `${count(voters.length, 'manager')}; the swarm ${spare > 0 ? `can lose ${spare} more and keep` : 'cannot lose any without losing'} its quorum`),
     h('div.panel', {}, nodeTable(cluster, loadUsage().value)),
   ];
 }

@@ -15,7 +15,7 @@ export function overview(cluster, trouble = '') {
   const usage = loadUsage();
   const alerts = findAlerts(cluster, usage.value);
   const tasks = cluster.Services.reduce((sum, service) => sum + service.Running, 0);
-  const title = alerts.length ? `${count(alerts.length, 'thing')} need${alerts.length > 1 ? '' : 's'} you` : 'Nothing needs you';
+  const title = alerts.length ? `${count(alerts.length, 'problem')} need${alerts.length > 1 ? '' : 's'} attention` : 'No problems found';
   return [
     heading(trouble || title, `${count(cluster.Services.length, 'service')} with ${count(tasks, 'running task')} on ${count(cluster.Nodes.length, 'node')}`,
       h('a.button', { href: '#/deploy' }, 'Deploy a Compose file')),
@@ -44,11 +44,11 @@ function services(cluster, usage) {
     figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, bytes),
   ];
   return panel('Services', filterField('Filter services', filter),
-    table('Services', columns, rows, query ? 'No service has this in its name or image.' : 'No services yet. Deploy a Compose file to begin.'));
+    table('Services', columns, rows, query ? 'No service name or image matches the filter.' : 'No services yet. Deploy a Compose file to get started.'));
 }
 
 /** @type {(stack: string, members: Service[]) => Child} */
 const banner = (stack, members) => [
-  h('b', {}, stack || 'Without a stack'), h('small', {}, count(members.length, 'service')),
-  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs of this stack go; volumes stay.'), 'quiet'),
+  h('b', {}, stack || 'Not in a stack'), h('small', {}, count(members.length, 'service')),
+  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs in this stack will be removed. Volumes are kept.'), 'quiet'),
 ];

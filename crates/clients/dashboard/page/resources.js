@@ -43,7 +43,7 @@ export function secrets(cluster, name) {
     { head: 'Changed', class: 'soft wide', cell: ({ Updated }) => ago(cluster.Now - Updated) },
     { head: 'Used by', class: 'text', cell: ({ ID, Kind, Name }) => usersOrRemoval(users(cluster, 'Files', ID), Kind, Name) },
   ];
-  return [heading('Secrets and configs', 'Their content is never listed.'),
+  return [heading('Secrets and configs', 'Their content is never shown here.'),
     h('div.panel', {}, table('Secrets and configs', columns, only(cluster.Files, name), 'No secrets or configs.'))];
 }
 
@@ -63,11 +63,11 @@ export function volumeTable(cluster, node = '') {
     { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
     { head: 'State', class: 'narrow', cell: ({ InUse }) => (InUse ? tag('in use') : tag('unused', 'idle')) },
     { head: 'Created', class: 'soft wide', cell: ({ Created }) => ago(cluster.Now - Created) },
-    { head: 'Named by', class: 'wide', cell: ({ Name }) => serviceLinks(users(cluster, 'Volumes', Name)) },
+    { head: 'Used by', class: 'wide', cell: ({ Name }) => serviceLinks(users(cluster, 'Volumes', Name)) },
   ];
   return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Missing }) =>
-    [table('Volumes', columns, rows, 'No volumes are known.'), withoutNodes(Missing)]);
+    [table('Volumes', columns, rows, 'No volumes.'), withoutNodes(Missing)]);
 }
 
 /** @param {Cluster} cluster */
-export const volumes = (cluster) => [heading('Volumes', 'Each with the node that has its data.'), h('div.panel', {}, volumeTable(cluster))];
+export const volumes = (cluster) => [heading('Volumes', 'Volumes and the nodes that store their data.'), h('div.panel', {}, volumeTable(cluster))];

@@ -25,7 +25,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
     ['logs', 'Logs', () => logs(service, task)],
     ['shell', 'Shell', () => shell(service, task)],
     ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn))],
-    ['change', 'Last deploy', () => panel('Changes of the last deploy', null, lastChange(service))],
+    ['change', 'Last deploy', () => panel('Changes in the last deploy', null, lastChange(service))],
     ['settings', 'Settings', () => panel('Settings', command(['service', 'inspect', name]), settings(service))],
   ];
   const current = tabs.find(([id]) => id === tab) ?? tabs[0];
@@ -34,7 +34,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
       service.Replicas !== null && changeButton(scale(service)),
       changeButton(service.Stopped ? start(service) : restart(service)),
       service.HasPrevious && changeButton(rollBack(service)),
-      changeButton(remove('service', name, 'Its tasks stop and their logs go; named volumes stay.', '#/'), 'danger')),
+      changeButton(remove('service', name, 'Its tasks will stop and their logs will be deleted. Named volumes are kept.', '#/'), 'danger')),
     h('nav.tabs', { 'aria-label': 'Service' }, tabs.map(([id, label]) =>
       h('a', { href: href('services', name, id), 'aria-current': id === current[0] && 'page' }, label))),
     current[2](),

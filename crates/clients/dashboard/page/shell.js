@@ -53,7 +53,7 @@ async function connect(terminal, task, signal) {
       update(terminal, frame);
       send(terminal);
     }
-    update(terminal, { end: 'The shell has ended.' });
+    update(terminal, { end: 'The shell has exited.' });
   } catch (error) {
     update(terminal, { end: messageOf(error) });
   }
@@ -75,7 +75,7 @@ function keyField(terminal) {
     target.value = '';
   };
   return h('textarea', {
-    'aria-label': 'Keys for the shell', 'aria-describedby': 'shell-help', autocapitalize: 'off', spellcheck: 'false', oninput: take,
+    'aria-label': 'Shell input', 'aria-describedby': 'shell-help', autocapitalize: 'off', spellcheck: 'false', oninput: take,
     created: (/** @type {HTMLElement} */ field) => (field.addEventListener('compositionend', take), field.focus()),
     onkeydown(/** @type {KeyboardEvent} */ event) {
       const keys = encode(event, terminal.screen);
@@ -100,7 +100,7 @@ const screenView = (terminal, key) =>
     onwheel: (/** @type {WheelEvent} */ event) => (event.preventDefault(), send(terminal, { scroll: -3 * Math.sign(event.deltaY) })),
   },
     keyField(terminal),
-    h('div', { role: 'log', 'aria-label': 'Screen of the shell' }, terminal.screen.rows.map((runs) =>
+    h('div', { role: 'log', 'aria-label': 'Shell output' }, terminal.screen.rows.map((runs) =>
       h('div', {}, runs.map(([text, [color, background, classes]]) => h('span', { class: classes?.join(' '), style: { color, background } }, text))))));
 
 /** @param {Service} service @param {string} wanted */
@@ -109,13 +109,13 @@ export const shell = (service, wanted) => loaded(loadTasks(`service=${service.ID
   // The choice stays when its task ends: keys must never go to another container unasked.
   const choice = use(`shell choice ${service.ID} ${wanted}`, { round: 0, task: tasks.find((task) => task.ID === wanted) });
   const task = wanted ? choice.task : (choice.task ??= running.toSorted((a, b) => a.Since - b.Since)[0]);
-  if (!task) return panel('Shell', null, note(wanted ? 'This task is gone.' : 'No task of this service is running.'));
+  if (!task) return panel('Shell', null, note(wanted ? 'This task no longer exists.' : 'No task of this service is running.'));
   const key = `shell ${task.ID} ${choice.round}`;
   const terminal = use(key, /** @type {Terminal} */ ({ screen: { rows: [] }, size: [] }), (state, signal) => connect(state, task.ID, signal));
   const onchange = (/** @type {any} */ event) => (location.hash = href('services', service.Name, 'shell', event.target.value));
   const options = [task, ...running.filter((other) => other.ID !== task.ID).slice(0, 100)];
   return panel('Shell', [
-    terminal.end && h('button', { onclick: () => update(choice, { round: choice.round + 1 }) }, 'Open again'),
+    terminal.end && h('button', { onclick: () => update(choice, { round: choice.round + 1 }) }, 'Reconnect'),
     h('select', { 'aria-label': 'Task', value: task.ID, onchange }, options.map(({ ID, Name }) => h('option', { key: ID, value: ID }, Name))),
   ],
     warning(terminal.end), screenView(terminal, key),

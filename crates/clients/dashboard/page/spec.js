@@ -29,7 +29,7 @@ export const settings = ({ ID }) => loaded(load(`/services/${ID}`), ({ Spec }) =
 
 /** @param {Service} service */
 export const lastChange = (service) => loaded(load(`/services/${service.ID}`), ({ Spec, PreviousSpec }) => {
-  if (!PreviousSpec) return note('No earlier version of this service is kept.');
+  if (!PreviousSpec) return note('This service has no previous version.');
   const [before, after] = [new Map(fields(PreviousSpec)), new Map(fields(Spec))];
   const names = [...new Set([...after.keys(), ...before.keys()])].filter((name) => before.get(name) !== after.get(name));
   /** @type {Column<{ ID: string }>[]} */
@@ -38,5 +38,5 @@ export const lastChange = (service) => loaded(load(`/services/${service.ID}`), (
     { head: 'Before', cell: ({ ID }) => (before.has(ID) ? h('del', {}, before.get(ID)) : '–') },
     { head: 'Now', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, after.get(ID)) : '–') },
   ];
-  return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No field has changed.');
+  return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No fields changed.');
 });

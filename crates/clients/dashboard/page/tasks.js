@@ -35,7 +35,7 @@ export function taskPanel(cluster, scope) {
     { head: 'State', class: 'narrow', cell: (task) => tag(task.State, hasFailed(task) ? 'bad' : !task.Active ? 'idle' : task.State === 'running' ? '' : 'warn') },
     { head: 'Node', class: 'narrow wide', cell: ({ Node }) => nodeLink(cluster, Node) },
     { head: 'Since', class: 'narrow soft wide', cell: ({ Since }) => h('span', { title: moment(Since) }, ago(cluster.Now - Since)) },
-    { head: 'Why', class: 'text', cell: ({ Why }) => Why },
+    { head: 'Reason', class: 'text', cell: ({ Why }) => Why },
     { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && link(task, 'logs', 'Log'), task.State === 'running' && link(task, 'shell', 'Shell')] },
   ];
   const matches = (/** @type {Task} */ { Name, State, Why }) => `${Name} ${State} ${Why}`.toLowerCase().includes(query);

@@ -40,7 +40,8 @@ impl SessionAuth {
         match host.rsplit_once(':').unwrap_or((host, "80")) {
             ("127.0.0.1" | "localhost", port) if port.parse() == Ok(self.port) => Ok(()),
             _ => {
-                let message = format!("Host: this page is 127.0.0.1:{}", self.port);
+                let message =
+                    format!("invalid Host header: the dashboard is at 127.0.0.1:{}", self.port);
                 Err(Fault::new(ErrorCode::PermissionDenied, message))
             }
         }
@@ -69,12 +70,14 @@ impl SessionAuth {
 }
 
 fn check_origin(headers: &HeaderMap) -> Result<(), Fault> {
-    let foreign = || Fault::new(ErrorCode::PermissionDenied, "only the page itself may ask this");
+    let foreign = || {
+        Fault::new(ErrorCode::PermissionDenied, "this request must come from the dashboard itself")
+    };
     (text(headers, "sec-fetch-site") == "same-origin").then_some(()).ok_or_else(foreign)
 }
 
 fn unauthenticated() -> Fault {
-    Fault::new(ErrorCode::Unauthenticated, "open the link that `shoal ui` has printed")
+    Fault::new(ErrorCode::Unauthenticated, "open the link that `shoal ui` printed")
 }
 
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
@@ -87,7 +90,8 @@ fn constant_time_eq(given: impl AsRef<[u8]>, secret: &str) -> bool {
 
 fn secret() -> io::Result<String> {
     let bytes = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
-    Ok(URL_SAFE_NO_PAD.encode(bytes.map_err(|_| io::Error::other("no random numbers"))?.expose()))
+    Ok(URL_SAFE_NO_PAD
+        .encode(bytes.map_err(|_| io::Error::other("cannot generate random numbers"))?.expose()))
 }
 
 #[cfg(test)]

@@ -70,12 +70,14 @@ impl Commands {
         requested: Invocation,
     ) -> Result<u64, Fault> {
         if !is_allowed(&requested.words) {
-            let message = format!("`{}` is no command of the page", requested.words.join(" "));
+            let message =
+                format!("`{}` cannot be run from the dashboard", requested.words.join(" "));
             return Err(Fault::invalid("words", message));
         }
         while self.running.try_join_next().is_some() {}
         if self.running.len() >= RUNNING_MAX {
-            let message = format!("{RUNNING_MAX} commands are running: wait for one to end");
+            let message =
+                format!("{RUNNING_MAX} commands are already running: wait for one to finish");
             return Err(Fault::new(ErrorCode::Unavailable, message));
         }
         let mut command = Command::new(&program.path);

@@ -65,7 +65,10 @@ impl Daemon {
                 Ok((_, stream)) => Ok(stream),
                 Err(response) => {
                     read(response).await?;
-                    Err(Fault::new(ErrorCode::Internal, "the daemon has kept the connection"))
+                    Err(Fault::new(
+                        ErrorCode::Internal,
+                        "the daemon did not upgrade the connection",
+                    ))
                 }
             }
         })
@@ -104,7 +107,7 @@ async fn read(response: Response<Body>) -> Result<Response<Bytes>, Fault> {
 pub(crate) async fn with_timeout<T>(
     work: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
-    let late = |_| Fault::new(ErrorCode::TimedOut, "the daemon does not answer");
+    let late = |_| Fault::new(ErrorCode::TimedOut, "the daemon is not responding");
     tokio::time::timeout(RESPONSE_TIMEOUT, work).await.map_err(late)?
 }
 

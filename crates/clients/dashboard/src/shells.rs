@@ -65,7 +65,7 @@ impl Shells {
     ) -> ApiResult {
         self.inputs.lock().retain(|_, input| !input.is_closed());
         if self.inputs.lock().len() >= SHELLS_MAX {
-            let message = format!("{SHELLS_MAX} shells are open: close one");
+            let message = format!("{SHELLS_MAX} shells are already open: close one first");
             return Err(Fault::new(ErrorCode::Unavailable, message));
         }
         let size = Size::clamped(size);
@@ -91,7 +91,7 @@ impl Shells {
     }
 
     pub(crate) async fn send(&self, id: &str, input: Input) -> ApiResult {
-        let ended = || Fault::new(ErrorCode::NotFound, "the shell has ended");
+        let ended = || Fault::new(ErrorCode::NotFound, "the shell has exited");
         let shell = self.inputs.lock().get(id).cloned().ok_or_else(ended)?;
         with_timeout(async { shell.send(input).await.map_err(|_| ended()) }).await?;
         Ok(docker_api::no_content())
@@ -181,7 +181,7 @@ async fn create(daemon: &Daemon, task: &str, exec: Json) -> Result<String, Fault
 async fn read_pid(stream: &mut BufReader<HijackedStream>) -> Result<u32, Fault> {
     let mut line = String::new();
     stream.take(1_024).read_line(&mut line).await.map_err(unavailable)?;
-    let message = format!("no shell has started: {}", line.trim());
+    let message = format!("cannot start a shell: {}", line.trim());
     line.trim().parse().map_err(|_| Fault::new(ErrorCode::FailedPrecondition, message))
 }
 
